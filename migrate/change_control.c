@@ -78,10 +78,9 @@ static int change_request_write(struct change_request *c, struct control_request
     auto_close int map = control_request_take_fd(request, json_object_get(params, "map"), &c->err);
     auto_close int overlay =
         control_request_take_fd(request, json_object_get(params, "overlay"), &c->err);
-    struct byte_writer w;
+    struct byte_writer w = {0};
     if (c->err.code)
         return -c->err.code;
-    byte_writer_init(&w);
     change_map_encode(c->map, since, &w);
     int r = w.failed ? -ENOMEM : file_range_write(map, w.data, w.length, 0);
     byte_writer_free(&w);

@@ -119,8 +119,7 @@ static int carrier_step(struct snapshot_carrier *carrier, struct byte_writer *fr
 
 int snapshot_carrier_run(struct snapshot_carrier *carrier, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     carrier->received_ns = carrier->message_ns = clock_monotonic_ns();
     int rc =
         carrier_send(carrier, NULL, err); // the source's first frame starts the target's carrier

@@ -129,8 +129,7 @@ static int send_paused_time(struct migration_source *s, struct error *err)
 
 static int send_rest(struct migration_source *s, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     // Behind the last round, PAUSED would wait in the link's queues for an unknown time.
     int rc = send_paused_time(s, err);
     if (rc == 0)
@@ -210,8 +209,7 @@ static void settle_on_main(void *opaque)
 
 static void notify_target(struct migration_source *s)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_string(&w, s->err.message);
     channel_set_limit(&s->control, NSEC_PER_SEC);
     channel_send_frame(&s->control, MIGRATE_ABORT, &w);

@@ -14,9 +14,8 @@
 // Reads the outcome from the target: 1 started, 0 not started (with its reason), or -errno.
 static int read_outcome(struct channel *channel, char *reason, size_t size)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint32_t type;
-    byte_writer_init(&frame);
     int rc = channel_receive_frame(channel, MIGRATE_TEXT_LIMIT + 4, &type, &frame);
     if (rc == 0 && type == MIGRATE_STARTED)
         rc = 1;
@@ -53,14 +52,13 @@ static int ask_outcome(struct migration_source *s, char *reason, size_t size)
 // outcome unknown.
 static int check_target(struct migration_source *s, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     // With an arbiter, only the target's lease limits its time.
     if (!s->arbiter.present && clock_boottime_ns() - s->loaded_ns > COMMIT_WINDOW)
         return error_set(err, ETIMEDOUT, "writing back the disks took longer than %" PRIu64 " s",
                          COMMIT_WINDOW / NSEC_PER_SEC);
     if (!channel_has_input(&s->control))
         return 0;
-    byte_writer_init(&frame);
     int rc = source_expect(s, MIGRATE_ABORT, &frame,
                            err); // any frame is a failure, and this one has a reason
     byte_writer_free(&frame);

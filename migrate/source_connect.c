@@ -55,8 +55,7 @@ static int send_image(struct migration_source *s, unsigned which, int fd, uint64
 {
     const size_t piece = send_rate_piece(&s->snapshot_rate, MIGRATE_IMAGE_CHUNK);
     auto_free uint8_t *buffer = aligned_alloc(4096, MIGRATE_IMAGE_CHUNK); // for direct I/O
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     int rc = buffer ? 0 : error_set(err, ENOMEM, "out of memory");
     for (uint64_t done = 0, n = 1; rc == 0 && (which < 2 ? done < size : n); done += n) {
         done = which < 2 ? done : file_range_skip_hole(fd, done, size);
@@ -169,8 +168,7 @@ int source_open(struct migration_source *s, struct channel *channel, enum migrat
     };
     memcpy(hello.id, s->id, sizeof(hello.id));
     snprintf(hello.token, sizeof(hello.token), "%s", s->params.token);
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     migrate_hello_encode(&hello, &w);
     rc = channel_send_frame(channel, MIGRATE_HELLO, &w);
     byte_writer_free(&w);
@@ -227,8 +225,7 @@ static int send_description(struct migration_source *s, struct error *err)
 {
     auto_free struct migrate_description *d = calloc(1, sizeof(*d));
     struct description_call call = {.source = s, .description = d, .err = err};
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     if (!d)
         return error_set_errno(err, ENOMEM, "describing the machine");
     loop_call(s->main, describe_on_main, &call);
@@ -329,8 +326,7 @@ static int source_send_snapshots(struct migration_source *s, const struct byte_w
 
 int source_prepare(struct migration_source *s, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     source_set_phase(s, PHASE_CONNECTING);
     int rc = source_open(s, &s->control, MIGRATE_ROLE_CONTROL, 0, SILENCE_LIMIT, err);
     if (rc == -ECONNREFUSED && s->arbiter.present)

@@ -66,8 +66,7 @@ struct migrate_disk source_offer_disk(const struct migration_source *s, unsigned
 // Sends the probe locks. Records which of them the target has seen, and which disks are new there.
 static int compare_probes(struct migration_source *s, unsigned count, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     byte_writer_u32(&frame, count);
     for (unsigned i = 0; i < count; i++)
         byte_writer_u64(&frame, s->probes[i]);
@@ -96,8 +95,7 @@ static int compare_probes(struct migration_source *s, unsigned count, struct err
 // Compares the ranges of `call` here and on the target. Both sides read at the same time.
 static int compare_ranges(struct migration_source *s, struct disk_call *call, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     byte_writer_u32(&frame, call->index);
     byte_writer_u32(&frame, call->count);
     for (unsigned i = 0; i < call->count; i++) {

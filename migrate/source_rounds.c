@@ -58,8 +58,7 @@ static bool source_is_too_far(const struct migration_source *s)
 
 static int source_ping(struct migration_source *s, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     const uint64_t start = clock_monotonic_ns();
     int rc = source_send(s, MIGRATE_PING, NULL, err);
     if (rc == 0)
@@ -156,9 +155,8 @@ int source_send_round(struct migration_source *s, bool capped, struct error *err
         rc = ram_sender_round(s->sender, &s->pages, ++s->round, capped, err);
     if (rc < 0) {
         // The target sends its reason over the control connection, if it can.
-        struct byte_writer frame;
+        struct byte_writer frame = {0};
         struct error reason = {0};
-        byte_writer_init(&frame);
         channel_set_limit(&s->control, NSEC_PER_SEC);
         if (source_expect(s, MIGRATE_ROUND_DONE, &frame, &reason) == -ECONNREFUSED)
             *err = reason;
@@ -172,8 +170,7 @@ int source_send_round(struct migration_source *s, bool capped, struct error *err
 
 int source_wait_round_done(struct migration_source *s, struct error *err)
 {
-    struct byte_writer frame;
-    byte_writer_init(&frame);
+    struct byte_writer frame = {0};
     int rc = source_expect(s, MIGRATE_ROUND_DONE, &frame, err);
     if (rc == 0 && (frame.length != 4 || bytes_get_u32(frame.data) != s->round))
         rc = error_set(err, EPROTO, "the target confirmed the wrong round");

@@ -114,8 +114,7 @@ void source_send_result(struct migration_source *s)
     pthread_mutex_lock(&s->lock);
     const struct migration_result result = source_result(s, s->ended_ns);
     pthread_mutex_unlock(&s->lock);
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     migration_result_encode(&result, &w);
     channel_set_limit(&s->control, NSEC_PER_SEC);
     channel_send_frame(&s->control, MIGRATE_RESULT, &w); // the target has its own figures, too

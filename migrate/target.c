@@ -49,10 +49,9 @@ int target_send(struct migration_target *t, uint32_t type, const struct byte_wri
 
 void target_send_text(struct channel *channel, uint32_t type, const char *text)
 {
-    struct byte_writer w;
+    struct byte_writer w = {0};
     char cut[MIGRATE_TEXT_LIMIT];
     snprintf(cut, sizeof(cut), "%s", text);
-    byte_writer_init(&w);
     byte_writer_string(&w, cut);
     channel_send_frame(channel, type, &w);
     byte_writer_free(&w);
@@ -251,9 +250,8 @@ static void target_send_pong(struct migration_target *t)
 // the source.
 static int answer_early(struct migration_target *t, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint32_t type;
-    byte_writer_init(&frame);
     int rc = channel_receive_frame(&t->control, MIGRATE_STATE_LIMIT, &type, &frame);
     if (rc == 0 && is_of_disks(type))
         rc = target_answer_of_disks(t, type, &frame, err);
@@ -545,9 +543,8 @@ static void target_ask_on_main(void *opaque)
 // nothing), or an error for the source's ABORT.
 static int read_decision(struct migration_target *t, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint32_t type;
-    byte_writer_init(&frame);
     int rc = channel_receive_frame(&t->control, MIGRATE_TEXT_LIMIT + 4, &type, &frame);
     byte_writer_free(&frame);
     if (rc < 0) {
@@ -608,7 +605,7 @@ static int await_decision(struct migration_target *t, struct error *err)
 // After LOADED: waits until it is certain that this side owns the machine.
 static int await_commit(struct migration_target *t, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     int rc;
     if (t->arbiter.present) {
         t->undecided = true;
@@ -616,7 +613,6 @@ static int await_commit(struct migration_target *t, struct error *err)
         t->undecided = false;
         return rc;
     }
-    byte_writer_init(&frame);
     rc = expect(t, MIGRATE_COMMIT, MIGRATE_TEXT_LIMIT + 4, &frame, err);
     byte_writer_free(&frame);
     return rc;
@@ -651,12 +647,11 @@ static int target_receive(struct migration_target *t, bool *running, struct erro
 
 static int target_run(struct migration_target *t, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     bool running = false;
     t->disks.keeps_margin = !t->arbiter.present;
     if (disk_receiver_start(&t->disks, t->machine, err) < 0)
         return -err->code;
-    byte_writer_init(&frame);
     byte_writer_u16(&frame, channel_address_port(&t->params.listen));
     byte_writer_u8(&frame, t->snapshots != 0);
     byte_writer_u8(&frame, MIGRATE_FEATURE_SHORT_SWITCH | MIGRATE_FEATURE_RESULT |
@@ -700,9 +695,8 @@ static int target_run(struct migration_target *t, struct error *err)
 // and has no questions. Otherwise the link is gone.
 static void read_final_message(struct migration_target *t)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint32_t type;
-    byte_writer_init(&frame);
     channel_set_deadline(&t->control, FINAL_MESSAGE_LIMIT);
     if (channel_receive_frame(&t->control, MIGRATE_NET_FRAMES_LIMIT, &type, &frame) < 0) {
         channel_close(&t->control); // from now on poll() ignores it

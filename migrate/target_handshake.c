@@ -70,9 +70,8 @@ bool migration_target_can_fetch(const struct migration_target *t, unsigned index
 
 int migration_target_fetch(struct migration_target *t, unsigned which, int fd)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint64_t done = 0;
-    byte_writer_init(&frame);
     byte_writer_u8(&frame, (uint8_t)which);
     int rc = target_send(t, MIGRATE_FETCH, &frame) ?: 1;
     while (rc > 0)
@@ -87,9 +86,8 @@ int migration_target_fetch(struct migration_target *t, unsigned which, int fd)
 
 static int receive_description(struct migration_target *t, struct error *err)
 {
-    struct byte_writer frame;
+    struct byte_writer frame = {0};
     uint32_t type;
-    byte_writer_init(&frame);
     channel_set_deadline(&t->control, FRAME_LIMIT);
     int rc = channel_receive_frame(&t->control, MIGRATE_DESCRIPTION_LIMIT, &type, &frame);
     channel_set_deadline(&t->control, 0);
@@ -144,8 +142,7 @@ void migration_answer_unauthenticated(struct channel *channel)
 // The control connection is open, and its HELLO was read.
 static int target_handshake_take_control(struct migration_target *t, struct error *err)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_u16(&w, MIGRATE_VERSION_MAJOR);
     byte_writer_u16(&w, MIGRATE_VERSION_MINOR);
     t->accepted_ns = clock_monotonic_ns();

@@ -165,8 +165,7 @@ struct smbios_config machine_firmware_smbios(const struct machine *m)
 static int add_boot_order(struct machine *m)
 {
     const struct machine_config *config = &m->config;
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     if (config->firmware == FIRMWARE_BIOS && !config->boot_count)
         add_bios_disk(m, &w);
     for (unsigned i = 0; i < config->boot_count; i++)

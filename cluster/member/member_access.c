@@ -138,11 +138,10 @@ static unsigned member_access_list_expired(struct member *member, struct store_o
 static enum store_status propose_client(struct member *member, const struct request *request,
                                         const struct client_record *record)
 {
-    struct byte_writer value;
+    struct byte_writer value = {0};
     uint8_t key[CLIENT_KEY_SIZE];
     struct store_op ops[2 + EXPIRED_AT_ONCE];
     client_key(key, record->id);
-    byte_writer_init(&value);
     client_record_encode(&value, record);
     unsigned expired = member_access_list_expired(member, ops, EXPIRED_AT_ONCE);
     ops[expired] = (struct store_op){

@@ -52,11 +52,10 @@ static int create_first_machine(const struct member_record *self, const struct c
 {
     struct state_machine *machine;
     uint8_t key[MEMBER_KEY_SIZE];
-    struct byte_writer value;
+    struct byte_writer value = {0};
     int r = state_machine_create(&machine);
     if (r)
         return r;
-    byte_writer_init(&value);
     if (self->id) {
         member_key(key, self->id);
         member_record_encode(&value, self);
@@ -228,8 +227,7 @@ static enum store_status bootstrap_send_request(struct member *member, struct st
                                                 const char *secret, const char *csr,
                                                 struct byte_reader *answer, struct error *err)
 {
-    struct byte_writer body;
-    byte_writer_init(&body);
+    struct byte_writer body = {0};
     byte_writer_string(&body, secret);
     if (csr)
         byte_writer_string(&body, csr);

@@ -435,8 +435,7 @@ bool member_peer_may_get(struct peer *peer, uint16_t type, uint64_t ticks)
 
 void member_peer_send_text(struct peer *peer, uint16_t type, const char *text)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_string(&w, text);
     if (!w.failed && peer->up)
         connection_send(peer->connection, type, w.data, w.length);

@@ -54,9 +54,8 @@ static int replace_members(struct state_machine *machine, const struct member_re
     static const uint8_t ca_first[4] = {0, 'c', 'a', '/'}, ca_after[4] = {0, 'c', 'a', '/' + 1};
     struct store_bytes gap = keep_ca ? (struct store_bytes){ca_first, sizeof(ca_first)}
                                      : (struct store_bytes){ca_after, sizeof(ca_after)};
-    struct byte_writer value;
+    struct byte_writer value = {0};
     uint8_t key[MEMBER_KEY_SIZE];
-    byte_writer_init(&value);
     member_key(key, self->id);
     member_record_encode(&value, self);
     struct store_op ops[3] = {

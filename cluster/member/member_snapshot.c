@@ -72,8 +72,7 @@ static void continue_snapshot(struct member *member)
 {
     struct snapshots *s = member->snapshots;
     while (!s->taking_done && wal_thread_snapshot_backlog(member->wal_thread) < BACKLOG_MAX) {
-        struct byte_writer w;
-        byte_writer_init(&w);
+        struct byte_writer w = {0};
         if (store_snapshot_encode(s->taking, &w, SNAPSHOT_PIECE_BYTES, &s->taking_done)) {
             byte_writer_free(&w);
             s->taking_done = false;

@@ -87,12 +87,11 @@ const char *member_client_address(struct member *member, const struct member_rec
 static bool membership_replace_record(struct member *member, const struct member_record *record)
 {
     uint8_t key[MEMBER_KEY_SIZE];
-    struct byte_writer value;
+    struct byte_writer value = {0};
     member_key(key, record->id);
     const struct mvcc_version *version = member_stored(member, key, sizeof(key));
     if (!version)
         return false;
-    byte_writer_init(&value);
     member_record_encode(&value, record);
     struct store_compare same = {.target = STORE_MOD,
                                  .relation = STORE_EQUAL,

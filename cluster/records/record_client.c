@@ -106,13 +106,12 @@ int record_client_watch_filtered(struct record_client *records, const char *host
                                  struct byte_reader *state, struct error *err)
 {
     struct store_watch watch = record_client_quiet_watch(0);
-    struct byte_writer filter;
+    struct byte_writer filter = {0};
     const json_t *uuid;
     size_t i;
     int r = record_client_begin_turn(records, err);
     if (r)
         return r;
-    byte_writer_init(&filter);
     byte_writer_string(&filter, host);
     json_array_foreach (machines, i, uuid)
         byte_writer_string(&filter, json_string_value(uuid));

@@ -102,10 +102,9 @@ static int piece_list_write(int dir, const struct piece_list *list, struct error
 static int piece_list_compute(int disk, struct piece_list *list)
 {
     auto_free uint8_t *piece = malloc(PIECE_SIZE);
-    struct byte_writer entries;
+    struct byte_writer entries = {0};
     uint8_t hash[HASH_SIZE];
     int r = piece ? 0 : -ENOMEM;
-    byte_writer_init(&entries);
     for (uint64_t offset = 0; offset < list->size && !r; offset += PIECE_SIZE) {
         const uint64_t data = file_range_skip_hole(disk, offset, list->size);
         if (data == list->size)

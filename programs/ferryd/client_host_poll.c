@@ -124,9 +124,8 @@ static bool host_poll_take_answer(struct client_host_poll *poll, struct byte_rea
 
 static void host_poll_ask(struct client_host_poll *poll)
 {
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
-    byte_writer_init(&body);
     byte_writer_u64(&body, poll->file.id);
     byte_writer_u32(&body, poll->known);
     poll->status = store_client_send(poll->client, REQUEST_ACCESS, &body, &answer, &poll->err);
@@ -156,14 +155,13 @@ static bool host_poll_is_due(const struct member_options *o, int64_t seconds)
 static int request_certificate(struct client_host_poll *poll, char **certificate, struct error *err)
 {
     const struct member_options *o = poll->options;
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
     char *csr = NULL;
     size_t length;
     int r = certificate_request_for(o->tls_key, o->name, &csr, err);
     if (r)
         return r;
-    byte_writer_init(&body);
     byte_writer_string(&body, csr);
     free(csr);
     enum store_status status =

@@ -203,8 +203,7 @@ static void change_file_save_disk(const struct tracked_disk *disk, struct byte_w
 // The file is written in place, because a machine can't rename. A torn file fails its checksum.
 int change_file_save(int fd, const struct tracked_disk *disks, unsigned count)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_bytes(&w, saved_magic, MAGIC_SIZE);
     byte_writer_u32(&w, VERSION);
     for (unsigned i = 0; i < count; i++)

@@ -424,13 +424,12 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
                                             const struct request *request)
 {
     struct etcd_store *store = member->etcd;
-    struct byte_writer bytes;
+    struct byte_writer bytes = {0};
     uint64_t tag;
     if (!etcd_backend_is_usable(store))
         return STORE_NO_LEADER;
     if (random_bytes(&tag, sizeof(tag)))
         return STORE_BUSY;
-    byte_writer_init(&bytes);
     store_txn_encode(&bytes, txn);
     struct writing *writing = bytes.failed ? NULL : calloc(1, sizeof(*writing) + bytes.length);
     if (writing) {

@@ -125,8 +125,7 @@ int store_link_await(struct store_link *link, uint64_t deadline)
 int store_link_send(struct store_link *link, enum protocol_request kind, const void *body,
                     size_t length, uint64_t deadline)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_u32(&w, (uint32_t)(9 + length));
     byte_writer_u32(&w, 0);
     byte_writer_u16(&w, CONNECTION_VERSION);

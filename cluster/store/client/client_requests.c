@@ -198,9 +198,8 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
                        struct error *err)
 {
     uint8_t end[STORE_KEY_MAX];
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
-    byte_writer_init(&body);
     byte_writer_string(&body, watch->prefix);
     byte_writer_u8(&body, STORE_UNTIL);
     byte_writer_blob(&body, end, store_prefix_end(store_string(watch->prefix), end));

@@ -99,9 +99,8 @@ enum store_status store_admin_retire(struct store_client *client, uint64_t id, s
 enum store_status store_admin_remove(struct store_client *client, const uint64_t *ids,
                                      unsigned count, struct error *err)
 {
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
-    byte_writer_init(&body);
     byte_writer_u16(&body, (uint16_t)count);
     for (unsigned i = 0; i < count; i++)
         byte_writer_u64(&body, ids[i]);
@@ -113,9 +112,8 @@ enum store_status store_admin_remove(struct store_client *client, const uint64_t
 enum store_status store_admin_move_leader(struct store_client *client, uint64_t id,
                                           struct error *err)
 {
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
-    byte_writer_init(&body);
     byte_writer_u64(&body, id);
     return store_client_send(client, REQUEST_MOVE_LEADER, &body, &answer, err);
 }
@@ -123,7 +121,7 @@ enum store_status store_admin_move_leader(struct store_client *client, uint64_t 
 enum store_status store_admin_token(struct store_client *client, uint64_t seconds, const char *ca,
                                     char token[STORE_TOKEN_SIZE], struct error *err)
 {
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
     uint8_t random[SECRET_BYTES], fingerprint[TLS_FINGERPRINT_BYTES];
     if (ca && tls_ca_fingerprint(tls_source(ca), fingerprint, err))
@@ -133,7 +131,6 @@ enum store_status store_admin_token(struct store_client *client, uint64_t second
         return STORE_BUSY;
     }
     hex_format(random, sizeof(random), token);
-    byte_writer_init(&body);
     byte_writer_u64(&body, clock_realtime_ns() / NSEC_PER_SEC + seconds);
     byte_writer_string(&body, token);
     byte_writer_u64(&body, seconds); // older members ignore it, and use the date

@@ -118,8 +118,7 @@ const struct subcommand store_get = {
 
 static uint8_t *store_data_read_all(FILE *in, size_t *length)
 {
-    struct byte_writer w;
-    byte_writer_init(&w);
+    struct byte_writer w = {0};
     byte_writer_stream(&w, in);
     *length = w.length;
     byte_writer_u8(&w, 0);

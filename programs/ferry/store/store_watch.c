@@ -57,9 +57,8 @@ static int store_watch_print_frames(const struct store_options *o, struct store_
 static int store_watch_begin_watch(struct store_client *client, const struct store_op *op,
                                    uint64_t from, uint64_t *through, struct error *err)
 {
-    struct byte_writer body;
+    struct byte_writer body = {0};
     struct byte_reader answer;
-    byte_writer_init(&body);
     byte_writer_blob(&body, op->key.data, op->key.length);
     byte_writer_u8(&body, (uint8_t)op->span);
     byte_writer_blob(&body, op->end.data, op->end.length);
