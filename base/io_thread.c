@@ -128,7 +128,6 @@ static void fire(uv_poll_t *poll, int status, int events)
 {
     struct io_watch *w = poll->data;
     (void)status; // the callback also runs on errors, and sees them when it reads
-    (void)events;
     w->function(w->opaque);
 }
 

@@ -97,8 +97,6 @@ static ssize_t channel_tls_pull(gnutls_transport_ptr_t opaque, void *bytes, size
 // Always 0: channel_tls_pull() applies the socket's time limits.
 static int pull_timeout(gnutls_transport_ptr_t opaque, unsigned milliseconds)
 {
-    (void)opaque;
-    (void)milliseconds;
     return 1;
 }
 

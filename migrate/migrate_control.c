@@ -173,8 +173,6 @@ static int read_helper(struct control_request *request, const json_t *object, co
 static void on_done(void *opaque, int result, const struct error *err)
 {
     struct migrate_control *mc = opaque;
-    (void)result;
-    (void)err;
     mc->busy = false;
     control_event(mc->control, "migration", migration_source_status(mc->source));
     if (mc->listener.ended)
@@ -358,7 +356,6 @@ static void cancel(void *opaque, struct control_request *request, json_t *params
 {
     struct migrate_control *mc = opaque;
     struct error err = {0};
-    (void)params;
     if (!mc->busy)
         control_request_fail(request, "no-migration", "no migration of this machine is under way");
     else if (migration_source_cancel(mc->source, &err) < 0)

@@ -38,7 +38,6 @@ static const char *call_name(int number)
 // allocate: the logger formats on the stack and writes once.
 static void on_denied(int signal_number, siginfo_t *info, void *context)
 {
-    (void)context;
     char thread[16] = "?";
     prctl(PR_GET_NAME, thread);
     if (info->si_code != SYS_SECCOMP) // sent by a process, not by the filter

@@ -28,7 +28,6 @@ void terminal_restore(void)
 static void on_end_signal(int number, siginfo_t *info, void *context)
 {
     bool is_fault = number == SIGSEGV || number == SIGBUS || number == SIGFPE || number == SIGILL;
-    (void)context;
     terminal_restore();
     // Restore the signal's earlier action and repeat the signal. A fault repeats by itself when
     // this handler returns, so that an earlier handler sees the address of the fault.

@@ -104,8 +104,6 @@ static int sign_hash_there(gnutls_privkey_t key, gnutls_sign_algorithm_t algorit
                            unsigned flags, const gnutls_datum_t *hash, gnutls_datum_t *signature)
 {
     const struct tls_credentials *c = opaque;
-    (void)key;
-    (void)flags;
     return tls_signer_sign(c->signer, true, algorithm, hash, signature);
 }
 
@@ -114,8 +112,6 @@ static int sign_data_there(gnutls_privkey_t key, gnutls_sign_algorithm_t algorit
                            unsigned flags, const gnutls_datum_t *data, gnutls_datum_t *signature)
 {
     const struct tls_credentials *c = opaque;
-    (void)key;
-    (void)flags;
     return tls_signer_sign(c->signer, false, algorithm, data, signature);
 }
 

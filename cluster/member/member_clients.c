@@ -7,7 +7,6 @@
 
 #include "base/clock.h"
 #include "base/crc32c.h"
-#include "base/log.h"
 #include "base/share.h"
 #include "cluster/member/backend.h"
 #include "cluster/member/client_hosts.h"

@@ -1,7 +1,6 @@
 #include "cluster/worker/cluster_snapshots.h"
 
 #include <fcntl.h>
-#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>

@@ -426,7 +426,6 @@ bool virtio_serial_is_open(const struct device *device)
 // A driver that knows only one port would take port 0 for a console.
 static bool serial_features_fit(struct virtio_device *d, uint64_t features)
 {
-    (void)d;
     return (features & F_MULTIPORT) != 0;
 }
 

@@ -13,8 +13,6 @@
 #include "base/cleanup.h"
 #include "base/crc32c.h"
 #include "base/files/data_dir.h"
-#include "base/files/json_file.h"
-#include "base/files/regular_file.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
 #include "host/images/catalogue.h"

@@ -1,7 +1,6 @@
 #include "migrate/ram/ram_receiver.h"
 
 #include <errno.h>
-#include <inttypes.h>
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>

@@ -56,7 +56,6 @@ static void await_free_slot(int incoming[INCOMING_LIMIT], unsigned *count)
 static void on_arrival(void *opaque, const char *name)
 {
     int *endpoint = opaque;
-    (void)name;
     close(*endpoint);
 }
 

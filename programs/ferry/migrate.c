@@ -1,6 +1,5 @@
 // ferry migrate
 #include <fcntl.h>
-#include <inttypes.h>
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>
@@ -158,7 +157,6 @@ static volatile sig_atomic_t interrupted;
 
 static void migrate_on_interrupt(int number)
 {
-    (void)number;
     interrupted = 1;
 }
 

@@ -1,5 +1,4 @@
 // The parts of a machine's description that only firmware uses.
-#include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
 

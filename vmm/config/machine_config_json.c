@@ -1,5 +1,4 @@
 // Reads and writes the machine's description as JSON, with one table of fields for both.
-#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>

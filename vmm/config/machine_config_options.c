@@ -1,5 +1,4 @@
 // Parses the command line options for disks, networks and vsock devices.
-#include <inttypes.h>
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>

@@ -29,7 +29,6 @@ static __thread struct kvm_run *current_run;
 // return. This matters for a timer that ends a run, because it fires only once.
 static void on_kick(int signal_number)
 {
-    (void)signal_number;
     if (current_run)
         __atomic_store_n(&current_run->immediate_exit, 1, __ATOMIC_RELAXED);
 }
@@ -43,8 +42,6 @@ enum { KICK_SIGNAL = SIGUSR1, LEASE_SIGNAL = SIGUSR2 };
 // checked the deadline but not yet entered the guest, immediate_exit keeps it from entering.
 static void on_lease_timer(int signal_number, siginfo_t *info, void *context)
 {
-    (void)signal_number;
-    (void)context;
     if (info->si_code != SI_TIMER)
         return; // sent by kill(), not by the timer
     struct vcpu *v = info->si_value.sival_ptr;
@@ -97,7 +94,6 @@ static enum exit_result exit_mmio(struct vcpu *v)
 
 static enum exit_result exit_nothing(struct vcpu *v)
 {
-    (void)v;
     return EXIT_CONTINUE;
 }
 

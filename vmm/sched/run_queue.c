@@ -212,7 +212,6 @@ static pthread_once_t bus_errors_once = PTHREAD_ONCE_INIT;
 static void on_bus_error(int number, siginfo_t *info, void *context)
 {
     int saved = errno;
-    (void)context;
     for (unsigned i = 0; i < MAPPED_LIMIT && info->si_code > 0; i++) {
         struct run_queue *q = atomic_load(&mapped[i]);
         size_t offset = q ? (size_t)((char *)info->si_addr - (char *)q->memory) : 0;

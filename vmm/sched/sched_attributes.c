@@ -38,8 +38,6 @@ static int thread_call_signal(void)
 
 static void on_thread_call(int number, siginfo_t *info, void *context)
 {
-    (void)number;
-    (void)context;
     struct thread_call *call = info->si_value.sival_ptr;
     if (info->si_code != SI_QUEUE || info->si_pid != getpid())
         return; // sent by another process

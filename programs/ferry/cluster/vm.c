@@ -147,7 +147,6 @@ static volatile sig_atomic_t interrupted;
 
 static void vm_on_interrupt(int number)
 {
-    (void)number;
     interrupted = 1;
 }
 
