@@ -332,9 +332,7 @@ int channel_socket_send(int fd, struct iovec *iov, unsigned count)
 {
     while (count > 0) {
         struct msghdr message = {.msg_iov = iov, .msg_iovlen = count};
-        ssize_t n = sendmsg(fd, &message, MSG_NOSIGNAL);
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(sendmsg(fd, &message, MSG_NOSIGNAL));
         if (n < 0)
             return time_out(errno);
         while (count > 0 && (size_t)n >= iov->iov_len) {

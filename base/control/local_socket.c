@@ -170,9 +170,7 @@ int local_socket_connect(const char *path, int timeout_ms, struct error *err)
         return error_set_errno(err, errno, "creating a socket");
     if (timeout_ms >= 0)
         local_socket_limit_sending(fd, timeout_ms);
-    while (connect(fd, (struct sockaddr *)&address, sizeof(address)) != 0) {
-        if (errno == EINTR)
-            continue;
+    if (TEMP_FAILURE_RETRY(connect(fd, (struct sockaddr *)&address, sizeof(address))) != 0) {
         r = errno == EAGAIN ? error_set(err, ETIMEDOUT, "the process at '%s' doesn't answer", path)
                             : error_set_errno(err, errno, "connecting to '%s'", path);
         close(fd);

@@ -143,10 +143,7 @@ static int check_status(const char *program, int status, int errors, struct erro
 
 int program_wait(pid_t child, int *status)
 {
-    while (waitpid(child, status, 0) < 0)
-        if (errno != EINTR)
-            return -errno;
-    return 0;
+    return TEMP_FAILURE_RETRY(waitpid(child, status, 0)) < 0 ? -errno : 0;
 }
 
 int program_wait_within(pid_t child, int limit_ms, int *status)

@@ -223,10 +223,8 @@ static int end_of(const struct confined_program *p, pid_t child, int r, struct e
     int status;
     if (r)
         kill(child, SIGKILL);
-    while (waitpid(child, &status, 0) < 0) {
-        if (errno != EINTR)
-            return error_set_errno(err, errno, "waiting for %s", p->arguments[0]);
-    }
+    if (TEMP_FAILURE_RETRY(waitpid(child, &status, 0)) < 0)
+        return error_set_errno(err, errno, "waiting for %s", p->arguments[0]);
     if (r)
         return r;
     if (WIFEXITED(status))

@@ -153,9 +153,7 @@ static int read_unaligned(struct block_file *f, struct block_request *request)
         size_t bytes = left < WINDOW - before ? (size_t)left : WINDOW - before;
         size_t whole =
             (before + bytes + f->direct_alignment - 1) & ~(size_t)(f->direct_alignment - 1);
-        ssize_t n = pread(f->fd, buffer, whole, (off_t)(at - before));
-        if (n < 0 && errno == EINTR)
-            continue;
+        ssize_t n = TEMP_FAILURE_RETRY(pread(f->fd, buffer, whole, (off_t)(at - before)));
         if (n < 0 || (size_t)n < before + bytes) {
             rc = n < 0 ? -errno : -EIO;
             break;

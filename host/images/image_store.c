@@ -81,9 +81,7 @@ int image_store_lock(const struct image_store *store, struct error *err)
     int fd = openat(store->fd, "lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
         return error_set_errno(err, errno, "opening '%s/lock'", store->path);
-    while (flock(fd, LOCK_EX) != 0) {
-        if (errno == EINTR)
-            continue;
+    if (TEMP_FAILURE_RETRY(flock(fd, LOCK_EX)) != 0) {
         int code = errno;
         close(fd);
         return error_set_errno(err, code, "locking '%s/lock'", store->path);

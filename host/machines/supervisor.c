@@ -117,8 +117,7 @@ static bool wants_restart(const struct supervisor_task *task, enum supervisor_re
 
 static void wait_ms(uint64_t ms)
 {
-    struct timespec pause = {.tv_sec = (time_t)(ms / 1000),
-                             .tv_nsec = (long)(ms % 1000 * NSEC_PER_MSEC)};
+    struct timespec pause = clock_timespec(ms * NSEC_PER_MSEC);
     TEMP_FAILURE_RETRY(nanosleep(&pause, &pause));
 }
 

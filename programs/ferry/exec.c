@@ -45,8 +45,7 @@ static int exec_read_input(json_t **input, struct error *err)
     size_t length = 0;
     ssize_t n = 1;
     auto_free uint8_t *bytes = malloc(INPUT_LIMIT + 1);
-    auto_free char *text = malloc(BASE64_SIZE((size_t)INPUT_LIMIT) + 1);
-    int r = bytes && text ? 0 : error_set(err, ENOMEM, "out of memory");
+    int r = bytes ? 0 : error_set(err, ENOMEM, "out of memory");
     while (r == 0 && n != 0 && length <= INPUT_LIMIT) {
         n = read(STDIN_FILENO, bytes + length, INPUT_LIMIT + 1 - length);
         if (n < 0 && errno != EINTR)
@@ -57,11 +56,10 @@ static int exec_read_input(json_t **input, struct error *err)
         r = error_set(err, EFBIG,
                       "standard input has more than 16 MiB, which the agent can't take: copy it "
                       "with `ferry cp`");
-    if (r == 0) {
-        base64_encode(bytes, length, text);
-        *input = json_string(text);
-    }
-    return r;
+    if (r)
+        return r;
+    *input = base64_to_json(bytes, length);
+    return *input ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 static int exec_start_command(const struct common_options *common, char **arguments,

@@ -22,7 +22,6 @@
 enum {
     ALIGNMENT = 16,
     FACS_SIZE = 64,
-    HEADER_SIZE = 36,
     HEADER_LENGTH = 4, // offsets of the length and of the checksum
     HEADER_CHECKSUM = 9,
 

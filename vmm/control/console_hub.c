@@ -6,6 +6,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/socket.h>
 #include <sys/stat.h>
 #include <unistd.h>
@@ -125,11 +126,6 @@ void console_hub_set_earlier(struct console_hub *hub, int fd)
     hub->earlier_fd = fd;
 }
 
-static size_t smaller(size_t length, off_t size)
-{
-    return (off_t)length < size ? length : (size_t)size;
-}
-
 // Writes the last `length` bytes of a file.
 static void save_end(struct console_hub *hub, int fd, off_t size, size_t length,
                      struct byte_writer *writer)
@@ -144,10 +140,10 @@ void console_hub_save(struct console_hub *hub, struct byte_writer *writer)
 {
     _Static_assert(CONSOLE_EARLIER_LIMIT >= CONSOLE_RING_SIZE, "the ring fits");
     size_t tail = atomic_load(&hub->tail), waiting = atomic_load(&hub->head) - tail;
-    size_t left = CONSOLE_EARLIER_LIMIT - waiting, logged = smaller(left, hub->log_size);
+    size_t left = CONSOLE_EARLIER_LIMIT - waiting, logged = MIN(left, (size_t)hub->log_size);
     size_t at = tail & (CONSOLE_RING_SIZE - 1);
     size_t first = CONSOLE_RING_SIZE - at < waiting ? CONSOLE_RING_SIZE - at : waiting;
-    save_end(hub, hub->earlier_fd, hub->earlier_size, smaller(left - logged, hub->earlier_size),
+    save_end(hub, hub->earlier_fd, hub->earlier_size, MIN(left - logged, (size_t)hub->earlier_size),
              writer);
     save_end(hub, hub->log_fd, hub->log_size, logged, writer);
     byte_writer_bytes(writer, hub->ring + at, first);
