@@ -18,6 +18,9 @@
 // A file's contents in private memory. Accessing a mapping of the file itself could fault if
 // another process truncates the file.
 struct image {
+    const char *path; // for messages
+    int fd;
+    uint64_t offset;
     uint8_t *bytes;
     size_t size;
 };
@@ -29,34 +32,30 @@ static void image_free(struct image *image)
     *image = (struct image){0};
 }
 
-// Checks that `fd` is a file that can be loaded, and fills in image->size.
-static int boot_check_image(struct image *image, int fd, const char *what, const char *path,
-                            struct error *err)
+// Checks that image->fd is a file that can be loaded, and fills in image->size.
+static int boot_check_image(struct image *image, const char *what, struct error *err)
 {
     struct stat st;
-    if (fstat(fd, &st) < 0)
-        return error_set_errno(err, errno, "%s '%s'", what, path);
+    if (fstat(image->fd, &st) < 0)
+        return error_set_errno(err, errno, "%s '%s'", what, image->path);
     if (!S_ISREG(st.st_mode) || st.st_size <= 0)
-        return error_set(err, ENOEXEC, "%s '%s': not a file, or empty", what, path);
+        return error_set(err, ENOEXEC, "%s '%s': not a file, or empty", what, image->path);
     image->size = (size_t)st.st_size;
     return 0;
 }
 
 // Reads image->size bytes of the file from `offset` on.
-static int image_read(struct image *image, int fd, uint64_t offset, const char *what,
-                      const char *path, struct error *err)
+static int image_read(struct image *image, const char *what, struct error *err)
 {
     image->bytes =
         mmap(NULL, image->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (image->bytes == MAP_FAILED) {
         image->bytes = NULL;
-        return error_set_errno(err, errno, "%s '%s': not enough memory to read it", what, path);
+        return error_set_errno(err, errno, "%s '%s': not enough memory to read it", what,
+                               image->path);
     }
-    int r = file_range_read_all(fd, image->bytes, image->size, offset);
-    if (r == 0)
-        return 0;
-    image_free(image);
-    return error_set_errno(err, -r, "reading %s '%s'", what, path);
+    int r = file_range_read_all(image->fd, image->bytes, image->size, image->offset);
+    return r ? error_set_errno(err, -r, "reading %s '%s'", what, image->path) : 0;
 }
 
 static struct kvm_segment flat_segment(uint16_t selector, uint8_t type, bool code, bool long_mode)
@@ -132,30 +131,20 @@ static int machine_boot_load(struct machine *m, const struct boot_images *images
     return set_entry(&m->vcpus.list[0], &entry, err);
 }
 
-static int boot_kernel(struct machine *m, struct error *err)
+// An initrd of size 0 means that there is none.
+static int machine_boot_read_and_load(struct machine *m, struct image kernel, struct image initrd,
+                                      const char *command_line, struct error *err)
 {
-    struct image kernel = {0}, initrd = {0};
-    bool has_initrd = m->files.initrd_fd >= 0;
-    int r = boot_check_image(&kernel, m->files.kernel_fd, "kernel", m->config.kernel, err);
-    if (r == 0 && has_initrd)
-        r = boot_check_image(&initrd, m->files.initrd_fd, "initrd", m->config.initrd, err);
-    if (r == 0) {
-        r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory),
-                                   err);
-        if (r < 0)
-            error_prefix(err, "kernel '%s'", m->config.kernel);
-    }
-    if (r == 0)
-        r = image_read(&kernel, m->files.kernel_fd, 0, "kernel", m->config.kernel, err);
-    if (r == 0 && has_initrd)
-        r = image_read(&initrd, m->files.initrd_fd, 0, "initrd", m->config.initrd, err);
+    int r = image_read(&kernel, "kernel", err);
+    if (r == 0 && initrd.size)
+        r = image_read(&initrd, "initrd", err);
     const struct boot_images images = {
         .kernel = kernel.bytes,
         .kernel_size = kernel.size,
-        .kernel_name = m->config.kernel,
+        .kernel_name = kernel.path,
         .initrd = initrd.bytes,
         .initrd_size = initrd.size,
-        .command_line = m->config.append,
+        .command_line = command_line,
     };
     if (r == 0)
         r = machine_boot_load(m, &images, err);
@@ -164,17 +153,33 @@ static int boot_kernel(struct machine *m, struct error *err)
     return r;
 }
 
+static int boot_kernel(struct machine *m, struct error *err)
+{
+    struct image kernel = {.path = m->config.kernel, .fd = m->files.kernel_fd};
+    struct image initrd = {.path = m->config.initrd, .fd = m->files.initrd_fd};
+    int r = boot_check_image(&kernel, "kernel", err);
+    if (r == 0 && initrd.fd >= 0)
+        r = boot_check_image(&initrd, "initrd", err);
+    if (r)
+        return r;
+    if (boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err) <
+        0)
+        return error_prefix(err, "kernel '%s'", kernel.path);
+    return machine_boot_read_and_load(m, kernel, initrd, m->config.append, err);
+}
+
 // ---- the first start from an image ----
 
 static int read_boot_files(int fd, struct boot_files *files, struct error *err)
 {
     static const char what[] = "boot files";
-    struct image file = {0}, header = {.size = BOOT_FILES_HEADER_SIZE};
-    int r = boot_check_image(&file, fd, what, "", err);
+    struct image file = {.path = "", .fd = fd};
+    struct image header = {.path = "", .fd = fd, .size = BOOT_FILES_HEADER_SIZE};
+    int r = boot_check_image(&file, what, err);
     if (r == 0 && file.size < header.size)
         r = error_set(err, EINVAL, "it is truncated");
     if (r == 0)
-        r = image_read(&header, fd, 0, what, "", err);
+        r = image_read(&header, what, err);
     if (r == 0)
         r = boot_files_parse(header.bytes, header.size, file.size, files, err);
     image_free(&header);
@@ -190,27 +195,12 @@ static int boot_from_files(struct machine *m, int fd, struct error *err)
     int r = read_boot_files(fd, &files, err);
     if (r < 0)
         return r;
-    struct image kernel = {.size = files.kernel_size}, initrd = {.size = files.initrd_size};
+    struct image kernel = {name, fd, .offset = files.kernel_at, .size = files.kernel_size};
+    struct image initrd = {name, fd, .offset = files.initrd_at, .size = files.initrd_size};
     r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err);
     if (r == 0)
-        r = image_read(&kernel, fd, files.kernel_at, "kernel", name, err);
-    if (r == 0 && initrd.size)
-        r = image_read(&initrd, fd, files.initrd_at, "initrd", name, err);
-    const struct boot_images images = {
-        .kernel = kernel.bytes,
-        .kernel_size = kernel.size,
-        .kernel_name = name,
-        .initrd = initrd.bytes,
-        .initrd_size = initrd.size,
-        .command_line = files.command_line,
-    };
-    if (r == 0)
         r = smbios_tables_write(&m->ram.memory, &smbios, err);
-    if (r == 0)
-        r = machine_boot_load(m, &images, err);
-    image_free(&initrd);
-    image_free(&kernel);
-    return r;
+    return r ? r : machine_boot_read_and_load(m, kernel, initrd, files.command_line, err);
 }
 
 int machine_boot(struct machine *m, struct error *err)
