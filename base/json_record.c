@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/files/replace_file.h"
+#include "base/text/name_list.h"
 
 // Returns JSON's null for a member that is left out, and NULL after a failure.
 static json_t *record_value_of(const struct record_field *field, const void *member)
@@ -49,13 +50,10 @@ static bool record_is_number(const json_t *value, json_int_t limit)
 
 static bool record_read_choice(const char *const *choices, const char *text, int *member)
 {
-    for (int i = 0; text && choices[i]; i++) {
-        if (strcmp(choices[i], text) == 0) {
-            *member = i;
-            return true;
-        }
-    }
-    return false;
+    const int index = name_list_find(choices, text);
+    if (index >= 0)
+        *member = index;
+    return index >= 0;
 }
 
 // Returns false if the value doesn't fit the field.

@@ -1,15 +1,14 @@
 #include "vmm/firmware.h"
 
 #include <stddef.h>
-#include <string.h>
+
+#include "base/text/name_list.h"
 
 const char *const firmware_names[] = {
     [FIRMWARE_NONE] = "none", [FIRMWARE_UEFI] = "uefi", [FIRMWARE_BIOS] = "bios", NULL};
 
 enum firmware firmware_find(const char *name)
 {
-    for (int i = 0; name && firmware_names[i]; i++)
-        if (strcmp(name, firmware_names[i]) == 0)
-            return (enum firmware)i;
-    return FIRMWARE_NONE;
+    const int index = name_list_find(firmware_names, name);
+    return index < 0 ? FIRMWARE_NONE : (enum firmware)index;
 }

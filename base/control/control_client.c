@@ -12,6 +12,7 @@
 #include "base/control/descriptor_message.h"
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
+#include "base/text/name_list.h"
 #include "base/tls/tls_stream.h"
 #include "base/wait_ready.h"
 
@@ -165,11 +166,9 @@ static bool control_method_suits_outdated(const char *method)
         "migrate.status",
         "migrate.cancel",
         "migration.decide",
+        NULL,
     };
-    for (size_t i = 0; i < sizeof(methods) / sizeof(methods[0]); i++)
-        if (strcmp(methods[i], method) == 0)
-            return true;
-    return false;
+    return name_list_find(methods, method) >= 0;
 }
 
 // Only its features tell ferryd from a machine at a local socket.

@@ -1,5 +1,6 @@
 // The values of records, as JSON. The names of fields and of their values are those of the stored
 // format. They stay as they are, so that different versions can share a store.
+#include "base/text/name_list.h"
 #include "cluster/records/records.h"
 
 #include <ctype.h>
@@ -118,14 +119,6 @@ const char *operation_state_name(enum operation_state state)
     return operation_states[state];
 }
 
-static int record_find_choice(const char *const *names, const char *text)
-{
-    for (int i = 0; names[i]; i++)
-        if (strcmp(names[i], text) == 0)
-            return i;
-    return -EINVAL;
-}
-
 const char *balance_mode_name(enum balance_mode mode)
 {
     return balance_modes[mode];
@@ -133,7 +126,7 @@ const char *balance_mode_name(enum balance_mode mode)
 
 int balance_mode_parse(const char *text, enum balance_mode *mode)
 {
-    int found = record_find_choice(balance_modes, text);
+    int found = name_list_find(balance_modes, text);
     if (found >= 0)
         *mode = (enum balance_mode)found;
     return found < 0 ? found : 0;
@@ -141,7 +134,7 @@ int balance_mode_parse(const char *text, enum balance_mode *mode)
 
 int cluster_restart_parse(const char *text, enum cluster_restart *policy)
 {
-    int found = record_find_choice(policies, text);
+    int found = name_list_find(policies, text);
     if (found >= 0)
         *policy = (enum cluster_restart)found;
     return found < 0 ? found : 0;
@@ -684,8 +677,7 @@ static int decode_field(const struct field *field, const json_t *value, void *at
         *(bool *)at = json_is_true(value);
         return 0;
     case FIELD_NAME:
-        found =
-            json_is_string(value) ? record_find_choice(field->names, json_string_value(value)) : -1;
+        found = json_is_string(value) ? name_list_find(field->names, json_string_value(value)) : -1;
         if (found < 0)
             return invalid_field(field, err);
         memcpy(at, &found, sizeof(found));

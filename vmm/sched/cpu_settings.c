@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/name_list.h"
 #include "base/units.h"
 
 enum { CAP_MOST = SCHED_CPUS_LIMIT * 1000 };
@@ -383,13 +384,11 @@ static int backend_from_json(struct cpu_settings *settings, const json_t *value,
     settings->names_removed_backend = text && strcmp(text, "sched") == 0;
     if (settings->names_removed_backend)
         text = cpu_backend_names[CPU_BACKEND_AUTO];
-    for (int i = 0; text && cpu_backend_names[i]; i++) {
-        if (strcmp(text, cpu_backend_names[i]) != 0)
-            continue;
-        settings->backend = (enum cpu_backend)i;
-        return 0;
-    }
-    return error_set(err, EINVAL, "backend: must be auto, none, own, cgroup2 or cgroup1");
+    const int backend = name_list_find(cpu_backend_names, text);
+    if (backend < 0)
+        return error_set(err, EINVAL, "backend: must be auto, none, own, cgroup2 or cgroup1");
+    settings->backend = (enum cpu_backend)backend;
+    return 0;
 }
 
 int cpu_settings_from_json(struct cpu_settings *settings, const json_t *object, struct error *err)

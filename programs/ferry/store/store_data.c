@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/text/name_list.h"
 #include "base/units.h"
 #include "programs/ferry/store/store.h"
 #include "programs/ferry/text/output.h"
@@ -183,24 +184,16 @@ static struct store_bytes json_bytes(const json_t *value)
                                 json_string_length(value)};
 }
 
-static int name_index(const char *name, const char *const *names, int count)
-{
-    for (int i = 0; name && i < count; i++)
-        if (strcmp(names[i], name) == 0)
-            return i;
-    return -1;
-}
-
 // Whether `value` is an object with no other fields than these. A misspelt condition must be an
 // error, not ignored.
-static bool has_only(const json_t *object, const char *const *names, int count)
+static bool has_only(const json_t *object, const char *const *names)
 {
     const char *name;
     json_t *value;
     if (!json_is_object(object))
         return false;
     json_object_foreach ((json_t *)object, name, value) {
-        if (name_index(name, names, count) < 0)
+        if (name_list_find(names, name) < 0)
             return false;
     }
     return true;
@@ -223,14 +216,14 @@ static bool is_list(const json_t *value)
 
 static bool parse_compare(const json_t *object, struct store_compare *compare)
 {
-    static const char *const fields[] = {"key", "target", "is", "to"};
-    static const char *const targets[] = {"version", "create", "mod", "value", "lease"};
-    static const char *const relations[] = {"=", "!=", ">", "<"};
+    static const char *const fields[] = {"key", "target", "is", "to", NULL};
+    static const char *const targets[] = {"version", "create", "mod", "value", "lease", NULL};
+    static const char *const relations[] = {"=", "!=", ">", "<", NULL};
     const json_t *to = json_object_get(object, "to");
-    int target = name_index(json_string_value(json_object_get(object, "target")), targets, 5);
-    int relation = name_index(json_string_value(json_object_get(object, "is")), relations, 4);
+    int target = name_list_find(targets, json_string_value(json_object_get(object, "target")));
+    int relation = name_list_find(relations, json_string_value(json_object_get(object, "is")));
     *compare = (struct store_compare){.key = json_bytes(json_object_get(object, "key"))};
-    if (target < 0 || relation < 0 || !has_only(object, fields, 4) || !compare->key.data)
+    if (target < 0 || relation < 0 || !has_only(object, fields) || !compare->key.data)
         return false;
     compare->target = (enum store_target)target;
     compare->relation = (enum store_relation)relation;
@@ -242,16 +235,15 @@ static bool parse_compare(const json_t *object, struct store_compare *compare)
 
 static bool parse_op(const json_t *object, struct store_op *op)
 {
-    static const char *const puts[] = {"put", "value", "lease"};
-    static const char *const gets[] = {"get", "end", "limit"};
-    static const char *const dels[] = {"del", "end"};
+    static const char *const puts[] = {"put", "value", "lease", NULL};
+    static const char *const gets[] = {"get", "end", "limit", NULL};
+    static const char *const dels[] = {"del", "end", NULL};
     const json_t *put_key = json_object_get(object, "put");
     const json_t *get_key = json_object_get(object, "get");
     const json_t *del_key = json_object_get(object, "del");
     const json_t *end = json_object_get(object, "end");
     *op = (struct store_op){.kind = STORE_PUT, .key = json_bytes(put_key)};
-    if (put_key ? !has_only(object, puts, 3)
-                : !has_only(object, gets, 3) && !has_only(object, dels, 2))
+    if (put_key ? !has_only(object, puts) : !has_only(object, gets) && !has_only(object, dels))
         return false;
     if (end && !json_is_string(end))
         return false;
@@ -284,7 +276,7 @@ static bool parse_ops(const json_t *list, struct store_op *ops, size_t *count)
 
 static bool parse_txn(const json_t *object, struct store_txn_decoded *into)
 {
-    static const char *const fields[] = {"if", "then", "else"};
+    static const char *const fields[] = {"if", "then", "else", NULL};
     const json_t *compares = json_object_get(object, "if");
     struct store_txn *txn = &into->txn;
     size_t i;
@@ -293,7 +285,7 @@ static bool parse_txn(const json_t *object, struct store_txn_decoded *into)
     txn->then = into->ops;
     txn->otherwise = into->ops + STORE_OPS_MAX;
     txn->compare_count = json_array_size(compares);
-    if (txn->compare_count > STORE_OPS_MAX || !is_list(compares) || !has_only(object, fields, 3))
+    if (txn->compare_count > STORE_OPS_MAX || !is_list(compares) || !has_only(object, fields))
         return false;
     json_array_foreach (compares, i, one) {
         if (!parse_compare(one, &into->compares[i]))
