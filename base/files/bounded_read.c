@@ -43,15 +43,10 @@ int bounded_read(int fd, size_t limit, char **text, size_t *length)
         n = bounded_read_at(fd, bytes + used, capacity - used - 1, used);
         used += n > 0 ? (size_t)n : 0;
     }
-    int r = 0;
-    if (n < 0)
-        r = (int)n;
-    else if (used > limit)
-        r = -EFBIG;
-    if (r) {
+    if (n < 0 || used > limit) {
         free(bytes);
         *text = NULL;
-        return r;
+        return n < 0 ? (int)n : -EFBIG;
     }
     bytes[used] = 0;
     *text = bytes;

@@ -130,7 +130,7 @@ bool path_is_reserved(const char *path)
 static bool path_is_private(int directory)
 {
     struct stat here, above = {0};
-    int at = fcntl(directory, F_DUPFD_CLOEXEC, 0);
+    auto_close int at = fcntl(directory, F_DUPFD_CLOEXEC, 0);
     bool found = at < 0, top = false;
     for (int i = 0; i < DEPTH_LIMIT && !found && !top; i++) {
         found = faccessat(at, PRIVATE_MARKER_FILE, F_OK, AT_SYMLINK_NOFOLLOW) == 0;
@@ -140,7 +140,6 @@ static bool path_is_private(int directory)
         close(at);
         at = next;
     }
-    cleanup_close(&at);
     return found || !top;
 }
 

@@ -124,9 +124,9 @@ int firmware_check_installed(enum firmware firmware, struct error *err)
     bool is_bios = firmware == FIRMWARE_BIOS;
     if (firmware == FIRMWARE_NONE && access(firmware_find_file(bios_files), R_OK) == 0)
         return 0;
-    int fd = open_firmware(is_bios ? firmware_find_file(bios_files) : choose_uefi()->code,
-                           is_bios ? "seabios" : "ovmf", err);
-    cleanup_close(&fd);
+    auto_close int fd =
+        open_firmware(is_bios ? firmware_find_file(bios_files) : choose_uefi()->code,
+                      is_bios ? "seabios" : "ovmf", err);
     return fd < 0 ? fd : 0;
 }
 
@@ -273,9 +273,8 @@ int firmware_files_open(const struct machine_config *config, bool lock, int *cod
     if (r == 0)
         r = firmware_uefi_open(config, code_fd, vars_fd, err);
     if (r < 0) {
-        cleanup_close(code_fd);
-        cleanup_close(vars_fd);
-        *code_fd = *vars_fd = -1;
+        descriptor_close(code_fd);
+        descriptor_close(vars_fd);
     }
     return r;
 }

@@ -95,9 +95,8 @@ static int write_number(int dir_fd, const char *file, long long number)
 
 static bool cpu_cgroup_read_file(int dir_fd, const char *file, char *out, size_t size)
 {
-    int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC);
+    auto_close int fd = openat(dir_fd, file, O_RDONLY | O_CLOEXEC);
     ssize_t n = fd < 0 ? -1 : read(fd, out, size - 1);
-    cleanup_close(&fd);
     if (n < 0)
         return false;
     out[n] = 0;
