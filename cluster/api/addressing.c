@@ -116,8 +116,9 @@ static int addressing_admit(struct api_call *call, struct addressing *state,
         json_object_set_new(state->addresses, key, json_string(""));
     int r = network->subnet[0] ? subnet_parse(network->subnet, &subnet, &call->err) : 0;
     if (!r && subnet.prefix)
-        r = wanted ? subnet_check_address(&subnet, wanted, &call->err)
-                   : addressing_choose(state, &subnet, card, others, &call->err);
+        r = wanted ? api_blame_caller(call, subnet_check_address(&subnet, wanted, &call->err))
+                   : api_blame_caller(call,
+                                      addressing_choose(state, &subnet, card, others, &call->err));
     return r ? r : addressing_check_unique(card, others, &call->err);
 }
 

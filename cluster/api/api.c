@@ -350,6 +350,13 @@ int api_check_format(struct api_call *call, uint32_t format, const char *feature
     return 0;
 }
 
+int api_blame_caller(struct api_call *call, int r)
+{
+    if (r)
+        call->err.answer = control_error_code(&call->err);
+    return r;
+}
+
 int api_refuse_host(struct api_call *call, const char *name)
 {
     return error_refuse(&call->err, "not-found", ENOENT,

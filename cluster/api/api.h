@@ -191,6 +191,10 @@ int api_check_caller_is_host(struct api_call *call);
 // Fails if a host in call->view has an older `format` (records.h), and isn't declared dead.
 // `feature` is for the message, such as "backups".
 int api_check_format(struct api_call *call, uint32_t format, const char *feature);
+// If `r` is an error, marks call->err as the caller's to fix, so that tenants see its message. The
+// message must not reveal anything about hosts or other tenants. Returns `r`.
+int api_blame_caller(struct api_call *call, int r);
+#define api_refuse(call, ...) api_blame_caller(call, error_set(&(call)->err, __VA_ARGS__))
 // Fails the call with "there is no host".
 int api_refuse_host(struct api_call *call, const char *name);
 // Finds a machine that the caller sees by its name or UUID. Returns NULL if there is none.

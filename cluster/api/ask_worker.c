@@ -69,5 +69,6 @@ json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request,
     if (!result)
         error_set(&call->err, code > 0 ? code : EIO, "%s",
                   text ? text : "the worker process sent no answer");
+    api_blame_caller(call, json_is_true(json_object_get(answer, "refused")) ? -code : 0);
     return result;
 }

@@ -32,6 +32,22 @@
 
 enum { OPTIONAL = true };
 
+// Parts of `for_tenants` that several methods share.
+#define TENANT_MACHINE                                                                             \
+    "name tenant uuid desired state host epoch reason? waits? leaves verdict verdict_reason? "     \
+    "stuck incarnation since_ms cpus memory restart deadline ha restarts keeps_deleted_disk "      \
+    "queue_position? pending_cleanup "
+#define TENANT_EVENTS                                                                              \
+    "events more event time revision uuid name tenant desired migrate_to stage host epoch "        \
+    "migration target state reason? hosts verdict "
+#define TENANT_NETWORK "name tenant subnet nat encrypted uplink vlan mtu hosts? refusals? awaited? "
+#define TENANT_NIC     "name uuid id network mac ip router open host "
+#define TENANT_OPERATION                                                                           \
+    "id method name uuid state message? percent power_cut begun_ms ended_ms result tenant "        \
+    "operation running "
+#define TENANT_SAMPLES                                                                             \
+    "interval_ms samples time_ms cpu cpu_steal memory_used disk net_received net_sent "
+
 // ---- fields that several methods have ----
 
 #define MACHINE                                                                                    \

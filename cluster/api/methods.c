@@ -11,6 +11,7 @@
 #include "cluster/agent/host_lease.h"
 #include "cluster/api/audit.h"
 #include "cluster/api/tenant_budget.h"
+#include "cluster/api/tenant_view.h"
 
 // Logs changes that are requested from elsewhere.
 static void log_request(const struct api_caller *caller, const char *method, const json_t *params)
@@ -49,14 +50,16 @@ static int api_check_rights(const struct api_caller *caller, const struct api_me
 {
     if (method->role > caller->role) {
         log_info("%s at %s: %s: refused", caller->name, caller->peer_address, method->name);
-        return error_set(err, EPERM,
-                         "%s may not do this (%s): its certificate doesn't allow it, or it must be "
-                         "done on a host",
-                         caller->name, method->name);
+        return error_refuse(
+            err, "not-allowed", EPERM,
+            "%s may not do this (%s): its certificate doesn't allow it, or it must be "
+            "done on a host",
+            caller->name, method->name);
     }
     if (caller->tenant[0] && !method->for_tenants)
-        return error_set(err, EPERM, "%s belongs to the tenant '%s', which may not do this (%s)",
-                         caller->name, caller->tenant, method->name);
+        return error_refuse(err, "not-allowed", EPERM,
+                            "%s belongs to the tenant '%s', which may not do this (%s)",
+                            caller->name, caller->tenant, method->name);
     return 0;
 }
 
@@ -205,6 +208,10 @@ static int call_method(const struct api_caller *caller, const struct api_method_
         explain_confirmations(&call);
     }
     api_call_account(&call, r);
+    if (r && !refused)
+        tenant_view_error(caller->tenant, method->name, &call.err);
+    if (caller->tenant[0])
+        tenant_view_filter(call.result, method->for_tenants);
     if (r) {
         json_decref(call.result);
     } else {
@@ -234,6 +241,7 @@ int api_run_stream(const struct api_caller *caller, const char *method, const ch
     if (!r && open)
         r = open(&call);
     api_call_account(&call, r < 0 ? r : 0);
+    tenant_view_error(caller->tenant, method, &call.err);
     *err = call.err;
     api_call_close(&call);
     return r;

@@ -64,7 +64,7 @@ struct api_method_entry {
     bool slow;                        // it waits for programs or other hosts
     bool reads;                       // read-only, although viewers may not call it
     bool several_steps;               // its change isn't one transaction (audit.h)
-    bool for_tenants;                 // tenants may call it, and see only their own data
+    const char *for_tenants; // the fields that tenants see (tenant_view.h); NULL: no access
     // Another cluster may make this change as a viewer, if its tenant accepts machines from that
     // cluster.
     bool by_agreement;
@@ -249,7 +249,7 @@ api_wait api_event_wait;
 enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest
 enum { API_DEVICE_SECONDS = 60 };  // how long a method waits for a hotplug or unplug
 api_method api_vm_device_add, api_vm_device_remove, api_vm_device_set, api_vm_device_resize;
-api_method api_vm_cpu, api_vm_addresses, api_vm_device_list;
+api_method api_vm_cpu, api_vm_addresses;
 api_method api_vm_snapshot_list, api_vm_snapshot_create, api_vm_snapshot_remove;
 // Calls the machine's own method with the same parameters.
 api_method api_vm_forward;

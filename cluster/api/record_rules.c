@@ -110,10 +110,7 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
             r = error_set(&call->err, EBUSY,
                           "writing to '%s' would destroy a disk of '%s'%s. Use a copy or ',ro', or "
                           "remove the disk from that machine",
-                          path,
-                          api_sees(call, other->machine.tenant) ? other->machine.name
-                                                                : "another machine",
-                          ran ? ", which is based on that file" : "");
+                          path, other->machine.name, ran ? ", which is based on that file" : "");
     }
     api_all_end(call, &own);
     return r;
@@ -212,7 +209,7 @@ static int record_rules_check_description(struct api_call *call, const char *bef
         return error_set(&call->err, EINVAL, "the machine's description can't be read");
     int r = record_rules_check_growth(call, before_text, after_text);
     if (!r && call->caller->tenant[0] && before_text)
-        r = record_rules_check_difference(call, &before, &after);
+        r = api_blame_caller(call, record_rules_check_difference(call, &before, &after));
     if (!r && !record_rules_same_image(&before, &after))
         r = api_image_check_version(call, after.image);
     return r ? r : record_rules_check_links(call, &after.config);

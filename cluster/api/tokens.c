@@ -243,11 +243,11 @@ static int check_request(struct api_call *call, const char *name, const char *te
                          enum api_role role)
 {
     if (name && !name_is_free(name))
-        return error_set(&call->err, EINVAL,
-                         "'%.60s' is not a name for a token: a name has " NAME_RULE, name);
+        return api_refuse(call, EINVAL, "'%.60s' is not a name for a token: a name has " NAME_RULE,
+                          name);
     if (role > call->caller->role)
-        return error_set(&call->err, EPERM, "you can't grant more rights than you have: you are %s",
-                         api_role_name(call->caller->role));
+        return api_refuse(call, EPERM, "you can't grant more rights than you have: you are %s",
+                          api_role_name(call->caller->role));
     return tenant[0] ? api_check_tenant(call, tenant) : 0;
 }
 
@@ -305,8 +305,8 @@ int api_cluster_token_create(struct api_call *call)
     if (!r && creation.count >= TOKENS_LIMIT)
         r = error_set(&call->err, EDQUOT, "there are %d tokens already: revoke some", TOKENS_LIMIT);
     if (!r && tenant[0] && creation.tenant_count >= TOKENS_TENANT_LIMIT)
-        r = error_set(&call->err, EDQUOT, "the tenant has %d tokens already: revoke some",
-                      TOKENS_TENANT_LIMIT);
+        r = api_refuse(call, EDQUOT, "the tenant has %d tokens already: revoke some",
+                       TOKENS_TENANT_LIMIT);
     if (!r && random_bytes(random, sizeof(random)))
         r = error_set(&call->err, EIO, "getrandom() failed");
     if (r)

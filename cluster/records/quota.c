@@ -230,13 +230,13 @@ static int quota_compare(const struct comparison *c, struct error *err)
             return -err->code;
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
-        return error_set(err, EDQUOT,
-                         "the limit of tenant '%s' for %s is %s: its other machines have %s, and "
-                         "this machine needs %s (`ferry cluster tenant show %s`)",
-                         c->tenant, strcmp(key, "cpus") == 0 ? "vCPUs" : key,
-                         format(key, most, texts[0], sizeof(texts[0])),
-                         format(key, others, texts[1], sizeof(texts[1])),
-                         format(key, sum - others, texts[2], sizeof(texts[2])), c->tenant);
+        return error_refuse(err, "quota", EDQUOT,
+                            "the limit of tenant '%s' for %s is %s: its other machines have %s, "
+                            "and this machine needs %s (`ferry cluster tenant show %s`)",
+                            c->tenant, strcmp(key, "cpus") == 0 ? "vCPUs" : key,
+                            format(key, most, texts[0], sizeof(texts[0])),
+                            format(key, others, texts[1], sizeof(texts[1])),
+                            format(key, sum - others, texts[2], sizeof(texts[2])), c->tenant);
     }
     return 0;
 }
@@ -258,10 +258,10 @@ static int quota_check(const struct record_view *view, const char *uuid,
     bool unknown = quota_add_machine(then, after, true, owned || after->desired == DESIRED_RUNNING);
     int r = quota_compare(&comparison, err);
     if (!r && unknown && !was_unknown && json_object_get(limits, "disk"))
-        r = error_set(err, EDQUOT,
-                      "tenant '%s' has a limit for disks, so the size of each disk must be known: "
-                      "give --disk-size, or size= with --disk",
-                      after->tenant);
+        r = error_refuse(err, "quota", EDQUOT,
+                         "tenant '%s' has a limit for disks, so the size of each disk must be "
+                         "known: give --disk-size, or size= with --disk",
+                         after->tenant);
     return r;
 }
 

@@ -3,7 +3,6 @@
 #include "base/text/name_list.h"
 #include "cluster/records/records.h"
 
-#include <ctype.h>
 #include <jansson.h>
 #include <stdlib.h>
 #include <string.h>
@@ -59,35 +58,6 @@ void record_text_fit(char *out, size_t size, const char *text)
     while ((text[tail] & 0xc0) == 0x80)
         tail++;
     snprintf(out, size, "%.*s%s%s", (int)head, text, gap, text + tail);
-}
-
-static bool record_text_marks_name(const char *text, const char *at)
-{
-    const bool is_apostrophe =
-        at > text && isalpha((unsigned char)at[-1]) && isalpha((unsigned char)at[1]);
-    return *at == '/' || *at == '"' || (*at == '\'' && !is_apostrophe);
-}
-
-bool record_text_hide_names(char *text)
-{
-    char *first = NULL, *end = NULL;
-    for (char *at = text; *at; at++) {
-        if (!record_text_marks_name(text, at))
-            continue;
-        first = first ? first : at;
-        end = at + 1;
-    }
-    if (!first)
-        return false;
-    while (first > text && first[-1] != ' ')
-        first--;
-    end += strcspn(end, " ");
-    if (end[-1] == ':')
-        end--;
-    const size_t dots = end - first < 3 ? (size_t)(end - first) : 3;
-    memset(first, '.', dots);
-    memmove(first + dots, end, strlen(end) + 1);
-    return true;
 }
 
 void migration_abort(struct migration_record *migration, const char *reason)

@@ -793,9 +793,6 @@ int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 // because an error often ends with its cause.
 void record_text_fit(char *out, size_t size, const char *text);
 #define RECORD_TEXT_GAP " ... " // stands for the part that record_text_fit() has left out
-// Prepares a host's message for a tenant. Messages put names in quotes, so all from the first word
-// with a quotation mark or a slash to the last one becomes "...". Returns whether there was one.
-bool record_text_hide_names(char *text);
 // Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
 void migration_abort(struct migration_record *migration, const char *reason);
 // Writes a sentence for users about an aborted migration into the `size` bytes of `text`.

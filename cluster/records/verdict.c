@@ -86,17 +86,14 @@ static struct verdict verdict_of_disks(const struct record_view *view,
                             "its disks were only on host '%s', which was reinstalled: restore the "
                             "disks and start the machine, or delete it",
                             holder);
-    struct verdict verdict =
-        verdict_make(VERDICT_STUCK,
-                     "only the lost host '%s' had '%s': %s, or recreate it on another host and run "
-                     "`ferry set %s --host HOST`%s",
-                     holder, tie->name,
-                     needs_backup ? "restore a backup"
-                                  : "remove or replace it with `ferry set` (no backup is needed)",
-                     name, may_adopt ? " or `ferry cluster adopt-storage HOST POOL`" : "");
-    verdict.for_tenants = needs_backup ? "its disks were on a host that was lost: restore a backup"
-                                       : "it depends on a host that was lost: ask an operator";
-    return verdict;
+    return verdict_make(
+        VERDICT_STUCK,
+        "only the lost host '%s' had '%s': %s, or recreate it on another host and run "
+        "`ferry set %s --host HOST`%s",
+        holder, tie->name,
+        needs_backup ? "restore a backup"
+                     : "remove or replace it with `ferry set` (no backup is needed)",
+        name, may_adopt ? " or `ferry cluster adopt-storage HOST POOL`" : "");
 }
 
 static struct verdict verdict_of_protection(const struct record_view *view,
@@ -115,13 +112,10 @@ static struct verdict verdict_of_protection(const struct record_view *view,
     if (!tie || !where.is_lost)
         return (struct verdict){0};
     const struct tie_text text = whereabouts_explain(&where, tie);
-    struct verdict verdict =
-        verdict_make(VERDICT_STUCK,
-                     "it can no longer fail over, because %s: %s. To accept this instead, run "
-                     "`ferry set %s --host %s`",
-                     text.why, text.fix, entry->machine.name, where.holder);
-    verdict.for_tenants = "it can no longer fail over: ask an operator";
-    return verdict;
+    return verdict_make(VERDICT_STUCK,
+                        "it can no longer fail over, because %s: %s. To accept this instead, run "
+                        "`ferry set %s --host %s`",
+                        text.why, text.fix, entry->machine.name, where.holder);
 }
 
 static struct verdict verdict_of_rules(const struct record_view *view,

@@ -18,7 +18,6 @@ enum verdict_kind {
 struct verdict {
     enum verdict_kind kind;
     char reason[VERDICT_REASON_SIZE]; // valid UTF-8; "" if the verdict is fine
-    const char *for_tenants; // a static replacement for a reason that tenants must not see, or NULL
 };
 
 struct verdict verdict_make(enum verdict_kind kind, const char *format, ...)

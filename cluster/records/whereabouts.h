@@ -108,8 +108,7 @@ const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
                                                const struct record_view *view, unsigned purpose,
                                                const char *preferred);
 
-// Why a resource ties its machine, and how to fix that. Both can contain host paths, so show
-// tenants only `why`, after record_text_hide_names().
+// Why a resource ties its machine, and how to fix that. Both can contain host paths.
 struct tie_text {
     char why[RECORD_TEXT_SIZE], fix[VERDICT_REASON_SIZE];
 };

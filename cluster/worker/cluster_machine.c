@@ -122,10 +122,11 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
             const char *name = json_string_value(json_object_get(pool, "name"));
             const char *type = json_string_value(json_object_get(pool, "type"));
             if (name && type && wanted && strcmp(name, wanted) == 0)
-                error_set(err, EINVAL,
-                          "--pool: '%s' has the type '%s', but the disk of a machine from an image "
-                          "needs a directory (other disks can be there: --disk %s:20G)",
-                          name, type, name);
+                error_refuse(
+                    err, "invalid-params", EINVAL,
+                    "--pool: '%s' has the type '%s', but the disk of a machine from an image "
+                    "needs a directory (other disks can be there: --disk %s:20G)",
+                    name, type, name);
             if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))
                 json_array_append_new(names, json_string(name));
@@ -152,10 +153,10 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
     else if (count == 1)
         snprintf(name, NAME_LIMIT + 1, "%s", json_string_value(json_array_get(names, 0)));
     else if (count)
-        error_set(err, EINVAL,
-                  "the cluster has %zu %s pools: choose one for the disk with --pool (`ferry "
-                  "cluster hosts` lists them)",
-                  count, shared ? "shared" : "local");
+        error_refuse(err, "invalid-params", EINVAL,
+                     "the cluster has %zu %s pools: choose one for the disk with --pool (`ferry "
+                     "cluster hosts` lists them)",
+                     count, shared ? "shared" : "local");
     else
         error_set(err, EINVAL,
                   "no host has a pool for the disk: add `host-pool = NAME=/DIRECTORY[,local]` to "
@@ -168,12 +169,13 @@ int cluster_machine_check_pool(const char *pool, struct error *err)
     if (!pool || name_is_valid(pool))
         return 0;
     const char *name = name_is_valid(basename(pool)) ? basename(pool) : "data";
-    return error_set(err, EINVAL,
-                     "cannot use '%s' for --pool, which takes a pool's name. Add `host-pool = "
-                     "%s=%s` to ferryd.conf on each host (append `,local` unless they share the "
-                     "directory), reload ferryd, and pass --pool %s. Remote operators can access "
-                     "all files in a pool",
-                     pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
+    return error_refuse(
+        err, "invalid-params", EINVAL,
+        "cannot use '%s' for --pool, which takes a pool's name. Add `host-pool = "
+        "%s=%s` to ferryd.conf on each host (append `,local` unless they share the "
+        "directory), reload ferryd, and pass --pool %s. Remote operators can access "
+        "all files in a pool",
+        pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 
 int cluster_machine_choose_directory(const struct cluster_machine *machine, char out[PATH_MAX],
@@ -228,6 +230,14 @@ static int describe_seed(struct machine_config *config, struct login_options *lo
 
 // ---- the description ----
 
+// Marks an error as a mistake in the request, so that a tenant can see its message.
+static int cluster_machine_blame_request(int r, struct error *err)
+{
+    if (r)
+        err->answer = "invalid-params";
+    return r;
+}
+
 static int add_files(struct machine_config *config, const char *directory, struct error *err)
 {
     char path[PATH_MAX + 32];
@@ -269,7 +279,8 @@ static int describe_image(struct cluster_machine *machine, json_t **image, struc
     if (!r)
         config->disks[0].cache = machine->options.disk_cache;
     if (!r)
-        r = describe_seed(config, &machine->options.login, &seed, err);
+        r = cluster_machine_blame_request(
+            describe_seed(config, &machine->options.login, &seed, err), err);
     if (r)
         return r;
     *image = cluster_machine_image_json(&version);
@@ -357,14 +368,14 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
         config->memory = machine->image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
     int r = new_machine_publish(options, config, err);
     if (!r)
-        r = login_check(&options->login, NULL, err);
+        r = cluster_machine_blame_request(login_check(&options->login, NULL, err), err);
     if (!r && machine->image)
         r = describe_image(machine, image, err);
     new_machine_set_agent(options, config);
     if (!r)
         r = machine_option_complete_append(config, err);
     if (!r)
-        r = machine_config_check(config, err);
+        r = cluster_machine_blame_request(machine_config_check(config, err), err);
     if (!r)
         r = machine->for_others ? check_paths(config, err)
                                 : cluster_machine_check_files(config, err);

@@ -75,6 +75,8 @@ static int worker_describe(json_t *params, json_t **result, struct error *err)
     }
     if (!r)
         r = worker_add_keys(&machine.options.login.keys, json_object_get(params, "ssh_keys"), err);
+    if (r == -EINVAL)
+        err->answer = "invalid-params";
     if (!r)
         *result = cluster_machine_describe(&machine,
                                            json_string_value(json_object_get(params, "name")), err);
@@ -189,7 +191,9 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
     json_t *result = NULL;
     // NOLINTNEXTLINE(clang-analyzer-core.CallAndMessage): each task has `run` or `ask`
     int r = ask(params, &result, err);
-    json_auto_t *answer = r ? json_pack("{s:i, s:s}", "code", err->code, "text", err->message)
+    const bool is_refused = err->code != EREMOTEIO && error_is(err, "invalid-params");
+    json_auto_t *answer = r ? json_pack("{s:i, s:s, s:b}", "code", err->code, "text", err->message,
+                                        "refused", is_refused)
                             : json_pack("{s:o}", "result", result);
     *err = (struct error){0}; // the error is in the answer
     r = json_file_write(STDOUT_FILENO, answer);

@@ -22,7 +22,7 @@
 //   images    {"images": those of the cluster}. Prints {"result": [{name, title, published,
 //             stored}]}
 //
-// An error is the last line of standard error. Tasks with a result print {"code", "text"}.
+// An error is the last line of stderr. Tasks with a result print {"code", "text", "refused"}.
 #pragma once
 
 #include "cluster/worker/cluster_disk.h"

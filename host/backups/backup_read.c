@@ -86,10 +86,11 @@ json_t *backup_choose(const json_t *list, const char *at, const char *uuid)
 static int backup_refuse_choice(const struct backup_choice *choice, struct error *err)
 {
     const char *joint = backup_is_id(choice->at) ? " with the ID " : " up to ";
-    return error_set(err, ENOENT,
-                     "there is no backup of '%s'%s%s (see `ferry backup ls`). If the machine was "
-                     "renamed, try its previous name",
-                     choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
+    return error_refuse(
+        err, "invalid-params", ENOENT,
+        "there is no backup of '%s'%s%s (see `ferry backup ls`). If the machine was "
+        "renamed, try its previous name",
+        choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
 }
 
 // `namesakes` has the last summary of each UUID.

@@ -323,11 +323,12 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     const char *name = find_name(catalogue, reference);
     const char *similar = name ? NULL : find_similar(catalogue, reference);
     if (!name)
-        return error_set(err, ENOENT,
-                         "there is no image '%s' in the catalogue%s%s%s (ferry image search lists "
-                         "the available images)",
-                         reference, similar ? ": did you mean '" : "", similar ? similar : "",
-                         similar ? "'?" : "");
+        return error_refuse(
+            err, "invalid-params", ENOENT,
+            "there is no image '%s' in the catalogue%s%s%s (ferry image search lists "
+            "the available images)",
+            reference, similar ? ": did you mean '" : "", similar ? similar : "",
+            similar ? "'?" : "");
     const json_t *entry = json_object_get(catalogue->images, name);
     const json_t *firmware = json_object_get(entry, "firmware");
     const char *fixed = json_field_text(entry, "checksum");

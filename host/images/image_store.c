@@ -245,10 +245,10 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
         return error_set(err, EINVAL, "looking up the image '%s': %s", reference,
                          unreadable.message);
     if (!search.found)
-        return error_set(err, ENOENT,
-                         "there is no image '%s' here (ferry image ls lists them, ferry image "
-                         "pull downloads)",
-                         reference);
+        return error_refuse(err, "invalid-params", ENOENT,
+                            "there is no image '%s' here (ferry image ls lists them, ferry image "
+                            "pull downloads)",
+                            reference);
     memcpy(digest, search.digest, IMAGE_DIGEST_SIZE);
     return 0;
 }

@@ -129,6 +129,43 @@ def methods():
     check_new_machines()
 
 
+def canaries():
+    """Calls every method as the tenant "apart", whose machines can't start, migrate or find a host."""
+    def check(what, answer):
+        for configuration in "description", "next":  # has the paths that the operator chose
+            answer.pop(configuration, None)
+        assert not re.search(f"{re.escape(work)}|canary|/secret|No such file|lacks? memory", json.dumps(answer)), (what, answer)
+
+    revision = request("apart", "GET", "/v1/machines/broken")[1]["revision"]
+    paths = request("apart", "GET", "/openapi.json")[1]["paths"]
+    values = {"since_ms": 1, "period": "day", "rows": "wide"}
+    for verb in "get", "patch", "put", "post", "get":  # the second round reads the changes' outcomes
+        for path, name in itertools.product(paths, ("broken", "stranded", "large")):
+            method = paths[path].get(verb, {})
+            if "operationId" not in method or path.endswith(("/stop", "/clone")) or ("{name}" not in path and name != "large"):
+                continue
+            query = {one["name"]: values[one["name"]] for one in method.get("parameters", []) if one.get("name") in values}
+            url = re.sub(r"{\w+}", name, path)
+            for full in {url, f"{url}?{urllib.parse.urlencode(query)}".rstrip("?")}:
+                check(full, request("apart", verb.upper(), full)[1])
+    assert "operator" in request("apart", "GET", "/v1/machines/stranded/migration")[1]["error"]
+
+    for mistake, words in (({"name": "large"}, "there is a machine"), ({"image": "nothing"}, "no image 'nothing'"),
+                           ({"ssh_keys": ["x"]}, "key"), ({"user": "a b"}, "a b"), ({"pool": "a/b"}, "pool's name"),
+                           ({"description": {"cpus": "x"}}, "cpus"), ({"placement": {"typo": 1}}, "typo")):
+        answer = request("apart", "POST", "/v1/machines", truth("/v1/machines") | mistake)[1]
+        assert words in answer["detail"], (mistake, answer)
+
+    with open(f"{work}/apart") as token:
+        server.request("GET", "/v1/events", None, {"Authorization": "Bearer " + token.read().strip(), "Last-Event-ID": str(revision)})
+    for line in server.getresponse():
+        event = json.loads(line[5:]) if line.startswith(b"data:") else {}
+        check("the event stream", event)
+        if event.get("name") == "large" and event.get("reason"):
+            return
+    raise AssertionError("the event stream closed early")
+
+
 def budget():
     """Each change stores the machine's large description again."""
     assert request("greedy", "POST", "/v1/machines", truth("/v1/machines") | {

@@ -68,7 +68,7 @@ check "it gets another card" quiet on 1 vm set apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
 too_large() {
-    refuses "couldn't start again with this change: no host fits$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+    refuses "no host fits, or .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
 }
 check "a tenant doesn't learn what hosts lack for its machine" too_large
 check "its change of a built-in device may store the cards' slots" \
@@ -91,13 +91,29 @@ mkdir "$work/no where" && touch "$work/no where/secret"
 quiet on 1 vm create broken --tenant apart --kernel "$work/no where/secret" --restart never --memory 32M --stopped
 rm "$work/no where/secret"
 says "an operator reads which file a start lacks" 1 "*no where/secret*" on 1 vm start apart/broken --wait
-check "the tenant reads the cause" answers "No such file" tess vm show broken
+check "the tenant sees a fixed text" answers "ask the cluster's operator" tess vm show broken
 tess_reads_reasons() {
     tess vm ls && tess vm ls --format json && tess vm explain broken && tess cluster api event.list since_ms=1 &&
         tess cluster api vm.show name=broken --format json | jq 'del(.description)'
 }
 check "but not the path" eval 'tess_reads_reasons >"$work/reasons" && ! grep secret "$work/reasons"'
-quiet on 1 vm delete apart/reach apart/broken --wait
+check "the operator's events have the path" answers "where/secret" on 1 cluster api event.list since_ms=1
+check "the tenant reads its machine's statistics" quiet tess stats reach
+mkdir "$work/canary" && truncate -s 1M "$work/canary/disk"
+require "a machine runs" quiet on 1 vm create stranded --tenant apart --kernel "$guest" --append test=idle --memory 32M \
+    --disk "$work/canary/disk,ro" --wait
+rm -r "$work/canary" && touch "$work/canary" # the target can't create its copy either
+says "its migration fails on the target" 1 "*canary*" on 1 vm migrate apart/stranded --wait \
+    --to "$(machine_field apart/stranded host | tr 12 21)"
+quiet on 1 vm create large --tenant apart --kernel "$guest" --memory 900G --stopped
+quiet on 1 vm start --no-wait apart/large
+check "another machine fits nowhere" await eval 'machine_field apart/large reason | grep -q lack'
+on 1 cluster token create --role admin --tenant apart --name curious >"$work/apart"
+check "no method or event reveals a host's paths or capacity" hub tests/cluster/lying_tenant.py canaries "$work"
+check "ferryd logs the full error" grep -q "failed for tenant 'apart'.*canary" "$work/log1"
+quiet on 1 cluster token revoke curious
+quiet on 1 vm kill apart/stranded
+quiet on 1 vm delete apart/reach apart/broken apart/stranded apart/large --wait
 quiet on 1 cluster client-revoke tess
 quiet on 1 cluster tenant remove apart
 

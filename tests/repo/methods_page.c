@@ -31,6 +31,10 @@ static const char head[] =
     "a\n"
     "host (`local`). Each may also do what those before it can.\n"
     "\n"
+    "Tenants receive only the fields listed after \"Tenants see\", at any depth. A `*` includes\n"
+    "everything inside a field, and a `?` marks a [masked](../guide/tenants.md#what-tenants-see) "
+    "one.\n"
+    "\n"
     "A value in parentheses is a default. \"`wrong-state` if ...\" means that the method fails "
     "with this\n"
     "error code in that case.\n";
@@ -101,6 +105,14 @@ static void print_method(const struct api_method_entry *method)
     if (method->here_only)
         printf(", without `%s`", method->here_only);
     printf(method->machine ? "\n" : "");
+    if (method->for_tenants) {
+        const int length = (int)strlen(method->for_tenants);
+        if (length)
+            printf("\nTenants see: `%.*s`\n", length - (method->for_tenants[length - 1] == ' '),
+                   method->for_tenants);
+        else
+            printf("\nTenants can call this method.\n");
+    }
     if (method->params) {
         printf("\n| parameter | type | |\n|---|---|---|\n");
         print_fields("", method->params, true);

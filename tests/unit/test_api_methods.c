@@ -2,7 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "cluster/api/methods.h"
+#include "cluster/api/tenant_view.h"
 #include "tests/unit/run_suite.h"
 
 START_TEST(test_parameters)
@@ -239,8 +239,41 @@ START_TEST(test_methods_for_tenants)
         bool found = false;
         for (size_t i = 0; i < sizeof(allowed) / sizeof(allowed[0]); i++)
             found = found || strcmp(allowed[i], method->name) == 0;
-        ck_assert_msg(found == method->for_tenants, "%s", method->name);
+        ck_assert_msg(found == (method->for_tenants != NULL), "%s", method->name);
     }
+}
+END_TEST
+
+// Fields that usually hold a host's own text, and one that a later version might add.
+START_TEST(test_no_method_shows_host_texts_to_tenants)
+{
+    static const char *const keys[] = {"reason",  "verdict_reason", "waits", "error",
+                                       "failure", "problem",        "path",  "untried",
+                                       "why_not", "added_later"};
+    for (const struct api_method_entry *method = api_methods; method->name; method++) {
+        json_auto_t *fields = json_object();
+        for (size_t i = 0; i < sizeof(keys) / sizeof(keys[0]); i++)
+            json_object_set_new(fields, keys[i], json_string("crash canary"));
+        json_auto_t *result = json_deep_copy(fields);
+        json_object_set_new(result, "machines", json_pack("[o]", json_deep_copy(fields)));
+        json_object_set(result, "data", fields);
+        tenant_view_filter(result, method->for_tenants);
+        char *text = json_dumps(result, 0);
+        ck_assert_msg(!strstr(text, "canary"), "%s: %s", method->name, text);
+        free(text);
+
+        struct error errors[] = {{EINVAL, "canary", NULL},
+                                 {EDQUOT, "canary", NULL},
+                                 {EBUSY, "canary", "no-room"},
+                                 {EREMOTEIO, "canary", "not-found"}};
+        for (size_t i = 0; i < sizeof(errors) / sizeof(errors[0]); i++) {
+            tenant_view_error("", method->name, &errors[i]);
+            ck_assert_str_eq(errors[i].message, "canary");
+            tenant_view_error("acme", method->name, &errors[i]);
+            ck_assert_ptr_null(strstr(errors[i].message, "canary"));
+        }
+    }
+    ck_assert_str_eq(tenant_view_text("crash", "failed"), "crash");
 }
 END_TEST
 
@@ -267,6 +300,7 @@ int main(void)
     tcase_add_test(tcase, test_texts);
     tcase_add_test(tcase, test_table);
     tcase_add_test(tcase, test_methods_for_tenants);
+    tcase_add_test(tcase, test_no_method_shows_host_texts_to_tenants);
     tcase_add_test(tcase, test_other_clusters_reach_only_ports_for_migrations);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);

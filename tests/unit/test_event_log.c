@@ -12,7 +12,8 @@ static struct event_log *log_;
 
 static struct logged_event event(const char *tenant, const char *name, const char *text)
 {
-    struct logged_event one = {.text = strdup(text), .length = strlen(text)};
+    struct logged_event one = {.text = strdup(text)};
+    one.tenant_text = tenant[0] ? strdup(text) : NULL;
     snprintf(one.tenant, sizeof(one.tenant), "%s", tenant);
     snprintf(one.name, sizeof(one.name), "%s", name);
     snprintf(one.uuid, sizeof(one.uuid), "uuid-%s", name);

@@ -259,8 +259,8 @@ static const char *backup_job_admit(struct api_call *call, const json_t *options
 {
     const char *keep = json_field_text(options, "keep");
     *entry = api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    if (!*entry || (keep[0] && backup_check_keep(keep, &call->err)) ||
-        time_zone_check(json_field_text(options, "zone"), &call->err) ||
+    if (!*entry || (keep[0] && api_blame_caller(call, backup_check_keep(keep, &call->err))) ||
+        api_blame_caller(call, time_zone_check(json_field_text(options, "zone"), &call->err)) ||
         backup_repository_find(call, json_field_text(options, "location"), repository) ||
         backup_repository_check_machine(call, repository, &(*entry)->machine) ||
         api_snapshots_check_state(*entry, &call->err))
@@ -298,8 +298,8 @@ int api_vm_backup_create(struct api_call *call)
     const struct machine_entry *entry;
     struct record repository;
     if (call->caller->tenant[0] && json_object_get(call->params, "buffer"))
-        return error_set(&call->err, EPERM,
-                         "a tenant can't choose the buffer, which takes space on the host");
+        return api_refuse(call, EPERM,
+                          "a tenant can't choose the buffer, which takes space on the host");
     const char *host = backup_job_admit(call, call->params, &entry, &repository);
     // The first check ends an interrupted job, which would be in the way.
     if (!host || backup_job_read_checked(call, entry->uuid, &record) ||

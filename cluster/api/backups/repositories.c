@@ -197,11 +197,12 @@ int api_backup_schedule_set(struct api_call *call, struct change *change)
                                        json_field_text(call->params, "zone")};
     const char *keep = api_text(call, "keep");
     char name[RECORD_NAME_SIZE];
-    if (backup_times_check(&times, &call->err) || (keep && backup_check_keep(keep, &call->err)) ||
+    if (api_blame_caller(call, backup_times_check(&times, &call->err)) ||
+        (keep && api_blame_caller(call, backup_check_keep(keep, &call->err))) ||
         backup_schedule_locate(call, change, name))
         return -call->err.code;
     if (call->caller->tenant[0] && times.every_ms < BACKUP_HOUR_MS)
-        return error_set(&call->err, EPERM, "a tenant can schedule at most one backup an hour");
+        return api_refuse(call, EPERM, "a tenant can schedule at most one backup an hour");
     struct schedule_record *schedule = &change_put(change, RECORD_SCHEDULE, name)->schedule;
     schedule->every_ms = times.every_ms;
     schedule->offset_ms = times.offset_ms;

@@ -154,8 +154,8 @@ static int restore_decide_known(struct restoring *restoring)
     if (strcmp(name, machine->name) != 0 ||
         strcmp(is_deleted ? entry->tombstone.tenant : entry->machine.tenant, machine->tenant) != 0)
         return restore_is_declared_dead(call)
-                   ? error_set(&call->err, EBUSY,
-                               "the original is '%s' in this cluster: delete it first", name)
+                   ? api_refuse(call, EBUSY,
+                                "the original is '%s' in this cluster: delete it first", name)
                    : 0;
     if (is_deleted)
         return error_refuse(
@@ -164,18 +164,18 @@ static int restore_decide_known(struct restoring *restoring)
     if (restore_may_replace(&call->view, entry)) {
         const struct machine_lineage lineage = restore_lineage_of(entry);
         if (backup_shows_successor(restoring->newest, &lineage) && !restore_is_declared_dead(call))
-            return error_set(&call->err, EBUSY,
-                             "'%s' was restored elsewhere, and has made backups there: restore a "
-                             "copy with --name, or if that machine is gone, say --declare-dead",
-                             name);
+            return api_refuse(call, EBUSY,
+                              "'%s' was restored elsewhere, and has made backups there: restore a "
+                              "copy with --name, or if that machine is gone, say --declare-dead",
+                              name);
         restoring->kind = RESTORE_REPLACES;
         return 0;
     }
     if (backup_judge_disks(&call->view, entry) == DISKS_UNREACHABLE)
-        return error_set(&call->err, EBUSY,
-                         "'%s' may come back with host '%s', and with newer disks: `ferry vm why` "
-                         "has the steps that replace it, and --name restores a copy",
-                         name, entry->owner.holder.host);
+        return api_refuse(call, EBUSY,
+                          "'%s' may come back with host '%s', and with newer disks: `ferry vm why` "
+                          "has the steps that replace it, and --name restores a copy",
+                          name, entry->owner.holder.host);
     return error_refuse(&call->err, "exists", EEXIST,
                         "there is a machine named '%s': restore a copy with --name, or first "
                         "remove the machine with `ferry rm --keep-disks`",
@@ -495,8 +495,8 @@ static int restore_check_space(const struct restoring *restoring, const json_t *
             return 0;
     }
     const char *directory = restore_target_of(copy, file);
-    return error_set(
-        err, ENOSPC,
+    return error_refuse(
+        err, "failed", ENOSPC,
         "cannot restore '%s': no live host has a pool '%.*s' with enough space. Choose "
         "another pool with --pool (see `ferry cluster hosts --wide`), or free up space and retry "
         "in a minute",
@@ -748,13 +748,13 @@ static int restore_fill(struct api_call *call, struct change *change)
         return -call->err.code;
     const bool replaces = restoring->kind == RESTORE_REPLACES;
     if (replaces && call->caller->tenant[0])
-        return error_set(&call->err, EPERM,
-                         "only an operator of the cluster can replace the disks of '%s': delete "
-                         "the machine first, or restore a copy with --name",
-                         machine->name);
+        return api_refuse(call, EPERM,
+                          "only an operator of the cluster can replace the disks of '%s': delete "
+                          "the machine first, or restore a copy with --name",
+                          machine->name);
     if (replaces && json_object_get(call->params, "nets"))
-        return error_set(&call->err, EINVAL, "--net has no effect, because '%s' keeps its settings",
-                         machine->name);
+        return api_refuse(call, EINVAL, "--net has no effect, because '%s' keeps its settings",
+                          machine->name);
     machine->path_policy = path_policy_update(replaces ? &restoring->original->machine : NULL,
                                               machine, api_trust_level(call));
     if (!machine->path_policy)
@@ -784,8 +784,8 @@ static int restore_choose_names(struct restoring *restoring)
     if (!tenant)
         return -call->err.code;
     if (!name_is_free(name))
-        return error_set(&call->err, EINVAL, "'%.60s' is not a machine name: a name has " NAME_RULE,
-                         name);
+        return api_refuse(call, EINVAL, "'%.60s' is not a machine name: a name has " NAME_RULE,
+                          name);
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (!tenant[0] && !api_text(call, "tenant"))
         tenant = known                ? known->machine.tenant
@@ -821,17 +821,18 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     restoring->settings = settings ? settings : json_object_get(restoring->record, "description");
     restoring->image = cluster_description_image_in(settings);
     if (!restoring->record)
-        return error_set(&call->err, EINVAL,
-                         "the backup has a cluster's records, which `ferry cluster restore` takes");
+        return api_refuse(
+            call, EINVAL,
+            "the backup has a cluster's records, which `ferry cluster restore` takes");
     if (guest_hardware_read(&restoring->hardware, json_object_get(restoring->record, "description"),
                             ORIGIN_BACKUP, &call->err))
         return error_prefix(&call->err, "the backup's description");
     if (settings && machine_offer_read(&restoring->claims, settings, ORIGIN_BACKUP, &call->err))
         return error_prefix(&call->err, "the backup's settings");
     if (machine_config_card_count(restoring->asked) > restoring->hardware.card_count)
-        return error_set(&call->err, EINVAL,
-                         "--net: the machine in the backup has only %u network cards",
-                         restoring->hardware.card_count);
+        return api_refuse(call, EINVAL,
+                          "--net: the machine in the backup has only %u network cards",
+                          restoring->hardware.card_count);
     json_auto_t *placement = restore_take_placement(restoring);
     auto_config struct machine_config guest = {0};
     if (guest_hardware_apply(&restoring->hardware, CONFIG_GUEST_SETTINGS, &guest, &call->err) ||
@@ -847,14 +848,14 @@ int api_backup_restore(struct api_call *call)
 {
     if (call->caller->tenant[0] &&
         (restore_is_declared_dead(call) || restore_accepts_settings(call)))
-        return error_set(&call->err, EPERM,
-                         "a tenant can't declare a machine dead or accept settings");
+        return api_refuse(call, EPERM, "a tenant can't declare a machine dead or accept settings");
     if (cluster_machine_check_pool(api_text(call, "pool"), &call->err))
         return -call->err.code;
     json_auto_t *hosts = NULL, *notes = json_array(),
                 *cards = config_members_pick(call->params, CONFIG_NETS);
     auto_config struct machine_config asked = {0};
-    if (machine_config_read(&asked, cards, record_rules_origin(call), &call->err) ||
+    if (api_blame_caller(
+            call, machine_config_read(&asked, cards, record_rules_origin(call), &call->err)) ||
         api_read_hosts(call) || api_step(call, "cluster.hosts", json_object(), &hosts))
         return -call->err.code;
     struct restoring restoring = {

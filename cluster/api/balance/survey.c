@@ -121,11 +121,6 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
     bool has_option = false;
     for (const struct api_field *param = call->method->params; param->name; param++)
         has_option |= strcmp(param->name, "use_room") == 0;
-    if (call->caller->tenant[0]) // the reason would reveal hosts and other tenants' machines
-        return error_refuse(&call->err, "no-room", EBUSY,
-                            "'%s' would use up the room that the cluster keeps for a failure: ask "
-                            "an operator of the cluster",
-                            name);
     return error_refuse(
         &call->err, "no-room", EBUSY,
         "'%s' would use up the room that the cluster keeps for a failure: %s. Add a "
@@ -404,13 +399,8 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
     if (survey_store_needs(store, fate.host))
         strcpy(fate.reason, "the cluster would lose its majority. Add another voter or a witness");
     json_t *violations = json_array();
-    const struct resource *tie = NULL;
-    if (call->caller->tenant[0]) { // tenants must not learn about host paths and other machines
-        record_text_hide_names(fate.reason);
-    } else {
-        tie = whereabouts_tie(&where, RESOURCES_ALL);
-        placement_visit_violations(survey.placement, fate.name, survey_add_violation, violations);
-    }
+    const struct resource *tie = whereabouts_tie(&where, RESOURCES_ALL);
+    placement_visit_violations(survey.placement, fate.name, survey_add_violation, violations);
     json_object_set_new(call->result, "violations", violations);
     json_object_set_new(call->result, "protected", json_boolean(!fate.reason[0]));
     json_object_set_new(call->result, "protection", survey_describe_fate(&fate, &where, tie));

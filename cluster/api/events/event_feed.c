@@ -10,6 +10,7 @@
 #include "base/background.h"
 #include "base/clock.h"
 #include "cluster/api/events/events.h"
+#include "cluster/api/tenant_view.h"
 
 enum { RETRY_MS = 200 };
 
@@ -108,11 +109,14 @@ static int event_feed_add_event(struct event_feed *feed, struct events *events,
     *logged = (struct logged_event){.text = json_dumps(event, JSON_COMPACT)};
     if (!logged->text)
         return -ENOMEM;
-    logged->length = strlen(logged->text);
     if (machine) {
         memcpy(logged->uuid, machine->uuid, sizeof(logged->uuid));
         record_name_of(machine->tenant, machine->name, logged->name);
         memcpy(logged->tenant, machine->tenant, sizeof(logged->tenant));
+    }
+    if (logged->tenant[0]) {
+        tenant_view_filter(event, api_find_method("event.list")->for_tenants);
+        logged->tenant_text = json_dumps(event, JSON_COMPACT);
     }
     events->count++;
     return 0;
@@ -131,8 +135,7 @@ static int flush_events(struct event_feed *feed, struct events *events)
 
 static void free_events(struct events *events)
 {
-    for (size_t i = 0; i < events->count; i++)
-        free(events->list[i].text);
+    event_log_free_texts(events->list, events->count);
     free(events->list);
 }
 

@@ -27,7 +27,8 @@ struct event_log {
 
 static bool event_filter_sees(const struct event_filter *filter, const struct logged_event *event)
 {
-    return (!filter->tenant[0] || strcmp(filter->tenant, event->tenant) == 0) &&
+    return (!filter->tenant[0] ||
+            (event->tenant_text && strcmp(filter->tenant, event->tenant) == 0)) &&
            (!filter->name[0] || strcmp(filter->name, event->name) == 0 ||
             strcmp(filter->uuid, event->uuid) == 0);
 }
@@ -42,10 +43,12 @@ struct event_log *event_log_create(void)
     return log;
 }
 
-static void event_log_free_texts(const struct logged_event *events, size_t count)
+void event_log_free_texts(const struct logged_event *events, size_t count)
 {
-    for (size_t i = 0; i < count; i++)
+    for (size_t i = 0; i < count; i++) {
         free(events[i].text);
+        free(events[i].tenant_text);
+    }
 }
 
 static void drop_oldest(struct event_log *log)
@@ -103,7 +106,7 @@ static struct revision *make_revision(uint64_t number, const struct logged_event
     memcpy(revision->events, events, count * sizeof(*events));
     revision->bytes = sizeof(*revision) + count * sizeof(*events);
     for (size_t i = 0; i < count; i++)
-        revision->bytes += events[i].length + 1;
+        revision->bytes += strlen(events[i].text) + 1 + strlen(events[i].tenant_text ?: "");
     return revision;
 }
 
@@ -181,7 +184,8 @@ static void put_revision(struct text *text, const struct revision *revision,
         if (!event_filter_sees(filter, event))
             continue;
         event_log_put(text, any ? "\ndata: " : "data: ", any ? 7 : 6);
-        event_log_put(text, event->text, event->length);
+        const char *json = filter->tenant[0] ? event->tenant_text : event->text;
+        event_log_put(text, json, strlen(json));
         event_log_put(text, "\n", 1);
         any = true;
     }

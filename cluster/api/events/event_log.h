@@ -23,7 +23,7 @@ struct logged_event {
     char uuid[UUID_TEXT_SIZE];   // the UUID of the event's machine, or ""
     char name[RECORD_NAME_SIZE]; // the machine's full name, "acme/web"; or ""
     char *text;                  // JSON on one line; owned by the log
-    size_t length;
+    char *tenant_text;           // the version that `tenant` sees, or NULL; owned by the log
 };
 
 struct event_filter {
@@ -38,6 +38,9 @@ struct event_cursor {
 };
 
 struct event_log;
+
+// Frees the texts of events that weren't added to a log.
+void event_log_free_texts(const struct logged_event *events, size_t count);
 // Returns NULL if out of memory. A new log isn't ready: clients wait for event_log_reset().
 struct event_log *event_log_create(void);
 void event_log_free(struct event_log *log);

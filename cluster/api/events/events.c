@@ -78,15 +78,13 @@ static json_t *events_describe_verdict(const struct verdict_record *record)
     return event;
 }
 
-static json_t *events_describe_state(struct state_record state, const char *tenant)
+static json_t *events_describe_state(const struct state_record *state)
 {
-    if (tenant[0])
-        record_text_hide_names(state.reason);
-    return json_pack("{s:s, s:s, s:s, s:s}", "event", "state", "state", state.state, "host",
-                     state.host, "reason", state.reason);
+    return json_pack("{s:s, s:s, s:s, s:s}", "event", "state", "state", state->state, "host",
+                     state->host, "reason", state->reason);
 }
 
-static json_t *events_describe(const struct record_change *change, const char *tenant)
+static json_t *events_describe(const struct record_change *change)
 {
     const union record_value *value = &change->record->value;
     bool gone = change->gone;
@@ -102,7 +100,7 @@ static json_t *events_describe(const struct record_change *change, const char *t
     case RECORD_OWNER:
         return gone ? NULL : describe_owner(&value->owner);
     case RECORD_STATE:
-        return gone ? NULL : events_describe_state(value->state, tenant);
+        return gone ? NULL : events_describe_state(&value->state);
     case RECORD_TOMBSTONE:
         return gone ? json_pack("{s:s}", "event", "cleaned-up")
                     : describe_tombstone(&value->tombstone);
@@ -139,7 +137,7 @@ json_t *event_describe(const struct record_change *change, const char *name, con
     const bool is_machine =
         !is_of_host(kind) &&
         (kind != RECORD_VERDICT || strcmp(change->record->value.verdict.kind, "machine") == 0);
-    json_t *event = events_describe(change, tenant);
+    json_t *event = events_describe(change);
     if (!event)
         return NULL;
     json_object_set_new(event, "time", format_time(change->written_ms));

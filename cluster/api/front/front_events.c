@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/wait_ready.h"
 #include "cluster/api/front/front_internal.h"
+#include "cluster/api/tenant_view.h"
 
 enum {
     PIECE_BYTES = 16 * 1024,
@@ -47,12 +48,14 @@ static int front_events_await_log(struct front *front, uint64_t *oldest, uint64_
 
 // Checks a revision beyond the log's end against the store. It may be valid, because this host can
 // lag behind the host where the client saw it.
-static int front_events_check_future(struct front *front, uint64_t after, struct error *err)
+static int front_events_check_future(struct front_request *request, uint64_t after,
+                                     struct error *err)
 {
-    struct record_client records = front->feed.records;
+    struct record_client records = request->front->feed.records;
     uint64_t revision;
     int r = record_client_revision(&records, &revision, err);
     record_client_close(&records);
+    tenant_view_error(request->caller.tenant, "event.list", err);
     if (!r && after > revision)
         r = error_set(err, EINVAL, "the store has no revision %" PRIu64 " yet: it is at %" PRIu64,
                       after, revision);
@@ -75,7 +78,7 @@ int front_events_begin(struct front_request *request)
                             "its revision. The oldest available revision is %" PRIu64,
                             after, oldest);
     byte_writer_u64(&request->answer, after);
-    return after > newest ? front_events_check_future(request->front, after, err) : 0;
+    return after > newest ? front_events_check_future(request, after, err) : 0;
 }
 
 int front_events_read(struct front_request *request)

@@ -224,7 +224,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     auto_copy_plan struct copy_plan plan = {0};
     const bool starts = !json_is_false(json_object_get(call->params, "start"));
     if (!starts && !json_is_true(json_object_get(call->params, "disks_only")))
-        return error_set(&call->err, EINVAL, "clones that don't start need \"disks_only\"");
+        return api_refuse(call, EINVAL, "clones that don't start need \"disks_only\"");
     struct machine_record machine = {.desired = starts ? DESIRED_RUNNING : DESIRED_STOPPED,
                                      .restart = original->restart,
                                      .no_ha = original->no_ha,
@@ -280,8 +280,8 @@ static int api_clone_choose_name(struct cloning *cloning, char name[RECORD_NAME_
         if (api_clone_has_numbers(call))
             snprintf(name, RECORD_NAME_SIZE, "%s-%u", stem, ++cloning->number);
         if (!name_is_free(name))
-            return error_set(&call->err, EINVAL,
-                             "'%s' is not a machine name: a name has " NAME_RULE, name);
+            return api_refuse(call, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
+                              name);
         record_name_of(cloning->original.tenant, name, full);
         struct record record;
         int r = record_client_get(&call->records, RECORD_NAME, full, &record, &call->err);
@@ -328,13 +328,13 @@ static int api_clone_admit(struct cloning *cloning)
     if (cluster_description_parse(&cloning->description, cloning->original.description,
                                   &call->err) ||
         copy_plan_describe_original(&cloning->descriptions, &cloning->original, &call->err) ||
-        clone_identity_check(&cloning->descriptions.now, &call->err) ||
-        clone_identity_check(&cloning->descriptions.next, &call->err) ||
+        api_blame_caller(call, clone_identity_check(&cloning->descriptions.now, &call->err)) ||
+        api_blame_caller(call, clone_identity_check(&cloning->descriptions.next, &call->err)) ||
         api_clone_choose_name(cloning, name))
         return -call->err.code;
     if (cloning->descriptions.now.vsock.socket || cloning->descriptions.next.vsock.socket)
-        return error_set(
-            &call->err, ENOTSUP,
+        return api_refuse(
+            call, ENOTSUP,
             "a cluster can't clone a machine with vsock, whose socket only one machine can use");
     cloning->number -= cloning->number > 0;
     return api_clone_check_quota(cloning);

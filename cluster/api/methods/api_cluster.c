@@ -244,22 +244,6 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
     }
 }
 
-// Returns only what a tenant needs to know about a host: nothing about its hardware or its other
-// users.
-static json_t *host_for_tenants(const struct host_entry *host)
-{
-    json_auto_t *facts = networks_facts_of(host);
-    json_t *pools = json_array(), *pool;
-    size_t i;
-    json_array_foreach (json_object_get(facts, "pools"), i, pool)
-        json_array_append_new(pools,
-                              json_pack("{s:O, s:O, s:O*}", "name", json_object_get(pool, "name"),
-                                        "shared", json_object_get(pool, "shared"), "type",
-                                        json_object_get(pool, "type")));
-    return json_pack("{s:s, s:s, s:o}", "name", host->name, "state", host_state(host), "pools",
-                     pools);
-}
-
 int api_cluster_hosts(struct api_call *call)
 {
     json_t *members = api_store_json(call, REQUEST_MEMBERS), *list;
@@ -276,9 +260,7 @@ int api_cluster_hosts(struct api_call *call)
     for (size_t i = 0; !r && i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         const struct verdict verdict = verdict_of_host(&call->view, host, members);
-        json_array_append_new(list, call->caller->tenant[0]
-                                        ? host_for_tenants(host)
-                                        : host_json(host, &sums[i], roles, &verdict));
+        json_array_append_new(list, host_json(host, &sums[i], roles, &verdict));
     }
     if (!r && !call->caller->tenant[0])
         add_witnesses(list, &call->view, members);

@@ -10,7 +10,7 @@ static int check_host(struct api_call *call, const char *name)
 {
     struct record record;
     if (!name_is_valid(name))
-        return error_set(&call->err, EINVAL, "'%s' is not the name of a host", name);
+        return api_refuse(call, EINVAL, "'%s' is not the name of a host", name);
     // A host has this record as soon as it has joined.
     int r = record_client_get(&call->records, RECORD_HOST_STATUS, name, &record, &call->err);
     if (r)
@@ -31,8 +31,8 @@ static int api_create_read_request(struct api_call *call,
     const char *name = api_text(call, "name"), *host = api_text(call, "host");
     const char *restart = api_text(call, "restart");
     if (!(description->given & CONFIG_CPUS) || !(description->given & CONFIG_MEMORY))
-        return error_set(&call->err, EINVAL,
-                         "\"description\" must have \"cpus\" and \"memory\" as numbers");
+        return api_refuse(call, EINVAL,
+                          "\"description\" must have \"cpus\" and \"memory\" as numbers");
     *machine = (struct machine_record){
         .restart = CLUSTER_RESTART_ON_FAILURE,
         .desired = json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED
@@ -41,7 +41,7 @@ static int api_create_read_request(struct api_call *call,
         .cpus = description->config.cpus,
         .memory = description->config.memory,
     };
-    int r = constraints_check(placement, &description->config, &call->err);
+    int r = api_blame_caller(call, constraints_check(placement, &description->config, &call->err));
     if (r)
         return r;
     if (restart)
@@ -65,14 +65,16 @@ static int check_tenant_request(struct api_call *call)
     if (!call->caller->tenant[0])
         return 0;
     if (constraints_need_operator(placement))
-        return error_set(&call->err, EPERM,
-                         "a tenant can't raise a machine's priority, or exclude it from balancing: "
-                         "ask an operator of the cluster");
+        return api_refuse(
+            call, EPERM,
+            "a tenant can't raise a machine's priority, or exclude it from balancing: "
+            "ask an operator of the cluster");
     if (api_text(call, "image"))
-        return config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
-                                   &call->err);
-    return error_set(&call->err, EPERM,
-                     "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
+        return api_blame_caller(
+            call, config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
+                                      &call->err));
+    return api_refuse(call, EPERM,
+                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
 }
 
 // Describes the machine: as the client does, or from the image that it names.
@@ -84,17 +86,15 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     json_auto_t *described = NULL;
     int r = 0;
     if (!name_is_free(name))
-        r = error_set(&call->err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
-                      name);
+        r = api_refuse(call, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
     else if (api_text(call, "image"))
         r = api_image_describe(call, &described);
     else
         described = json_incref(json_object_get(call->params, "description"));
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
-            r = error_set(&call->err, EINVAL, "\"%s\" is for machines from an \"image\"",
-                          for_images[i]);
-    if (!r && cluster_description_read(&description, described, &call->err))
+            r = api_refuse(call, EINVAL, "\"%s\" is for machines from an \"image\"", for_images[i]);
+    if (!r && api_blame_caller(call, cluster_description_read(&description, described, &call->err)))
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
         r = api_cpu_model_resolve(call, &description);

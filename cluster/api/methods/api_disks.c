@@ -142,17 +142,16 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
         if (!other->machine.mod || other->tombstone.mod || strcmp(other->uuid, entry->uuid) == 0)
             continue;
         if (api_disks_is_unstarted_clone(other, directory))
-            r = error_set(&call->err, EBUSY,
-                          "the clone '%s' gets its disks from '%s' at its first start: start the "
-                          "clone once, or delete it",
-                          other->machine.name, entry->machine.name);
+            r = api_refuse(call, EBUSY,
+                           "the clone '%s' gets its disks from '%s' at its first start: start the "
+                           "clone once, or delete it",
+                           other->machine.name, entry->machine.name);
         else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
             r = error_set(
                 &call->err, EBUSY,
                 "'%s' needs a disk that would be deleted with '%s': remove it from one of "
                 "the machines, or use --keep-disks",
-                api_sees(call, other->machine.tenant) ? other->machine.name : "another machine",
-                entry->machine.name);
+                other->machine.name, entry->machine.name);
     }
     api_all_end(call, &own);
     return r;

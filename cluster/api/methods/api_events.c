@@ -108,8 +108,6 @@ static int api_events_add_event(struct history *history, bool gone,
                                          .written_ms = history->now_ms};
     const char *name, *tenant;
     find_names(history, &record, &name, &tenant);
-    if (!tenant[0]) // a tenant sees only its own machines, also among the deleted ones
-        tenant = history->call->caller->tenant;
     json_t *event =
         is_seen(history, &record, kv->mod_revision) ? event_describe(&change, name, tenant) : NULL;
     int r = event && json_array_append_new(history->events, event) ? -ENOMEM : 0;

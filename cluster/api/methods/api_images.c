@@ -57,7 +57,7 @@ static int api_images_check_tenant(struct api_call *call, const json_t *images)
         strspn(reference, HEX_DIGITS) != length ||
         strcmp(json_field_text(image, "name"), reference) == 0)
         return 0;
-    return error_set(&call->err, EPERM, "a tenant can only use images that have a name");
+    return api_refuse(call, EPERM, "a tenant can only use images that have a name");
 }
 
 int api_image_describe(struct api_call *call, json_t **description)

@@ -54,7 +54,7 @@ static bool inbound_is_of_caller(const struct api_call *call, const struct machi
 
 static int inbound_refuse(struct api_call *call, const char *what)
 {
-    return error_set(&call->err, EPERM, "a machine from another cluster can't have %s", what);
+    return api_refuse(call, EPERM, "a machine from another cluster can't have %s", what);
 }
 
 // The files are named like those of a machine from an image, so that deleting the machine removes
@@ -135,8 +135,9 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
     auto_free char *pool = quota_text(&call->view, machine->tenant, QUOTA_ACCEPT_POOL);
     char directory[2 * NAME_LIMIT + 16];
     uint32_t number;
-    if (machine_offer_read(&offer, json_object_get(call->params, "description"), ORIGIN_PEER,
-                           &call->err) ||
+    if (api_blame_caller(call,
+                         machine_offer_read(&offer, json_object_get(call->params, "description"),
+                                            ORIGIN_PEER, &call->err)) ||
         cluster_description_read(&description, NULL, &call->err))
         return -call->err.code;
     if (offer.hardware.vsock_cid || offer.has_shares)
@@ -190,8 +191,8 @@ static int inbound_choose_host(struct api_call *call, const char *uuid, char hos
     placement_destroy(placement);
     return host[0]
                ? 0
-               : error_set(&call->err, EBUSY,
-                           "no host there has enough CPUs, memory and pool space for the machine");
+               : api_refuse(call, EBUSY,
+                            "no host there has enough CPUs, memory and pool space for the machine");
 }
 
 // Handles an offer for a UUID that this cluster already has records of.
@@ -244,10 +245,10 @@ static int inbound_fill_offer(struct api_call *call, struct change *change)
     json_decref(call->result);
     call->result = NULL;
     if (!inbound_is_agreed(call) || !inbound_name_caller(call, from))
-        return error_set(&call->err, EPERM,
-                         "no agreement: the cluster accepts no machines from %s (there: `ferry "
-                         "cluster tenant set --accept-from`)",
-                         call->caller->name[0] ? call->caller->name : "a local user");
+        return api_refuse(call, EPERM,
+                          "no agreement: the cluster accepts no machines from %s (there: `ferry "
+                          "cluster tenant set --accept-from`)",
+                          call->caller->name[0] ? call->caller->name : "a local user");
     if (entry)
         return inbound_fill_repetition(call, entry, change);
     if (api_search_machine(call, machine->name))
@@ -281,7 +282,7 @@ int api_inbound_offer(struct api_call *call)
     struct uuid ticket;
     if (!name_is_free(api_text(call, "name")) || !inbound_is_uuid(api_text(call, "uuid")) ||
         !inbound_is_uuid(api_text(call, "migration")))
-        return error_set(&call->err, EINVAL, "the name, the UUID or the migration's ID is invalid");
+        return api_refuse(call, EINVAL, "the name, the UUID or the migration's ID is invalid");
     if (uuid_generate_random(&ticket))
         return error_set(&call->err, EIO, "getrandom() failed");
     uuid_format(&ticket, machine.ticket);
@@ -369,8 +370,7 @@ int api_inbound_withdraw(struct api_call *call, struct change *change)
         return -call->err.code;
     if (!inbound_is_of_caller(call, entry) ||
         strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0)
-        return error_set(&call->err, EPERM, "'%s' isn't offered by this migration",
-                         entry->machine.name);
+        return api_refuse(call, EPERM, "'%s' isn't offered by this migration", entry->machine.name);
     if (entry->tombstone.mod)
         return 1;
     change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);

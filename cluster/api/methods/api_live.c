@@ -55,21 +55,6 @@ int api_vm_forward(struct api_call *call)
     return call_machine(call, call->method->machine, params);
 }
 
-int api_vm_device_list(struct api_call *call)
-{
-    const int r = api_vm_forward(call);
-    json_t *device;
-    size_t i;
-    if (r || !call->caller->tenant[0])
-        return r;
-    json_array_foreach (json_object_get(call->result, "devices"), i, device) {
-        json_object_clear(json_object_get(device, "disk"));
-        json_object_clear(json_object_get(device, "net"));
-        json_object_del(device, "reason");
-    }
-    return 0;
-}
-
 // Changes the running machine first, because it validates the settings. Then stores them in the
 // record, so that they survive migrations and restarts.
 int api_vm_cpu(struct api_call *call)
@@ -106,8 +91,8 @@ int api_vm_addresses(struct api_call *call)
     json_t *addresses = agent_client_addresses(agent, AGENT_MS, &call->err);
     agent_client_close(agent);
     if (!addresses) // keep the guest's untrusted answer out of messages
-        return error_set(&call->err, EBUSY, "the guest agent of '%s' doesn't report addresses",
-                         api_find_machine(call)->machine.name);
+        return api_refuse(call, EBUSY, "the guest agent of '%s' doesn't report addresses",
+                          api_find_machine(call)->machine.name);
     call->result = json_pack("{s:o}", "addresses", addresses);
     return 0;
 }
@@ -176,8 +161,8 @@ int api_vm_log(struct api_call *call)
     if (!entry)
         return -call->err.code;
     if (vmm && call->caller->tenant[0])
-        return error_set(&call->err, EPERM,
-                         "tenants can't read this log, because it contains details of the host");
+        return api_refuse(call, EPERM,
+                          "tenants can't read this log, because it contains details of the host");
     int fd = reach_logs(call, entry,
                         json_pack("{s:s+, s:I}", "what", previous ? "previous-" : "",
                                   vmm ? "vmm-log" : "log", "tail",

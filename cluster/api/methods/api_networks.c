@@ -31,7 +31,7 @@ static json_t *api_network_machines(const struct api_call *call, const char *nam
 static json_t *api_network_verdicts(const struct api_call *call)
 {
     json_t *all = json_object();
-    for (size_t i = 0; i < call->view.host_count && !call->caller->tenant[0]; i++) {
+    for (size_t i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         json_auto_t *facts = networks_facts_of(host);
         json_t *verdicts = json_object_get(facts, "cluster_nets");

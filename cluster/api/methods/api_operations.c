@@ -27,7 +27,7 @@ int api_operation_begin(struct api_call *call)
     const char *request = api_text(call, "request");
     struct uuid uuid;
     if (request && strchr(request, '/'))
-        return error_set(&call->err, EINVAL, "\"request\" must not contain a slash");
+        return api_refuse(call, EINVAL, "\"request\" must not contain a slash");
     if (request) {
         snprintf(call->id, sizeof(call->id), "%s", request);
     } else if (call->method->operation) {
@@ -358,12 +358,12 @@ int api_operation_cancel(struct api_call *call)
         return r;
     const struct operation_record *operation = &record.value.operation;
     if (status.state != OPERATION_RUNNING)
-        r = error_set(&call->err, EBUSY, "the operation has ended: it is %s",
-                      operation_state_name(status.state));
+        r = api_refuse(call, EBUSY, "the operation has ended: it is %s",
+                       operation_state_name(status.state));
     else if (opposite_of(operation->method))
         r = call_opposite(call, operation);
     else
-        r = error_set(&call->err, EBUSY, "%s can't be cancelled", operation->method);
+        r = api_refuse(call, EBUSY, "%s can't be cancelled", operation->method);
     record_free(RECORD_OPERATION, &record.value);
     return r;
 }

@@ -20,7 +20,7 @@ static const struct machine_entry *api_power_find(struct api_call *call)
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry || !entry->tombstone.mod)
         return entry;
-    error_set(&call->err, EBUSY, "the machine is being deleted");
+    api_refuse(call, EBUSY, "the machine is being deleted");
     return NULL;
 }
 
@@ -34,10 +34,10 @@ static int api_power_force_start(struct api_call *call, const struct machine_ent
     const bool is_stopped =
         entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
     if (force && call->caller->tenant[0])
-        return error_set(&call->err, EPERM, "only an operator of the cluster can force a start");
+        return api_refuse(call, EPERM, "only an operator of the cluster can force a start");
     if (force && !is_stopped)
-        return error_set(&call->err, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
-                         entry->machine.name, entry->machine.name);
+        return api_refuse(call, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
+                          entry->machine.name, entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
         return 0;
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
@@ -56,8 +56,8 @@ int api_vm_start(struct api_call *call, struct change *change)
     // Such a restore ends with a stop, which would undo this start.
     if (entry->machine.desired == DESIRED_RUNNING &&
         entry->machine.restore_mode == RESTORE_AND_STOP)
-        return error_set(&call->err, EBUSY, "'%s' is being restored: try again afterwards",
-                         entry->machine.name);
+        return api_refuse(call, EBUSY, "'%s' is being restored: try again afterwards",
+                          entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING)
         return 1;
     machine_record_set_desired(api_vm_edit(entry, change), DESIRED_RUNNING);
@@ -128,15 +128,15 @@ static int api_power_refuse_state(struct api_call *call, const struct machine_en
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     if (owner->offline || migration_is_under_way(owner) || host_is_cluster(owner->host))
-        return error_set(&call->err, EBUSY,
-                         "'%s' is migrating: wait for the migration to finish, or cancel it",
-                         machine->name);
+        return api_refuse(call, EBUSY,
+                          "'%s' is migrating: wait for the migration to finish, or cancel it",
+                          machine->name);
     if (plan->file && owner->stage != OWNER_NONE)
         return error_set(&call->err, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
                          machine->name, machine->name);
     if (!plan->snapshot && !plan->file && (machine->end.snapshot[0] || machine->restore[0]))
-        return error_set(&call->err, EBUSY, "'%s' is being restored: try again afterwards",
-                         machine->name);
+        return api_refuse(call, EBUSY, "'%s' is being restored: try again afterwards",
+                          machine->name);
     return 0;
 }
 
@@ -221,10 +221,10 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
                                .needs_answer = !json_field_flag(call->params, "no_trial")};
     if (api_restart_try(call, &restarted, &plan->trial))
         return -call->err.code;
-    if (plan->trial.obstacle.code)
-        return error_set(&call->err, EBUSY,
-                         "'%s' is left as it is, because it couldn't start again: %s",
-                         entry->machine.name, plan->trial.obstacle.message);
+    if (plan->trial.obstacle.code) // tenants see the message only if they may see the obstacle
+        return error_refuse(&call->err, plan->trial.obstacle.answer ? "wrong-state" : NULL, EBUSY,
+                            "'%s' is left as it is, because it couldn't start again: %s",
+                            entry->machine.name, plan->trial.obstacle.message);
     return 0;
 }
 

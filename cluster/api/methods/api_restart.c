@@ -8,6 +8,7 @@
 #include "base/json_fields.h"
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/reach.h"
+#include "cluster/api/tenant_view.h"
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/machine_counts.h"
@@ -216,11 +217,6 @@ int api_restart_try(struct api_call *call, const struct machine_entry *entry,
     const int r = restart_find_obstacle(call, entry, trial);
     if (r)
         return r;
-    // Other details than a tenant's own limits would reveal resources and paths.
-    if (trial->obstacle.code && trial->obstacle.code != EDQUOT && call->caller->tenant[0])
-        error_set(&trial->obstacle, EBUSY, "no host fits: ask an operator");
-    if (trial->untried[0] && call->caller->tenant[0])
-        snprintf(trial->untried, sizeof(trial->untried), "a part of the start, or all of it");
     call->err = (struct error){0};
     return 0;
 }
@@ -235,6 +231,7 @@ int api_vm_check_restart(struct api_call *call)
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
     if (!entry || api_restart_try(call, entry, &trial))
         return -call->err.code;
+    tenant_view_error(call->caller->tenant, call->method->name, &trial.obstacle);
     call->result =
         json_pack("{s:s, s:s}", "obstacle", trial.obstacle.message, "untried", trial.untried);
     return 0;

@@ -88,14 +88,14 @@ static int check_now(struct api_call *call, const struct machine_entry *entry,
     machine_slots_assign(&wanted);
     machine_slots_assign(&next.config);
     if (!may_become(&before.config, &wanted, &next.config, &devices) || !has_same_image)
-        return error_set(
-            &call->err, EINVAL,
+        return api_refuse(
+            call, EINVAL,
             "\"now\" can change only CPU time, device limits, sizes and links, and devices that "
             "an earlier \"next\" has added or removed");
     // Until the machine has run, the bits of owner.new_disks refer to the current description's
     // list of disks, so that list must not change.
     if (devices && owner->stage != OWNER_NONE && (!owner->ran || owner->new_disks))
-        return error_set(&call->err, EAGAIN, "'%s' is still starting: try again", machine->name);
+        return api_refuse(call, EAGAIN, "'%s' is still starting: try again", machine->name);
     return 0;
 }
 
@@ -124,12 +124,10 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
     int r = api_all_begin(call, &own);
     if (!r) {
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
-        // The reason would reveal details of the hosts to a tenant.
-        const char *reason = call->caller->tenant[0] ? "no host fits" : place.reason;
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = error_set(&call->err, EBUSY,
                           "'%s' runs, and couldn't start again with this change: %s", after->name,
-                          reason);
+                          place.reason);
     }
     api_all_end(call, &own);
     return r;
@@ -156,17 +154,17 @@ static int api_set_check(struct api_call *call, const struct machine_entry *entr
                          const struct cluster_description *next)
 {
     if (entry->tombstone.mod)
-        return error_set(&call->err, EBUSY, "the machine is being deleted");
+        return api_refuse(call, EBUSY, "the machine is being deleted");
     if (api_check_revision(call, entry) || check_now(call, entry, now))
         return -call->err.code;
     const config_members valid = next->given & ~next->faulty;
     if (!(valid & CONFIG_CPUS) || !(valid & CONFIG_MEMORY))
-        return error_set(&call->err, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
+        return api_refuse(call, EINVAL, "\"cpus\" and \"memory\" must be positive numbers");
     if (!call->caller->tenant[0] && api_set_check_next(call, entry, &next->config))
         return -call->err.code;
     json_auto_t *placement =
         entry->machine.placement ? json_loads(entry->machine.placement, 0, NULL) : NULL;
-    return constraints_check(placement, &next->config, &call->err);
+    return api_blame_caller(call, constraints_check(placement, &next->config, &call->err));
 }
 
 static char *api_set_text_of(const json_t *object)
@@ -304,15 +302,16 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
         return -call->err.code;
     const struct machine_record *machine = &entry->machine;
     if (entry->owner.offline)
-        return error_set(&call->err, EBUSY, "'%s' is migrating offline: change it afterwards",
-                         machine->name);
+        return api_refuse(call, EBUSY, "'%s' is migrating offline: change it afterwards",
+                          machine->name);
     const json_t *later = json_object_get(call->params, "next");
     const enum config_origin origin = record_rules_origin(call);
     auto_description struct cluster_description now = {0}, next = {0};
     if (api_set_read(machine, &now, &next, &call->err) ||
-        cluster_description_change(&now, json_object_get(call->params, "now"), origin,
-                                   &call->err) ||
-        cluster_description_change(&next, later, origin, &call->err) ||
+        api_blame_caller(call,
+                         cluster_description_change(&now, json_object_get(call->params, "now"),
+                                                    origin, &call->err)) ||
+        api_blame_caller(call, cluster_description_change(&next, later, origin, &call->err)) ||
         (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)) ||
         api_set_keep_slots(call, entry, &now, &next))
         return -call->err.code;
@@ -398,6 +397,7 @@ int api_vm_set(struct api_call *call)
     int r = config_origin_check(origin, json_object_get(call->params, "now"), &call->err);
     if (!r)
         r = config_origin_check(origin, json_object_get(call->params, "next"), &call->err);
+    api_blame_caller(call, r);
     if (!r)
         r = api_set_commit(call, api_set_fill_set);
     if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
@@ -441,8 +441,10 @@ static int api_ports_fill(struct api_call *call, struct change *change)
                             entry->machine.name, api_text(call, "id"));
     struct machine_record *texts = call->changed, after = entry->machine;
     api_set_free_texts(texts);
-    if (api_ports_change_text(&texts->description, after.description, card, open, &call->err) ||
-        (after.next && api_ports_change_text(&texts->next, after.next, card, open, &call->err)))
+    if (api_blame_caller(call, api_ports_change_text(&texts->description, after.description, card,
+                                                     open, &call->err)) ||
+        (after.next && api_blame_caller(call, api_ports_change_text(&texts->next, after.next, card,
+                                                                    open, &call->err))))
         return -call->err.code;
     after.description = texts->description;
     after.next = texts->next;

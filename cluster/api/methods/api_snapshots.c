@@ -54,10 +54,9 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     const struct host_entry *host =
         is_stopped ? whereabouts_find_host(&where, &call->view, RESOURCES_ALL, call->api->host)
                    : record_view_host(&call->view, entry->owner.host);
-    const struct resource *tie =
-        call->caller->tenant[0] ? NULL : whereabouts_tie(&where, RESOURCES_ALL);
+    const struct resource *tie = whereabouts_tie(&where, RESOURCES_ALL);
     if (entry->tombstone.mod)
-        error_set(&call->err, EBUSY, "the machine is being deleted");
+        api_refuse(call, EBUSY, "the machine is being deleted");
     else if (host && host->host.mod && !host->status.fenced)
         return host->name;
     else if (is_stopped && !own_disks_may_have_data(entry))
@@ -175,12 +174,15 @@ int api_snapshots_check_state(const struct machine_entry *entry, struct error *e
     const struct owner_record *owner = &entry->owner;
     const char *name = entry->machine.name;
     if (!own_disks_may_have_data(entry))
-        return error_set(err, EBUSY, "'%s' hasn't run yet, so there is nothing to save", name);
+        return error_refuse(err, "wrong-state", EBUSY,
+                            "'%s' hasn't run yet, so there is nothing to save", name);
     if (migration_is_under_way(owner) || owner->offline)
-        return error_set(err, EBUSY, "'%s' is migrating: try again afterwards", name);
+        return error_refuse(err, "wrong-state", EBUSY, "'%s' is migrating: try again afterwards",
+                            name);
     if (entry->machine.restore[0] || entry->machine.end.is_requested ||
         owner->stage == OWNER_ASSIGNED || (owner->stage == OWNER_STARTED && !owner->ran))
-        return error_set(err, EBUSY, "'%s' is starting: try again afterwards", name);
+        return error_refuse(err, "wrong-state", EBUSY, "'%s' is starting: try again afterwards",
+                            name);
     return 0;
 }
 
@@ -190,8 +192,8 @@ static int api_snapshots_refuse_state(struct api_call *call, const struct machin
     const char *name = entry->machine.name;
     char directory[PATH_MAX];
     if (api_snapshots_get_lost(entry, entry->machine.next, directory))
-        return error_set(
-            &call->err, EBUSY,
+        return api_refuse(
+            call, EBUSY,
             "'%s' loses the disk that would hold the snapshot at its next start: restart it first",
             name);
     return api_snapshots_check_state(entry, &call->err);

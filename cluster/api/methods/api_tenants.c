@@ -17,7 +17,7 @@ const char *api_choose_tenant(struct api_call *call)
         return own;
     if (!own[0])
         return tenant;
-    error_set(&call->err, EPERM, "you belong to the tenant '%s'", own);
+    api_refuse(call, EPERM, "you belong to the tenant '%s'", own);
     return NULL;
 }
 

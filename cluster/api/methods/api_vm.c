@@ -11,8 +11,8 @@
 #include "cluster/api/audit.h"
 #include "cluster/api/backups/backups.h"
 #include "cluster/api/balance/survey.h"
-#include "cluster/api/methods.h"
 #include "cluster/api/methods/api_waits.h"
+#include "cluster/api/tenant_view.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
@@ -92,14 +92,6 @@ static const char *machine_reason(const struct machine_entry *entry, const char 
     return stale ? "" : entry->state.reason;
 }
 
-static void machine_show_reason(const struct waits *waits, const struct machine_entry *entry,
-                                const char *state, char reason[RECORD_TEXT_SIZE])
-{
-    snprintf(reason, RECORD_TEXT_SIZE, "%s", machine_reason(entry, state));
-    if (waits->hidden)
-        record_text_hide_names(reason);
-}
-
 static json_t *machine_json(struct waits *waits, const struct machine_entry *entry)
 {
     const struct verdict verdict = waits_judge(waits, entry);
@@ -108,8 +100,6 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct state_record *state = &entry->state;
     const char *now = machine_state_of(&waits->call->view, entry);
     const char *host = owner->offline ? "" : owner->host;
-    char reason[RECORD_TEXT_SIZE];
-    machine_show_reason(waits, entry, now, reason);
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
         {"tenant", json_string(machine->tenant)},
@@ -125,7 +115,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"restart", json_string(cluster_restart_name(machine->restart))},
         {"ha", json_boolean(!machine->no_ha)},
         {"deadline", json_boolean(owner->stage == OWNER_STARTED && !owner->unbounded)},
-        {"reason", json_string(reason)},
+        {"reason", json_string(machine_reason(entry, now))},
         {"since_ms", json_integer(state->since_ms)},
         {"restarts", json_integer(state->restarts)},
         {"keeps_deleted_disk", json_boolean(host[0] && state->keeps_deleted_disk)},
@@ -134,9 +124,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"verdict_reason", json_string(verdict.reason)},
         {"stuck", json_boolean(waits->is_stuck)},
         {"queue_position",
-         json_integer(waits->hidden
-                          ? 0
-                          : migration_queue_position(&waits->queue, &waits->call->view, entry))},
+         json_integer(migration_queue_position(&waits->queue, &waits->call->view, entry))},
         {NULL, NULL},
     });
 }
@@ -224,15 +212,15 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     row_add_field(rows, deleted || entry->owner.offline ? "" : entry->owner.host, ' ');
     int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
     byte_writer_bytes(rows, sizes, (size_t)length);
+    const char *reason = text[0] ? text : machine_reason(entry, state);
     if (verdict_is_bad(verdict.kind)) {
         row_add_field(rows, verdict_name(verdict.kind), ':');
         byte_writer_u8(rows, ' ');
-        row_add_field(rows, verdict.reason, '\n');
-        return;
+        reason = verdict.reason;
     }
-    if (!text[0])
-        machine_show_reason(waits, entry, state, text);
-    row_add_field(rows, text, '\n');
+    if (waits->call->caller->tenant[0]) // the filter can't see the fields inside a row
+        reason = tenant_view_text(reason, state);
+    row_add_field(rows, reason, '\n');
 }
 
 // One page of a list of machines.
@@ -306,7 +294,7 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
 
 int api_vm_list(struct api_call *call)
 {
-    struct waits waits = {.call = call, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call};
     struct page page = api_vm_take_page(call);
     struct byte_writer rows;
     byte_writer_init(&rows);
@@ -368,7 +356,7 @@ int api_vm_show(struct api_call *call)
     const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
     // The position in the queue depends on all machines, and a rule may name any host.
     if (entry &&
-        ((!call->caller->tenant[0] && waits_may(&call->view, entry)) ||
+        (waits_may(&call->view, entry) ||
          (entry->owner.unbounded && entry->owner.disks.protection != DISK_NEVER_PROTECTED) ||
          verdict_of_machine(&call->view, entry).kind == VERDICT_STUCK))
         r = api_read(call);
@@ -380,7 +368,7 @@ int api_vm_show(struct api_call *call)
     entry = r ? NULL : api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    struct waits waits = {.call = call, .hidden = call->caller->tenant[0]};
+    struct waits waits = {.call = call};
     call->result = machine_json(&waits, entry);
     waits_free(&waits);
     if (!call->result)
@@ -391,7 +379,7 @@ int api_vm_show(struct api_call *call)
         json_object_set_new(call->result, "description", readable_description(description));
     if (placement)
         json_object_set_new(call->result, "placement", json_loads(placement, 0, NULL));
-    if (entry->machine.path_policy && !call->caller->tenant[0])
+    if (entry->machine.path_policy)
         json_object_set_new(call->result, "origins",
                             json_loads(entry->machine.path_policy, 0, NULL));
     if (entry->machine.next)
@@ -450,11 +438,11 @@ int api_vm_delete(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     if (keeps_disks && all_disks)
-        return error_set(&call->err, EINVAL, "give either --keep-disks or --all-disks");
+        return api_refuse(call, EINVAL, "give either --keep-disks or --all-disks");
     if (call->caller->tenant[0] && keeps_disks)
-        return error_set(&call->err, EPERM,
-                         "a tenant can't keep the disk of a deleted machine, because no limit "
-                         "would count it");
+        return api_refuse(call, EPERM,
+                          "a tenant can't keep the disk of a deleted machine, because no limit "
+                          "would count it");
     if (entry->tombstone.mod)
         return 1;
     // A tenant's detached disks are always deleted too, because no quota would count them.
@@ -705,12 +693,7 @@ int api_vm_explain(struct api_call *call)
     struct placement *placement = api_placement(call, NULL);
     json_t *hosts = json_array();
     struct verdicts verdicts = {.view = &call->view, .list = hosts};
-    if (!placement)
-        r = -ENOMEM;
-    else if (call->caller->tenant[0])
-        r = 0;
-    else
-        r = placement_explain(placement, entry->uuid, add_verdict, &verdicts);
+    r = placement ? placement_explain(placement, entry->uuid, add_verdict, &verdicts) : -ENOMEM;
     if (!r)
         r = placement_decide(placement, entry->uuid, &decision);
     if (r) {
@@ -720,21 +703,16 @@ int api_vm_explain(struct api_call *call)
     if (!decision.host)
         placement_summary(&decision, summary, sizeof(summary));
     struct waits waits = {.call = call, .placement = placement};
-    char text[RECORD_TEXT_SIZE] = "";
-    bool hidden = call->caller->tenant[0]; // hide the hosts' resources and other users
-    if (!hidden)
-        waits_judge(&waits, entry);
-    strcpy(text, waits.text);
+    waits_judge(&waits, entry);
+    const char *text = waits.text;
     waits_free(&waits);
     // If the machine's host has reported why the machine doesn't run, show that reason.
     const char *state = machine_state_of(&call->view, entry);
     if (!text[0] && (strcmp(state, "starting") == 0 || strcmp(state, "failed") == 0))
-        snprintf(text, sizeof(text), "%s", entry->state.reason);
-    if (hidden)
-        record_text_hide_names(text);
+        text = entry->state.reason;
     call->result =
         json_pack("{s:s, s:s, s:s, s:s, s:s, s:o}", "waits", text, "name", entry->machine.name,
-                  "host", entry->owner.host, "best", decision.host && !hidden ? decision.host : "",
-                  "why_not", summary, "hosts", hosts);
+                  "host", entry->owner.host, "best", decision.host ? decision.host : "", "why_not",
+                  summary, "hosts", hosts);
     return survey_add_protection(call, entry);
 }

@@ -176,17 +176,17 @@ static bool waits_text(struct waits *waits, const struct machine_entry *entry,
                  "are sure that it has stopped");
         return true;
     }
-    if (!waits->hidden && describe_stranded_disks(view, entry, text))
+    if (describe_stranded_disks(view, entry, text))
         return true;
-    if (!waits->hidden && owner->offline && migration_is_under_way(owner))
+    if (owner->offline && migration_is_under_way(owner))
         snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
                  owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);
-    if (!waits->hidden && own_disks_must_leave(view, entry)) {
+    if (own_disks_must_leave(view, entry)) {
         if (!entry->machine.migrate_to[0])
             return describe_draining(waits, entry, text);
         describe_queued(waits, entry, text);
     }
-    if (waits->hidden || owner->offline || entry->tombstone.mod || !entry->machine.mod ||
+    if (owner->offline || entry->tombstone.mod || !entry->machine.mod ||
         owner->stage != OWNER_STARTED || migration_is_under_way(owner) ||
         owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(view, owner))
         return false;
@@ -201,11 +201,6 @@ static bool waits_text(struct waits *waits, const struct machine_entry *entry,
 struct verdict waits_judge(struct waits *waits, const struct machine_entry *entry)
 {
     struct verdict verdict = verdict_of_machine(&waits->call->view, entry);
-    // Verdicts can name a host's files and NICs, and end with the reason that the host reported.
-    if (waits->hidden && verdict.for_tenants)
-        verdict = verdict_make(verdict.kind, "%s", verdict.for_tenants);
-    if (waits->hidden && (entry->state.reason[0] || strchr(verdict.reason, '/')))
-        record_text_hide_names(verdict.reason);
     waits->is_stuck = waits_text(waits, entry, waits->text);
     if (!waits->text[0] || verdict_is_bad(verdict.kind))
         return verdict;

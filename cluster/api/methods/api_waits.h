@@ -7,13 +7,12 @@
 #include "cluster/placement/placement.h"
 #include "cluster/records/verdict.h"
 
-// The caller sets `call` and `hidden`. The rest is created when it is first needed.
+// The caller sets `call`. The rest is created when it is first needed.
 struct waits {
     struct api_call *call;
     struct migration_queue queue;
     bool has_queue;
     struct placement *placement; // belongs to the call
-    bool hidden; // for tenants, because the reasons reveal details of hosts and other machines
     // Of the machine that was judged last:
     char text[RECORD_TEXT_SIZE]; // what it waits for, or ""
     bool is_stuck;               // the wait only ends if an operator acts

@@ -12,10 +12,10 @@
 #include "base/control/control_server.h"
 #include "base/json_fields.h"
 #include "base/net/byte_pump.h"
-#include "cluster/api/methods.h"
 #include "cluster/api/streams/daemon_client.h"
 #include "cluster/api/streams/record_device.h"
 #include "cluster/api/streams/snapshot_stream.h"
+#include "cluster/api/tenant_view.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
@@ -175,11 +175,9 @@ static const struct special_method {
     int (*call)(struct control_proxy *proxy, json_t *params, json_t **result, struct error *err);
     int (*take_over)(struct control_proxy *proxy, json_t *request,
                      struct error *err); // answers by itself
-    bool shows_host; // so tenants get only what ferryd's method leaves of the answer
 } special_methods[] = {
     {.name = "cpu", .call = change_cpu},
     {.name = "device.add", .call = add_device},
-    {.name = "device.list", .shows_host = true},
     {.name = "agent.connect", .take_over = control_proxy_connect_socket},
     {.name = "guest.connect", .take_over = control_proxy_connect_socket},
     {.name = "console.connect", .take_over = control_proxy_connect_socket},
@@ -223,8 +221,7 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
         return NULL;
     }
     // Only ferryd's methods count a tenant's changes for its budget.
-    if (proxy->caller.is_tenant &&
-        (!found->for_tenants || makes_change(found, params) || find_special(name)->shows_host)) {
+    if (proxy->caller.is_tenant && (!found->for_tenants || makes_change(found, params))) {
         error_set(err, EACCES, "a tenant's certificate doesn't allow this (%s)", name);
         return NULL;
     }
@@ -300,6 +297,10 @@ static void serve_line(struct control_proxy *proxy, const char *line, size_t len
         r = carry_out_audited(proxy, name, request, &result, &err);
     else
         r = control_proxy_carry_out(proxy, name, request, &result, &err);
+    if (method && proxy->caller.is_tenant) {
+        tenant_view_filter(result, method->for_tenants);
+        tenant_view_error(proxy->caller.name, method->name, &err);
+    }
     if (r == -ECONNRESET)
         proxy->over = true; // the machine closed its connection, so close the caller's too
     else if (r || !find_special(name)->take_over)
@@ -315,6 +316,8 @@ static bool pass_events(struct control_proxy *proxy)
     json_t *event = NULL;
     int r;
     while ((r = control_client_next_event(proxy->machine, 0, &event, &err)) == 0) {
+        if (proxy->caller.is_tenant)
+            tenant_view_filter(event, api_find_method("vm.events.subscribe")->for_tenants);
         control_proxy_send_line(event);
         json_decref(event);
     }
@@ -383,6 +386,7 @@ int control_proxy_serve_machine(const struct runtime_dir *dir, const char *name,
     if (!r && proxy.input)
         control_proxy_serve(&proxy);
     if (r) { // the caller gets the error instead of the hello
+        tenant_view_error(caller->is_tenant ? caller->name : "", "vm.hello", err);
         json_auto_t *line =
             json_pack("{s:{s:s, s:s}}", "refused", "code", "failed", "message", err->message);
         control_proxy_send_line(line);

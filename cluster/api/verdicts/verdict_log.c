@@ -4,7 +4,6 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
-#include "cluster/api/methods/api_waits.h"
 #include "cluster/api/verdicts/verdicts.h"
 #include "cluster/records/backup_records.h"
 #include "cluster/records/shared_view.h"
@@ -31,15 +30,6 @@ static struct record_key verdict_log_key_of(const struct judged *judged)
     return record_key_of(RECORD_VERDICT, judged->kind == JUDGED_MACHINE ? judged->id : name);
 }
 
-// A tenant reads the events of its machines, so these have the verdict that the tenant gets.
-static struct verdict verdict_log_hide(struct api_call *call, const struct judged *judged)
-{
-    const struct machine_entry *entry =
-        judged->kind == JUDGED_MACHINE ? record_view_machine(&call->view, judged->id) : NULL;
-    struct waits waits = {.call = call, .hidden = true};
-    return entry && entry->machine.tenant[0] ? waits_judge(&waits, entry) : judged->verdict;
-}
-
 // Does nothing if out of memory, because the next round tries again.
 static void verdict_round_plan(struct verdict_round *round, struct record record,
                                const struct verdict *verdict)
@@ -53,7 +43,7 @@ static void verdict_round_plan(struct verdict_round *round, struct record record
 static void verdict_round_visit(void *opaque, const struct judged *judged)
 {
     struct verdict_round *round = opaque;
-    const struct verdict verdict = verdict_log_hide(&round->call, judged);
+    const struct verdict verdict = judged->verdict;
     struct record record = {.key = verdict_log_key_of(judged)};
     struct verdict_record *value = &record.value.verdict;
     const struct verdict_record *old =

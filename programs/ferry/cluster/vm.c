@@ -324,9 +324,9 @@ static void vm_print_explanation(const json_t *result)
     printf("%s is %s%s\n", output_text_of(result, "name"), here[0] ? "on " : "nowhere", here);
     if (best[0])
         printf("it %s go to %s\n", here[0] ? "could" : "should", best);
-    else if (here[0])
+    else if (here[0] && output_text_of(result, "why_not")[0])
         printf("no other host fits\n");
-    else
+    else if (!here[0])
         printf("%s\n", output_text_of(result, "why_not"));
     if (output_text_of(result, "waits")[0])
         printf("it waits: %s\n", output_text_of(result, "waits"));
