@@ -7,15 +7,20 @@
 // CROWD step can reach it.
 #include <assert.h>
 #include <errno.h>
+#include <glob.h>
 #include <signal.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
 #include <sys/param.h>
 #include <sys/resource.h>
+#include <sys/syscall.h>
 #include <sys/wait.h>
 
 #include "base/bytes.h"
 #include "base/cleanup.h"
+#include "base/files/bounded_read.h"
+#include "base/retry.h"
 #include "devices/net/net_backend.h"
 #include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay_internal.h"
@@ -339,6 +344,31 @@ static int run_engine(int frames, int calls)
     return -r;
 }
 
+static bool has_sleeping_thread(void)
+{
+    glob_t threads = {0};
+    char call[32];
+    bool found = false;
+    glob("/proc/self/task/*/syscall", 0, NULL, &threads);
+    for (size_t i = 0; i < threads.gl_pathc; i++) {
+        bounded_read_line(threads.gl_pathv[i], call, sizeof(call));
+        found |= strtol(call, NULL, 10) == SYS_clock_nanosleep;
+    }
+    globfree(&threads);
+    return found;
+}
+
+// libFuzzer's memory monitor allocates while its thread starts. An engine forked at that moment
+// would inherit a locked allocator and hang.
+static void await_monitor_thread(void)
+{
+    static bool has_waited;
+    struct retry retry = retry_begin(10000, 1);
+    while (!has_waited && !has_sleeping_thread() && retry_pause(&retry))
+        continue;
+    has_waited = true;
+}
+
 // Each input has a new engine, so that it can be repeated. Returns the engine's process.
 static pid_t start_engine(int *frames, int *calls)
 {
@@ -346,6 +376,7 @@ static pid_t start_engine(int *frames, int *calls)
     int r = socketpair(AF_UNIX, SOCK_STREAM, 0, streams) |
             socketpair(AF_UNIX, SOCK_SEQPACKET, 0, packets) | user_engine_load(NULL);
     assert(r == 0);
+    await_monitor_thread();
     const pid_t engine = fork();
     if (engine == 0) {
         close(streams[0]);
