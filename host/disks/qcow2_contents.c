@@ -146,7 +146,8 @@ int qcow2_contents_check(const struct disk_config *disk, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
     struct free_space space;
-    int r = qcow2_chain_open(&chain, disk, false, err);
+    int r = qcow2_chain_open(&chain, disk, false, err)
+                ?: backing_record_check(&chain, BACKING_COMPARE, NULL, err);
     auto_free char *target = disk_files_link_target(disk->path) ?: strdup(disk->path);
     auto_free char *directory =
         target ? strndup(target, (size_t)(basename(target) - target)) : NULL;

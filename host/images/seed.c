@@ -160,34 +160,18 @@ static char *make_mount_script(const struct seed *seed)
     return NULL;
 }
 
-// journald names its directory after the machine ID.
-static json_t *seed_make_machine_id_part(const struct seed *seed)
-{
-    char id[2 * sizeof(seed->uuid.bytes) + 1];
-    hex_format(seed->uuid.bytes, sizeof(seed->uuid.bytes), id);
-    json_t *script =
-        json_sprintf("#!/bin/sh\n"
-                     "id=%s\n"
-                     "[ -e /etc/machine-id ] && ! grep -qx $id /etc/machine-id || exit 0\n"
-                     // During a first boot, systemd mounts a read-only file there.
-                     "! grep -q ' /etc/machine-id ' /proc/mounts || umount /etc/machine-id\n"
-                     "echo $id >/etc/machine-id\n"
-                     "[ ! -f /var/lib/dbus/machine-id ] || echo $id >/var/lib/dbus/machine-id\n"
-                     "systemctl --no-block try-restart systemd-journald 2>/dev/null || true\n",
-                     id);
-    return json_pack("{s:s, s:o}", "type", "text/cloud-boothook", "content", script);
-}
-
 static json_t *make_vendor_data(const struct seed *seed)
 {
     json_auto_t *configuration = make_configuration(seed);
     char *text = json_dumps(configuration, JSON_COMPACT);
-    json_auto_t *parts = json_pack("[{s:s, s:s}, {s:s, s:s+++}]", "type", "text/cloud-config",
-                                   "content", text, "type", "text/cloud-boothook", "content",
-                                   seed_login_script, "prepare_login ", seed->user, "\n");
+    char machine_id[2 * sizeof(seed->uuid.bytes) + 1] = "";
+    if (seed->is_of_clone)
+        hex_format(seed->uuid.bytes, sizeof(seed->uuid.bytes), machine_id);
+    json_auto_t *parts =
+        json_pack("[{s:s, s:s}, {s:s, s:s+++++}]", "type", "text/cloud-config", "content", text,
+                  "type", "text/cloud-boothook", "content", seed_login_script, "prepare_login ",
+                  seed->user, " ", machine_id, "\n");
     free(text);
-    if (seed->is_of_clone && json_array_append_new(parts, seed_make_machine_id_part(seed)) != 0)
-        return NULL;
     if (seed->has_program &&
         json_array_append_new(parts,
                               json_pack("{s:s, s:s+++}", "type", "text/cloud-boothook", "content",

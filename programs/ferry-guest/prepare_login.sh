@@ -111,7 +111,35 @@ for entry in config.get("users") or []:
 END
 }
 
-prepare_login() { # USER
+# ---- copies of another machine ----
+
+set_machine_id() { # ID
+    [ -e /etc/machine-id ] && ! grep -qx "$1" /etc/machine-id || return 0
+    # During a first boot, systemd mounts a read-only file there.
+    ! grep -q ' /etc/machine-id ' /proc/mounts || umount /etc/machine-id
+    echo "$1" >/etc/machine-id
+    [ ! -f /var/lib/dbus/machine-id ] || echo "$1" >/var/lib/dbus/machine-id
+    # journald names its directory after the machine ID.
+    systemctl --no-block try-restart systemd-journald 2>/dev/null
+}
+
+# cloud-init treats a copy as a new instance, so without user data it would apply its defaults over the original's settings.
+adopt_original() { # USER
+    [ ! -e $accounts_done ] && ! grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
+    # The copy has a single, new host key (as in identity.sh).
+    grep -Eilrs '^[[:space:]]*HostKey[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
+        xargs -r sed -Ei 's|^([[:space:]]*HostKey[[:space:]]).*|\1/etc/ssh/ssh_host_ed25519_key|I'
+    # The defaults would lock the account's password and grant it sudo.
+    if grep -q "^$1:" /etc/passwd && ls /var/lib/cloud/instances/*/sem/config_users_groups >/dev/null 2>&1; then
+        touch $accounts_done
+    fi
+}
+
+prepare_login() { # USER [MACHINE_ID_OF_A_COPY]
+    if [ -n "${2:-}" ]; then
+        set_machine_id "$2"
+        adopt_original "$1"
+    fi
     reserve_ids "$1"
     keep_account_settings "$1"
     keep_account_unlocked "$1"

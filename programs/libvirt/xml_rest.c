@@ -255,5 +255,5 @@ const struct xml_rest_rule xml_rest_rules[] = {
      .path = "domainsnapshot/state|parent|creationTime|active|domain|inactiveDomain|cookie"},
     {XML_IMPLIED, .path = "domainsnapshot/memory|disks"},
     {XML_DROPPED, .path = "disks/disk/@type|driver"},
-    {XML_REFUSED, .text = "ferry has no equivalent"},
+    {XML_REFUSED, .text = "ferry's libvirt server doesn't support it"},
 };

@@ -70,8 +70,8 @@ static bool backing_is_rebased(const struct backing_layer *layers, unsigned chan
     const struct file_stamp *top = &layers[0].now.stamp;
     if (layers[changed].is_renamed)
         return true;
-    return changed == 1 && layers[0].is_modified && top->inode == layers[0].then.stamp.inode &&
-           top->mtime_ns > layers[1].now.stamp.ctime_ns;
+    return changed == 1 && layers[0].is_modified && top->inode &&
+           top->inode == layers[0].then.stamp.inode && top->mtime_ns > layers[1].now.stamp.ctime_ns;
 }
 
 // Only the deepest change counts, because a commit or rebase also modifies the files above it.
@@ -90,12 +90,12 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     is_refilled &=
         layers[i].now.stamp.inode == layers[i].then.stamp.inode; // commits write in place
     if (!is_refilled && !backing_is_rebased(layers, i))
-        return error_set(err, ESTALE,
-                         "cannot use disk '%s': its backing file '%s' changed, which can corrupt "
-                         "it. Put the original back. If you ran qemu-img commit or rebase, or are "
-                         "about to overwrite this disk, run: ferry disk accept-backing %s",
-                         basename(chain->layers[0].path), chain->layers[i].path,
-                         chain->layers[0].path);
+        return error_set(
+            err, ESTALE,
+            "cannot use disk '%s': its backing file '%s' changed, which can corrupt "
+            "it. Put the original back. If you committed, rebased or recreated this very disk (not "
+            "another overlay), or are about to overwrite it, run: ferry disk accept-backing %s",
+            basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(
             stderr,

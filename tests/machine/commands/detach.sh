@@ -40,7 +40,8 @@ says "but not under a distribution's name" 1 "*choose another name" ferry commit
 require "the hint for export works" sh -c "$(ferry export job 2>&1 | cut -d'`' -f2 | sed 's/NAME/job/; s/FILE/whole.raw/')"
 check "and gives the whole disk" cmp "$work/tiny.raw" whole.raw
 require "a machine starts from the image" ferry run mine ${command_image#tiny} --name copy -d --no-wait
-check "and gets its own machine ID" grep -aq /etc/machine-id "$(ferry inspect copy | jq -r '.disks[1].path')"
+check "and gets its own machine ID" grep -aq "prepare_login .* $(ferry inspect copy | jq -r .uuid | tr -d -)" \
+    "$(ferry inspect copy | jq -r '.disks[1].path')"
 says "a running machine can be committed" 0 "*other" ferry commit copy other
 
 require "the first machine starts again" ferry start job --no-command

@@ -53,7 +53,15 @@ ferry exec own sh -c 'rm /etc/ssh/ssh_host_* && ssh-keygen -qt ed25519 -N "" -f 
 says "a host key that changes later is rejected" 255 "*HOST IDENTIFICATION HAS CHANGED*" ferry ssh own true
 ssh-keygen -f "$FERRY_RUNTIME_DIR/.machines/own/known_hosts" -R own.ferry >/dev/null 2>&1
 check "until the user removes the old one" ferry ssh own true
-ferry rm -f own >/dev/null 2>&1
+ferry exec own sh -c 'mv /etc/ssh/ssh_host_ed25519_key /etc/ssh/own_key && echo HostKey /etc/ssh/own_key >/etc/ssh/sshd_config.d/own.conf'
+ferry kill own >/dev/null && ferry clone own --no-start >/dev/null
+# The container's files aren't on the machine's disk, so they have to be copied separately.
+copy=guests/$(ferry inspect own-1 | jq -r .uuid)
+mkdir "$copy" && flock guests/own/../lock cp -a guests/own/ "$copy/upper"
+ferry start own-1 >/dev/null 2>&1 && ferry wait --ready own-1 >/dev/null 2>&1
+says "a clone has its own host key, and keeps the account's password and sudo rules" 0 "*anna P *" \
+    ferry ssh own-1 'passwd -S && ! sudo -n true 2>/dev/null'
+ferry rm -f own own-1 >/dev/null 2>&1
 
 config 'write_files: [{path: /etc/ssh/sshd_config.d/own.conf, content: "Port 2222\n"}]' \
     'runcmd: [systemd-run --no-block -p Type=oneshot sleep 1h]'

@@ -16,14 +16,19 @@ qemu-img create -q -f qcow2 -F qcow2 -b base.qcow2 middle.qcow2
 qemu-img create -q -f qcow2 -F qcow2 -b middle.qcow2 top.qcow2
 cp base.qcow2 older && edit older 1
 require "a disk without a record starts" run web "$writes exit=none" --disk top.qcow2,$backing
-await has_written && cp older base.qcow2
+await has_written && ferry snapshot web early --disks-only >/dev/null && cp older base.qcow2
 says "a snapshot doesn't store the mix that a running guest sees" 1 "*accept-backing*" ferry snapshot web mixed
-cp original base.qcow2 && cp -p older new && mv new base.qcow2 && ferry kill web >/dev/null 2>&1
+cp original base.qcow2 && cp middle.qcow2 kept && cp kept new && edit new 9 && cp new middle.qcow2
+await eval 'touch top.qcow2 && [ -n "$(find top.qcow2 -newer middle.qcow2)" ]'
+says "a running guest's writes don't look like a rebase" 1 "*accept-backing*" ferry restart web --timeout 1s
+says "a restore checks the backing files first" 1 "*accept-backing*" ferry restore web early --yes
+says "so the machine is still running" 0 "*web*running*" ferry ps
+cp kept middle.qcow2 && cp -p older new && mv new base.qcow2 && ferry kill web >/dev/null 2>&1
 rejects "a file that was replaced under the running guest is detected" base.qcow2
 says "by the disk check, too" 1 "*accept-backing*" ferry disk check
 says "resizing doesn't hide it" 1 "*accept-backing*" ferry set web --disk disk0,size=2M
 says "nor does moving" 1 "*accept-backing*" ferry disk move web/disk0 moved.qcow2
-ferry rm web >/dev/null
+ferry rm web --yes >/dev/null
 says "nor a new machine" 1 "*accept-backing*" run web "$writes" --disk top.qcow2,$backing
 cp original base.qcow2
 require "a copy of the original works" run web "$writes" --disk top.qcow2,$backing
