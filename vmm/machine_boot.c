@@ -162,8 +162,8 @@ static int boot_kernel(struct machine *m, struct error *err)
         r = boot_check_image(&initrd, "initrd", err);
     if (r)
         return r;
-    if (boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err) <
-        0)
+    r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err);
+    if (r < 0)
         return error_prefix(err, "kernel '%s'", kernel.path);
     return machine_boot_read_and_load(m, kernel, initrd, m->config.append, err);
 }

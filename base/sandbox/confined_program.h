@@ -32,7 +32,7 @@ struct confined_program {
     // Receives what it writes to standard output. Returns 0, or -errno to end the program. May be
     // NULL.
     int (*output)(const void *bytes, size_t length, void *opaque);
-    // Instead of output(), a fixed buffer can collect standard output. Overflow gives -EMSGSIZE.
+    // Collects standard output instead of output(). The run fails with -EMSGSIZE if it's too small.
     struct byte_writer collected;
     // Called several times a second while it runs. Returns 0, or -errno to end the program. May be
     // NULL.

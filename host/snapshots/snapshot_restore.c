@@ -493,13 +493,16 @@ static int restore_plan_qcow2(struct snapshot_restore *restore,
     const struct disk_config *disk = &plan->config.disks[index];
     char copy[PATH_MAX];
     const char *base;
-    if (qcow2_contents_check(disk, err) != 0)
+    int r = qcow2_contents_check(disk, err);
+    if (r == -ESTALE) // the message already explains what to do
+        return r;
+    if (r)
         return error_prefix(err,
                             "disk%u can't be restored to its qcow2 file (after `ferry set %s "
                             "--remove disk%u`, it gets a new file)",
                             disk->number, restore->home.machine, disk->number);
-    int r = restore_add_file(restore, disk->path,
-                             restore_is_made_by_ferry(&restore->home, disk->path), copy, err);
+    r = restore_add_file(restore, disk->path, restore_is_made_by_ferry(&restore->home, disk->path),
+                         copy, err);
     restore->qcow2_files[index] =
         (unsigned)json_array_size(json_object_get(restore->record, "files"));
     return r ? r : snapshot_source_copy_disk(source, plan->from[index], NULL, NULL, &base, err);

@@ -99,7 +99,8 @@ def is_cut_short(match, start, end):
     if re.search(r"(\d(\.|[eE][-+])?|(^|[\s=])\.)\Z", before) or re.match(r"([eE][-+]?|[hm])?\d|\.\d+([kKMGT]\b|[eE][-+\d])", after):
         return True
     follows_minutes = re.search(r"(?<![\w.])[0h:]*[1-9][\dh:]*([hm] ?|:)\Z", before)  # as in 1m01.5s or 1:01.5
-    is_label = follows_minutes and f"{follows_minutes[0]}(" in match.re.pattern  # as in /job 1:(\d+)/
+    # A label is part of the pattern, as in /job 1:\s*(\d+)/.
+    is_label = follows_minutes and re.search(re.escape(follows_minutes[0].strip()) + r"(( |\\s)[*+?]?)*\(", match.re.pattern)
     if follows_minutes and not is_label and re.fullmatch(r"[0-5]?\d(\.\d+)?", match.string[start:end]):
         return True
     if re.search(r"((?<![\w-])-|\d[,:'_])\Z", before) and not is_spelled_out(match, start - 1):

@@ -61,8 +61,8 @@ set_host_key() {
     elif has ssh-keygen; then
         ssh-keygen -q -t ed25519 -N '' -f $key
     fi
-    grep -Eilrs '^[[:space:]]*HostKey[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
-        while read -r file; do sed -Ei "s|^([[:space:]]*HostKey[[:space:]]).*|\\1$key|I" "$file"; done
+    grep -EilRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
+        while read -r file; do sed -Ei "s|^([[:space:]]*HostKey[[:space:]=]).*|\\1$key|I" "$file"; done
     ! has restorecon || restorecon $key $key.pub || :
     if [ -f /run/sshd.pid ] && read -r pid </run/sshd.pid; then
         kill -HUP "$pid" || :

@@ -127,8 +127,8 @@ set_machine_id() { # ID
 adopt_original() { # USER
     [ ! -e $accounts_done ] && ! grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
     # The copy has a single, new host key (as in identity.sh).
-    grep -Eilrs '^[[:space:]]*HostKey[[:space:]]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
-        xargs -r sed -Ei 's|^([[:space:]]*HostKey[[:space:]]).*|\1/etc/ssh/ssh_host_ed25519_key|I'
+    grep -EilRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
+        while read -r file; do sed -Ei 's|^([[:space:]]*HostKey[[:space:]=]).*|\1/etc/ssh/ssh_host_ed25519_key|I' "$file"; done
     # The defaults would lock the account's password and grant it sudo.
     if grep -q "^$1:" /etc/passwd && ls /var/lib/cloud/instances/*/sem/config_users_groups >/dev/null 2>&1; then
         touch $accounts_done

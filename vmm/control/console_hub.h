@@ -42,8 +42,8 @@ struct console_guest {
 
 // The terminal or pipe of a foreground run, where every byte must arrive.
 struct console_foreground {
-    // Returns how many bytes were accepted. After a partial accept, console_hub_pump()
-    // says when to try again.
+    // Returns how many bytes were accepted. After a partial accept, call console_hub_pump()
+    // when there is capacity again.
     size_t (*output)(void *opaque, const uint8_t *bytes, size_t length);
     // Input that the guest did not accept can be offered again.
     void (*input_ready)(void *opaque);

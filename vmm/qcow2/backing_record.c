@@ -87,20 +87,21 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     bool is_refilled = false;
     for (unsigned middle = i - 1; middle > 0 && layers[middle].is_modified; middle--)
         is_refilled |= backing_is_committed(chain, layers, middle);
-    is_refilled &=
-        layers[i].now.stamp.inode == layers[i].then.stamp.inode; // commits write in place
+    // Commits write in place.
+    is_refilled &= layers[i].now.stamp.inode == layers[i].then.stamp.inode;
     if (!is_refilled && !backing_is_rebased(layers, i))
-        return error_set(
-            err, ESTALE,
-            "cannot use disk '%s': its backing file '%s' changed, which can corrupt "
-            "it. Put the original back. If you committed, rebased or recreated this very disk (not "
-            "another overlay), or are about to overwrite it, run: ferry disk accept-backing %s",
-            basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
+        return error_set(err, ESTALE,
+                         "cannot use disk '%s': its backing file '%s' changed, which can corrupt "
+                         "the disk. Put the original back. If you only recompressed that file, or "
+                         "committed, rebased or recreated this disk itself, or are about to "
+                         "overwrite it, run: ferry disk accept-backing %s",
+                         basename(chain->layers[0].path), chain->layers[i].path,
+                         chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(
             stderr,
             "warning: '%s' differs from the previous backing file of '%s'. Unless you committed "
-            "the latter, or rebased it without -u, the guest may see a mix of two images\n",
+            "that overlay, or rebased it without -u, the guest may see a mix of two images\n",
             chain->layers[i].path, chain->layers[i - 1].path);
     return 0;
 }

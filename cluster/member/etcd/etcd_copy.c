@@ -182,7 +182,8 @@ static void etcd_copy_take_page(void *context, const struct etcd_result *result)
 static void read_page(struct etcd_copy *copy)
 {
     json_t *request = json_from_fields((struct json_field[]){
-        {"key", etcd_txn_encode(copy->prefix, (struct store_bytes){copy->next, copy->next_length})},
+        {"key",
+         etcd_encode_bytes(copy->prefix, (struct store_bytes){copy->next, copy->next_length})},
         {"range_end", etcd_prefix_end(copy->prefix)},
         {"limit", json_integer(copy->page)},
         {"revision", json_integer((json_int_t)copy->through)},
@@ -366,7 +367,7 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
 static void etcd_copy_begin_watch(struct etcd_copy *copy, uint64_t from)
 {
     json_t *create = json_from_fields((struct json_field[]){
-        {"key", etcd_txn_encode(copy->prefix, (struct store_bytes){(const uint8_t *)"", 1})},
+        {"key", etcd_encode_bytes(copy->prefix, (struct store_bytes){(const uint8_t *)"", 1})},
         {"range_end", etcd_prefix_end(copy->prefix)},
         {"start_revision", json_integer((json_int_t)from)},
         {"fragment", json_true()},

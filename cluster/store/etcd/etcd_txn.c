@@ -16,7 +16,7 @@ struct store_bytes etcd_change_key(void)
 
 // ---- to etcd ----
 
-json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes)
+json_t *etcd_encode_bytes(const char *prefix, struct store_bytes bytes)
 {
     size_t before = strlen(prefix), length = before + bytes.length;
     auto_free uint8_t *whole = malloc(length + 1);
@@ -32,13 +32,13 @@ json_t *etcd_prefix_end(const char *prefix)
 {
     uint8_t end[STORE_KEY_MAX];
     size_t length = store_prefix_end(store_string(prefix), end);
-    return etcd_txn_encode("", (struct store_bytes){end, length});
+    return etcd_encode_bytes("", (struct store_bytes){end, length});
 }
 
 json_t *etcd_change_request(const char *prefix)
 {
     return json_from_fields((struct json_field[]){
-        {"key", etcd_txn_encode(prefix, etcd_change_key())},
+        {"key", etcd_encode_bytes(prefix, etcd_change_key())},
         {NULL, NULL},
     });
 }
@@ -65,11 +65,11 @@ static json_t *compare_request(const char *prefix, const struct store_compare *c
                                             [STORE_GREATER] = "GREATER",
                                             [STORE_LESS] = "LESS"};
     return json_from_fields((struct json_field[]){
-        {"key", etcd_txn_encode(prefix, compare->key)},
+        {"key", etcd_encode_bytes(prefix, compare->key)},
         {"target", json_string(targets[compare->target])},
         {"result", json_string(relations[compare->relation])},
         {fields[compare->target], compare->target == STORE_VALUE
-                                      ? etcd_txn_encode("", compare->value)
+                                      ? etcd_encode_bytes("", compare->value)
                                       : etcd_txn_number(compare->number)},
         {NULL, NULL},
     });
@@ -82,11 +82,11 @@ static int add_span(const char *prefix, const struct store_op *op, json_t *objec
     struct store_bytes from = op->key;
     if (op->span != STORE_ONE && !from.length)
         from = (struct store_bytes){first_visible, 1};
-    int r = json_object_set_new(object, "key", etcd_txn_encode(prefix, from));
+    int r = json_object_set_new(object, "key", etcd_encode_bytes(prefix, from));
     if (!r && op->span != STORE_ONE)
         r = json_object_set_new(object, "range_end",
                                 op->span == STORE_REST ? etcd_prefix_end(prefix)
-                                                       : etcd_txn_encode(prefix, op->end));
+                                                       : etcd_encode_bytes(prefix, op->end));
     return r;
 }
 
@@ -98,7 +98,7 @@ static json_t *etcd_txn_op_request(const char *prefix, const struct store_op *op
     json_t *fields = json_object(), *request = json_object();
     int r = !fields || !request || add_span(prefix, op, fields);
     if (op->kind == STORE_PUT) {
-        r = r || json_object_set_new(fields, "value", etcd_txn_encode("", op->value));
+        r = r || json_object_set_new(fields, "value", etcd_encode_bytes("", op->value));
         r = r || json_object_set_new(fields, "lease", etcd_txn_number(op->lease));
     } else if (op->kind == STORE_RANGE) {
         r = r || json_object_set_new(fields, "limit", etcd_txn_number(op->limit));

@@ -15,7 +15,7 @@
 struct store_bytes etcd_change_key(void);
 
 // Encodes a key, or the first key after a range, in base64. NULL without memory.
-json_t *etcd_txn_encode(const char *prefix, struct store_bytes bytes);
+json_t *etcd_encode_bytes(const char *prefix, struct store_bytes bytes);
 json_t *etcd_prefix_end(const char *prefix);
 // Returns the request for "kv/range" that reads the last change. NULL without memory.
 json_t *etcd_change_request(const char *prefix);

@@ -124,12 +124,6 @@ static int ovf_copy_path(const struct xml_node *file, char *path, struct error *
                                href + (xml_is(file, "@href", "file://*") ? 7 : 0), err);
 }
 
-// "ovf:/disk/vmdisk1" names a disk, and "ovf:/file/file1" a file.
-static const char *ovf_resource_id(const char *resource)
-{
-    return basename(resource);
-}
-
 // Disks are sorted by the type of their controller, by that controller, and by their port.
 enum { ADDRESS_TYPE_SHIFT = 48 };
 static uint64_t ovf_address_of(const struct xml_node *item, const struct xml_node *controller)
@@ -165,7 +159,8 @@ static const char *ovf_controller_name(const struct xml_node *controller)
 
 static int ovf_take_disk(struct appliance *a, const struct xml_node *item, struct error *err)
 {
-    const char *resource = ovf_field(item, "HostResource"), *id = ovf_resource_id(resource);
+    // "ovf:/disk/vmdisk1" names a disk, and "ovf:/file/file1" a file.
+    const char *resource = ovf_field(item, "HostResource"), *id = basename(resource);
     const bool is_file = strstr(resource, "/file/") != NULL;
     const struct xml_node *entry = is_file ? NULL : ovf_find(item, "Disk", "@diskId", id);
     const char *file_id = is_file ? id : xml_text(entry, "@fileRef");
@@ -193,7 +188,7 @@ static int ovf_check_disk_is_used(struct appliance *a, const struct xml_node *di
                                   struct error *err)
 {
     const struct xml_node *user = ovf_first(disk, "HostResource");
-    while (user && strcmp(ovf_resource_id(user->text), xml_text(disk, "@diskId")) != 0)
+    while (user && strcmp(basename(user->text), xml_text(disk, "@diskId")) != 0)
         user = xml_next(user, "HostResource");
     if (!user)
         appliance_report(a, "not imported: the disk '%.80s', which is attached to no controller",
@@ -246,7 +241,7 @@ static int ovf_take_card(struct appliance *a, const struct xml_node *item, struc
 static int ovf_take_drive(struct appliance *a, const struct xml_node *item, struct error *err)
 {
     const char *resource = ovf_field(item, "HostResource");
-    const struct xml_node *file = ovf_find(item, "File", "@id", ovf_resource_id(resource));
+    const struct xml_node *file = ovf_find(item, "File", "@id", basename(resource));
     if (*resource)
         appliance_report(a, "not imported: the CD or floppy '%.200s' (--disk FILE,ro)",
                          file ? xml_text(file, "@href") : resource);

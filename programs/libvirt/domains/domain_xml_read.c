@@ -223,7 +223,7 @@ static void reading_order_disks(const struct reading *reading)
             }
 }
 
-// ---- network NICs ----
+// ---- NICs ----
 
 static int reading_filter(struct reading *reading, const struct xml_node *filter,
                           struct net_config *nic)
