@@ -569,8 +569,10 @@ static const char *options_take_value(const struct option_spec *option, char **w
 {
     if (option->is_secret) {
         const ptrdiff_t offset = optarg - *word;
-        const size_t name = strchr(option->argument, '=') ? strcspn(optarg, "=") + 1 : 0;
-        return options_hide(word, optarg + strnlen(optarg, name)) ? *word + offset : NULL;
+        char *secret = strchr(option->argument, '=') ? strchrnul(optarg, '=') : optarg;
+        if (*secret == '=') // keeps "NAME=" visible
+            secret++;
+        return options_hide(word, secret) ? *word + offset : NULL;
     }
     if (earlier && option->separator)
         return options_keep(earlier, option->separator, optarg);

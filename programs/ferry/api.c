@@ -23,17 +23,20 @@ static void list_methods(int format)
         output_json(list);
 }
 
-// Adds parameters of the form NAME=VALUE.
+// Adds parameters of the form NAME=VALUE, or NAME@FILE as in curl's --data-urlencode.
 static int api_read_params(const struct api_method_entry *method, char **words, json_t *params,
                            struct error *err)
 {
     int r = 0;
     for (; *words && !r; words++) {
-        char *value = strchr(*words, '=');
-        if (!value)
+        char *separator = strpbrk(*words, "=@");
+        if (!separator)
             return error_set(err, EINVAL, "'%s': write NAME=VALUE", *words);
-        *value = 0;
-        r = api_add_text(method, *words, value + 1, params, err);
+        const char *value = separator + 1;
+        if (*separator == '@' && options_read_secret(&value, value, err) != 0)
+            return -err->code;
+        *separator = 0;
+        r = api_add_text(method, *words, value, params, err);
     }
     return r ? r : api_check_params(method, params, err);
 }
@@ -67,10 +70,11 @@ const struct subcommand command_api = {
     .arguments = "[METHOD [PARAMETER=VALUE]...]",
     .first_secret = 2, // some methods take tokens or passwords
     .summary = "Call a cluster API method, or list the methods",
-    .details = "docs/reference/methods.md describes the methods. Objects and lists of objects are "
-               "written as JSON. For a list of\n"
-               "strings, repeat the parameter. Example:\n"
-               "  ferry cluster api vm.log name=web tail=20",
+    .details =
+        "docs/reference/methods.md describes the methods. Objects and lists of objects are "
+        "written as JSON. For a list of\n"
+        "strings, repeat the parameter. PARAMETER@FILE reads a secret from a file. Example:\n"
+        "  ferry cluster api vm.log name=web tail=20",
     .options = options_common,
     .act = api,
 };

@@ -21,7 +21,7 @@ join() { # HOST ROLE [ASKED]
     check "host $1 joins as $2" await hosts_alive "$1"
 }
 join 2 member
-check "the join token is hidden from the process list" not grep -aq "@$(member_address 1)" "/proc/$(ferryd_pid 2)/cmdline"
+check "the join token is hidden from the process list" grep -aqzx '[*]\{20,\}' "/proc/$(ferryd_pid 2)/cmdline"
 join 3 auto
 join 4 client 2
 members=5

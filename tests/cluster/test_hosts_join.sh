@@ -109,6 +109,7 @@ wait $asking
 check "a host joins with a token from a file" on 2 cluster join --token-file "$work/token" "$(member_address 1)"
 check "and is alive at once" sees 2 h1 h2
 check "only once" refuses "a member of a cluster already" on 2 cluster join "$token@$(member_address 1)"
+check "the API command reads a parameter from a file" refuses "the address to join is missing" on 3 cluster api cluster.join "token@$work/token"
 check "the token is used up" refuses "token is wrong, used already, or expired" \
     on 3 cluster join "$token@$(member_address 1)"
 

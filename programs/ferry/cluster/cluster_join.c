@@ -175,12 +175,14 @@ static int join(const struct subcommand *command, void *values, struct error *er
 {
     const struct join_options *o = values;
     json_t *status = NULL;
-    if (o->token && (strchr(o->token, '@') || strchr(o->common.arguments[0], '@')))
-        return options_usage_error(
-            command, "with --token-file, put only the token in the file, and pass only HOST:PORT");
-    if (o->token)
-        json_object_set_new(o->common.params, "token",
-                            json_sprintf("%s@%s", o->token, o->common.arguments[0]));
+    if (o->token) {
+        const char *address = o->common.arguments[0];
+        if (strchr(o->token, '@') || strchr(address, '@'))
+            return options_usage_error(
+                command,
+                "with --token-file, put only the token in the file, and pass only HOST:PORT");
+        json_object_set_new(o->common.params, "token", json_sprintf("%s@%s", o->token, address));
+    }
     int r = daemon_call(&o->common, "cluster.join", json_incref(o->common.params), NULL, err);
     if (!r)
         r = await_here(o, &status, err);
