@@ -307,6 +307,13 @@ void login_load_secret(struct machine_config *config, const char *directory)
         free(text);
 }
 
+// cloud-init generates no host keys if the seed supplies one.
+static bool login_data_chooses_host_keys(const char *user_data)
+{
+    return user_data && (strstr(user_data, "ssh_genkeytypes") || strstr(user_data, "HostKey ") ||
+                         strstr(user_data, "HostKeyAlgorithms"));
+}
+
 static int login_write_seed(struct machine_config *config, const struct login_files *files,
                             const struct login_options *options, const char *path,
                             struct error *err)
@@ -319,12 +326,13 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
         options->user_data ? login_read_user_data(options->user_data, &user_data, &length, err) : 0;
     if (r)
         return r;
+    const bool reads_key_later = config->guest_program && login_data_chooses_host_keys(user_data);
     const struct seed seed = {.name = config->name,
                               .uuid = config->uuid,
                               .is_of_clone = options->is_of_clone,
                               .user = login_find_user(options),
                               .keys = options->keys.lines,
-                              .host_key = files->host_key,
+                              .host_key = reads_key_later ? NULL : files->host_key,
                               .public_host_key = files->public_host_key,
                               .networks = networks,
                               .network_count = login_list_networks(config, networks),

@@ -14,6 +14,8 @@ SNAPSHOT = "ready"
 BOOT_TIMEOUT = "30m"
 END_SECONDS = 30
 DISK_OPTIONS = ("--disk-size=", "--user=", "--user-data=")  # their effects stay on the disk of the set-up
+# Lists the cloud-init modules that already ran, for skip_finished_modules() in ferry-guest/prepare_login.sh.
+SAVE_FINISHED_MODULES = "[ ! -d /var/lib/cloud/instance/sem ] || cp -r /var/lib/cloud/instance/sem /var/lib/cloud/ferry-finished"
 
 
 def last_words(text):
@@ -112,6 +114,8 @@ class Machines:
         try:
             digests[combination["image"]] = self.boot(name, combination["image"], combination, combination["inputs"]).parent.name
             self.run_scripts(name, combination, "setup")
+            if any(word.startswith("--user-data=") for word in combination["machine_options"]):
+                self.call("exec", name, "--", "sh", "-c", SAVE_FINISHED_MODULES)
             self.call("snapshot", "--disks-only", "--freeze=on", name, SNAPSHOT)
             self.call("kill", name)
             self.call("disk", "export", f"--snapshot={SNAPSHOT}", f"{name}/disk0", disk)

@@ -69,10 +69,20 @@ set_host_key() {
     fi
 }
 
+find_authorized_keys() { # USER HOME: sets `keys` to the file that contains the original's login key
+    keys=$2/.ssh/authorized_keys
+    ! grep -qs ' ferry$' "$keys" || return 0
+    for file in $(sshd -T 2>/dev/null | sed -n "s|%h|$2|g; s|%u|$1|g; s/^authorizedkeysfile //p"); do
+        case $file in /*) ;; *) file=$2/$file ;; esac
+        ! grep -qs ' ferry$' "$file" || keys=$file
+    done
+}
+
 set_login_key() {
     while IFS=: read -r user _ _ _ _ home _; do
-        keys=$home/.ssh/authorized_keys
-        [ "$user" = "$FERRY_LOGIN_USER" ] && [ -f "$keys" ] && [ ! -L "$keys" ] || continue
+        [ "$user" = "$FERRY_LOGIN_USER" ] || continue
+        find_authorized_keys "$user" "$home"
+        [ -f "$keys" ] && [ ! -L "$keys" ] || continue
         others=$(sed '/^ssh-ed25519 [^ ]* ferry$/d' "$keys")
         printf '%s\n' "$others" "$LOGIN_KEY" >"$keys"
     done </etc/passwd

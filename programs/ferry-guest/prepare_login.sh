@@ -135,10 +135,20 @@ adopt_original() { # USER
     fi
 }
 
+# A benchmark's template boots from the setup's disk with the same user data, which must not undo the setup. Only the modules for the
+# new identity and the new, empty disks run again, along with those that run at every boot.
+skip_finished_modules() {
+    finished=/var/lib/cloud/ferry-finished
+    [ -d $finished ] || return 0
+    rm -f $finished/config_ssh $finished/config_set_hostname $finished/config_disk_setup $finished/config_mounts
+    cp $finished/config_* /var/lib/cloud/instance/sem && rm -r $finished
+}
+
 prepare_login() { # USER [MACHINE_ID_OF_A_COPY]
     if [ -n "${2:-}" ]; then
         set_machine_id "$2"
         adopt_original "$1"
+        skip_finished_modules
     fi
     reserve_ids "$1"
     keep_account_settings "$1"

@@ -37,12 +37,24 @@ check_server() {
         fault "the guest has booted, but nothing listens on port 22. Check whether the user data moves, disables or misconfigures sshd"
 }
 
+# Succeeds if the list of algorithms includes the key type, or if sshd can't report that list.
+sshd_allows() { # SETTING KEY_TYPE
+    algorithms=$(sshd_setting "$1" | grep .) || return 0
+    echo "$algorithms" | tr , '\n' | sed 's/^rsa-sha2-[0-9]*$/ssh-rsa/' | grep -qxF "$2"
+}
+
+# Prints the login user's authorized keys.
+authorized_keys() {
+    home=$(getent passwd "$FERRY_LOGIN_USER" | cut -d : -f 6)
+    sshd_setting authorizedkeysfile | sed "s|%h|$home|g; s|%u|$FERRY_LOGIN_USER|g" | (cd "$home" && xargs -r cat)
+}
+
 print_host_key() { # UUID
     # A new clone still has the original's key until identity.sh renames the instance.
     [ -d "/var/lib/cloud/instances/$1" ] || [ ! -e /var/lib/cloud/instance ] || [ ! -e /run/cloud-init/status.json ] || return 0
     files=$(sshd_setting hostkey | grep .) || files=$(ls /etc/ssh/ssh_host_*_key)
     for file in $(echo "$files" | grep ed25519) $files; do
-        key=$(ssh-keygen -y -P '' -f "$file") || continue
+        key=$(ssh-keygen -y -P '' -f "$file") && sshd_allows hostkeyalgorithms "${key%% *}" || continue
         echo "$key" | awk '{ printf "%s %s", $1, $2 }'
         return
     done
@@ -59,6 +71,10 @@ explain_failure() { # SSH_MESSAGE
             fault "without PAM, sshd rejects locked accounts. Set 'UsePAM yes', or run this in the guest: usermod -p '*' $FERRY_LOGIN_USER"
         shell=$(getent passwd "$FERRY_LOGIN_USER" | cut -d : -f 7)
         [ -x "${shell:-/bin/sh}" ] || fault "the account's shell $shell isn't installed. Add it to 'packages:' in the user data"
+        sshd_allows pubkeyacceptedalgorithms ssh-ed25519 ||
+            fault "ferry logs in with an Ed25519 key, so add ssh-ed25519 to PubkeyAcceptedAlgorithms in the guest's sshd_config"
+        ! id "$FERRY_LOGIN_USER" >/dev/null || ! sshd -t || authorized_keys | grep -q ' ferry$' ||
+            fault "sshd can't find ferry's key. Check whether the user data overwrites authorized_keys or changes AuthorizedKeysFile"
         fault "if the guest only allows certain accounts, recreate the machine with --user NAME"
         ;;
     *) check_server ;;

@@ -298,6 +298,14 @@ static int disk_accept_run(const struct subcommand *command, void *values, struc
                          "cannot accept backing file changes for '%s': it has no backing file. "
                          "Specify the disk that is based on it",
                          path);
+    // A running machine would keep its map of changes, so its next snapshot would miss this change.
+    const struct disk_config reader = {.path = (char *)path, .is_qcow2 = true, .read_only = true};
+    auto_chain struct qcow2_chain locked = {0};
+    if (qcow2_chain_open(&locked, &reader, true, &(struct error){0}) == -EAGAIN)
+        return error_set(err, EBUSY,
+                         "cannot accept backing file changes for '%s': the disk is in use. Stop "
+                         "its machine first",
+                         path);
     const int r = backing_record_delete(path);
     if (r)
         return error_set_errno(err, -r, "cannot reset the backing record of '%s'", path);

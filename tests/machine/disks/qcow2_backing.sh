@@ -22,6 +22,7 @@ cp original base.qcow2 && cp middle.qcow2 kept && cp kept new && edit new 9 && c
 await eval 'touch top.qcow2 && [ -n "$(find top.qcow2 -newer middle.qcow2)" ]'
 says "a running guest's writes don't look like a rebase" 1 "*accept-backing*" ferry restart web --timeout 1s
 says "a restore checks the backing files first" 1 "*accept-backing*" ferry restore web early --yes
+says "a change can't be accepted under a running guest" 1 "*in use. Stop its machine*" ferry disk accept-backing web/disk0
 says "so the machine is still running" 0 "*web*running*" ferry ps
 cp kept middle.qcow2 && cp -p older new && mv new base.qcow2 && ferry kill web >/dev/null 2>&1
 rejects "a file that was replaced under the running guest is detected" base.qcow2
