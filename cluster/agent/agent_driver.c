@@ -750,7 +750,10 @@ static bool agent_poll(struct agent_driver *driver)
         return true;
     learn(driver);
     lease_targets_publish_first(driver, &self);
-    closed_ports_update(driver);
+    // Start only now, so that the thread's requests don't compete with the hosts' registrations.
+    if (!driver->ports_thread.running &&
+        sleeping_thread_start(&driver->ports_thread, closed_ports_main, driver, "a thread", &err))
+        log_warning("cannot close the cluster's ports to guests: %s", err.message);
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
     host_report_prepare(driver);
@@ -805,17 +808,21 @@ static void *agent_main(void *opaque)
         if (!atomic_load(&driver->lease->agent_busy_since))
             agent_note_progress(driver);
         take_options(driver);
+        if (atomic_exchange(&driver->ports_changed, false))
+            network_guard.due_at = 0;
         host_networks_guard(&network_guard);
         if (agent_poll(driver))
             atomic_store(&driver->lease->agent_busy_since, 0);
         await_work(driver);
     }
+    sleeping_thread_stop(&driver->ports_thread);
     return NULL;
 }
 
 int agent_driver_start(struct agent_driver *driver, struct error *err)
 {
     record_view_init(&driver->view);
+    driver->ports_records = driver->records;
     driver->local.sleeper = &driver->thread.sleeper;
     int r = sleeping_thread_start(&driver->thread, agent_main, driver,
                                   "starting the agent's thread", err);

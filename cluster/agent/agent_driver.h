@@ -43,7 +43,9 @@ struct agent_driver {
     struct agent_counters counters;
 
     _Atomic(struct agent_options *) next_options; // applied by the thread before its next poll
-    struct sleeping_thread thread;
+    struct sleeping_thread thread, ports_thread;
+    struct record_client ports_records; // used only by `ports_thread` (closed_ports.h)
+    atomic_bool ports_changed;          // the networks' rules need to be updated
     // Used only by the thread itself.
     bool busy;                   // work is in progress, so the thread polls
     bool is_unregistered;        // the last poll has read the store, but the host had no lease
@@ -57,8 +59,6 @@ struct agent_driver {
     struct host_storage storage;
     struct named_machines named;
     struct network_driver networks;
-    uint32_t addresses_sum; // of all hosts, when the closed ports were last updated
-    uint64_t ports_due_at;
     struct restore_report restore;
     char trouble[RECORD_TEXT_SIZE]; // the last error that was logged
 };

@@ -2,9 +2,9 @@
 
 #include <ifaddrs.h>
 
+#include "base/background.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
-#include "base/crc32c.h"
 #include "base/files/data_dir.h"
 #include "base/files/replace_file.h"
 #include "base/json_fields.h"
@@ -15,13 +15,30 @@
 #include "cluster/records/networks.h"
 #include "cluster/store/client/store_admin.h"
 
+#define REFRESH_NS          (20 * NSEC_PER_SEC)   // for the member list and DNS
+#define REFRESH_PER_HOST_NS (100 * NSEC_PER_MSEC) // added, because all hosts query the leader
+enum { DNS_STACK_BYTES = 1 << 20 };
+
+// Lookups can't be interrupted, so they run on a detached thread, which may outlive the agent.
+static struct {
+    atomic_bool is_busy, has_results;
+    pthread_mutex_t lock; // guards `results`
+    json_t *results; // the bytes of a struct resolved for each name; failures don't replace them
+} dns = {.lock = PTHREAD_MUTEX_INITIALIZER};
+
 // `migration` is the --migration-ports option for a client address, or NULL for any other address.
 static void closed_ports_add(json_t *hosts, const char *address, const char *migration)
 {
     struct host_port at;
     char ports[32];
-    if (!address || !host_port_parse_part(address, strcspn(address, "/"), false, &at))
+    const char *slashes = address ? strstr(address, "://") : NULL; // etcd's endpoints are URLs
+    const char *host = slashes ? slashes + 3 : address;
+    if (!host || !host_port_parse_part(host, strcspn(host, "/"), slashes != NULL, &at))
         return;
+    if (!at.port[0])
+        strcpy(at.port, strncmp(address, "https:", 6) == 0 ? "443" : "80");
+    if (strcmp(at.host, "*") == 0)
+        strcpy(at.host, "::");
     snprintf(ports, sizeof(ports), "tcp %s-%s", at.port, at.port);
     json_sets_change(hosts, at.host, ports, true);
     if (!migration)
@@ -59,43 +76,115 @@ void closed_ports_add_facts(const struct agent_driver *driver, json_t *facts)
     json_object_set_new(facts, "ports", own);
 }
 
-// Returns false if the store didn't respond.
-static bool closed_ports_collect(struct agent_driver *driver, json_t *hosts)
+// Returns a new object with the ports in a host's facts. Client hosts aren't trusted, so apart from
+// their advertised address, they can only list private ones.
+static json_t *closed_ports_read_report(const struct host_entry *host)
 {
-    json_auto_t *list = NULL, *assumed = json_object();
+    json_auto_t *facts = networks_facts_of(host);
+    json_t *report = json_object(), *ports;
+    struct host_port advertised;
+    const char *name;
+    host_port_parse(host->host.address, &advertised);
+    json_object_foreach (json_object_get(facts, "ports"), name, ports) {
+        struct net_reach parsed;
+        const bool is_private =
+            !strpbrk(name, ",/") && net_reach_parse(&parsed, name, NULL) == 0 &&
+            net_reach_allows(&(struct net_reach){.private = true}, parsed.ranges[0].address);
+        const bool is_allowed =
+            !host->host.client || is_private || strcmp(name, advertised.host) == 0;
+        if (is_allowed && json_is_object(ports)) // any other type would replace others' entries
+            json_object_set(report, name, ports);
+    }
+    return report;
+}
+
+// Updates *reports, which has each host's report as of *revision. Returns whether any changed.
+static bool closed_ports_follow(struct shared_view *shared, json_t **reports, uint64_t *revision)
+{
+    json_auto_t *old = *reports;
+    *reports = json_object();
+    pthread_rwlock_rdlock(&shared->lock); // a stale view will do, so don't query the store
+    for (size_t i = 0; i < shared->view.host_count; i++) {
+        const struct host_entry *host = &shared->view.hosts[i];
+        json_t *known = host->host.mod <= *revision ? json_object_get(old, host->name) : NULL;
+        json_object_set_new(*reports, host->name,
+                            known ? json_incref(known) : closed_ports_read_report(host));
+    }
+    *revision = shared->view.revision;
+    pthread_rwlock_unlock(&shared->lock);
+    return !json_equal(old, *reports);
+}
+
+// Adds the reports and the store's member list to `plan`. Returns false if the store is down.
+static bool closed_ports_collect(struct agent_driver *driver, json_t *reports, json_t *plan)
+{
+    struct record_client *records = &driver->ports_records;
+    json_auto_t *list = NULL, *copy = json_deep_copy(reports);
+    const char *name;
     json_t *entry;
     size_t i;
-    struct record_view all = driver->view; // the agent's own view omits other hosts' facts
-    if (shared_view_begin_filtered(driver->shared, &driver->records, &all, &(struct error){0}))
+    json_object_foreach (copy, name, entry)
+        json_object_update_recursive(plan, entry);
+    if (record_client_revision(records, &(uint64_t){0}, &(struct error){0})) // connects
         return false;
-    for (i = 0; i < all.host_count; i++) {
-        json_auto_t *facts = networks_facts_of(&all.hosts[i]);
-        json_object_update_recursive(hosts, json_object_get(facts, "ports"));
-    }
-    shared_view_end(driver->shared);
-    if (driver->records.client)
-        store_admin_ask(driver->records.client, REQUEST_MEMBERS, &list, &(struct error){0});
+    store_admin_ask(records->client, REQUEST_MEMBERS, &list, &(struct error){0});
+    record_client_close(records); // or the leader would hold another connection for every host
     json_t *members = json_object_get(list, "members");
     json_array_extend(members, json_object_get(list, "client_hosts"));
-    // Without a host's own report, assume that its migration ports are the same as ours.
-    json_array_foreach (members, i, entry)
-        closed_ports_add(assumed, json_field_text(entry, "client"), driver->local.ports);
-    json_object_update_missing(hosts, assumed);
-    json_array_foreach (members, i, entry)
-        closed_ports_add(hosts, json_field_text(entry, "peer"), NULL);
-    json_array_foreach (json_object_get(list, "etcd"), i, entry) {
-        const char *slashes = strstr(json_field_text(entry, "name"), "//");
-        closed_ports_add(hosts, slashes ? slashes + 2 : NULL, NULL);
+    json_array_foreach (members, i, entry) {
+        closed_ports_add(plan, json_field_text(entry, "peer"), NULL);
+        // Without a host's own report, assume that its migration ports are the same as ours.
+        if (!json_object_size(json_object_get(reports, json_field_text(entry, "name"))))
+            closed_ports_add(plan, json_field_text(entry, "client"), driver->local.ports);
     }
+    json_array_foreach (json_object_get(list, "etcd"), i, entry)
+        closed_ports_add(plan, json_field_text(entry, "name"), NULL);
     return list;
 }
 
-static void closed_ports_save(json_t *hosts, bool is_complete)
+// Looks up the names in a plan, and releases it.
+static void *closed_ports_resolve(void *opaque)
+{
+    json_auto_t *plan = opaque;
+    const char *name;
+    json_t *ports;
+    json_object_foreach (plan, name, ports) {
+        struct resolved found;
+        resolve_host(name, NULL, 0, &found);
+        pthread_mutex_lock(&dns.lock);
+        const bool is_new = !json_object_get(dns.results, name);
+        if (found.count || is_new)
+            json_object_set_new(dns.results, name,
+                                json_stringn_nocheck((char *)&found, sizeof(found)));
+        pthread_mutex_unlock(&dns.lock);
+        if (!found.count && is_new)
+            log_warning("cannot close the ports of '%s' to guests: %s", name, found.failure);
+        atomic_store(&dns.has_results, true);
+    }
+    atomic_store(&dns.is_busy, false);
+    return NULL;
+}
+
+// Saves the plan with numeric addresses. Ports are only reopened if nothing is missing from it.
+static void closed_ports_save(struct agent_driver *driver, json_t *plan, bool is_complete)
 {
     char path[PATH_MAX];
     if (data_dir_path(NET_CLOSED_PORTS_FILE, path, NULL))
         return;
-    json_auto_t *old = json_load_file(path, 0, NULL);
+    json_auto_t *hosts = json_object(), *old = json_load_file(path, 0, NULL);
+    const char *name;
+    json_t *ports;
+    json_object_foreach (plan, name, ports) {
+        struct resolved found;
+        pthread_mutex_lock(&dns.lock);
+        const char *cached = json_string_value(json_object_get(dns.results, name));
+        if (!resolve_host(name, NULL, RESOLVE_NUMERIC, &found) && cached)
+            memcpy(&found, cached, sizeof(found));
+        pthread_mutex_unlock(&dns.lock);
+        is_complete &= found.count > 0;
+        for (unsigned i = 0; i < found.count; i++)
+            closed_ports_merge(hosts, &found.addresses[i].any, ports);
+    }
     if (!is_complete)
         json_object_update_recursive(hosts, old);
     auto_free char *text = json_dumps(hosts, JSON_COMPACT | JSON_SORT_KEYS);
@@ -106,34 +195,39 @@ static void closed_ports_save(json_t *hosts, bool is_complete)
     const int r = replace_file_in(path, NET_CLOSED_PORTS_FILE, text, 0600);
     if (r)
         log_warning("cannot close the cluster's ports to guests: '%s': %s", path, strerror(-r));
-    host_networks_guard(&(struct network_guard){0});
+    atomic_store(&driver->ports_changed, true);
+    sleeper_wake(&driver->thread.sleeper);
 }
 
-void closed_ports_update(struct agent_driver *driver)
+void *closed_ports_main(void *opaque)
 {
-    uint32_t sum = 0;
-    for (size_t i = 0; i < driver->view.host_count; i++) {
-        const char *address = driver->view.hosts[i].host.address;
-        sum = crc32c(sum, address, strlen(address) + 1);
-    }
-    if (sum == driver->addresses_sum && clock_boottime_ns() < driver->ports_due_at)
-        return;
-    driver->addresses_sum = sum;
-    json_auto_t *plan = json_object(), *hosts = json_object();
+    struct agent_driver *driver = opaque;
+    json_auto_t *reports = NULL, *plan = json_object();
+    uint64_t revision = 0, due_at = 0;
+    bool is_complete = false, needs_lookup = false;
     // Right after a restart, the member may not list etcd's endpoints yet.
-    bool is_complete = closed_ports_collect(driver, plan) && driver->ports_due_at;
-    const uint64_t start = clock_boottime_ns();
-    const char *name;
-    json_t *ports;
-    json_object_foreach (plan, name, ports) {
-        struct resolved found;
-        const bool is_late = clock_boottime_ns() - start > 2 * NSEC_PER_SEC;
-        is_complete &= resolve_host(name, NULL, is_late ? RESOLVE_NUMERIC : 0, &found);
-        for (unsigned i = 0; i < found.count; i++)
-            closed_ports_merge(hosts, &found.addresses[i].any, ports);
+    const uint64_t settled_at = clock_boottime_ns() + REFRESH_NS;
+    dns.results = json_object();
+    while (!atomic_load(&driver->thread.stop)) {
+        const uint64_t now = clock_boottime_ns();
+        const bool is_due =
+            closed_ports_follow(driver->shared, &reports, &revision) || now >= due_at;
+        if (is_due) {
+            json_object_clear(plan);
+            is_complete = closed_ports_collect(driver, reports, plan) && now >= settled_at;
+            due_at = now + REFRESH_NS + json_object_size(plan) * REFRESH_PER_HOST_NS;
+            needs_lookup = true;
+        }
+        if (needs_lookup && !atomic_exchange(&dns.is_busy, true)) {
+            json_t *copy = json_deep_copy(plan);
+            needs_lookup = false;
+            if (background_start_thread(closed_ports_resolve, copy, DNS_STACK_BYTES))
+                closed_ports_resolve(copy);
+        }
+        if (atomic_exchange(&dns.has_results, false) || is_due)
+            closed_ports_save(driver, plan, is_complete);
+        sleeper_sleep(&driver->ports_thread.sleeper, clock_boottime_ns() + NSEC_PER_SEC);
     }
-    // Poll less often if DNS is slow, which delays the agent, or if many hosts query the leader.
-    driver->ports_due_at = start + 5 * NSEC_PER_SEC + 50 * (clock_boottime_ns() - start) +
-                           json_object_size(plan) * 100 * NSEC_PER_MSEC;
-    closed_ports_save(hosts, is_complete);
+    record_client_close(&driver->ports_records);
+    return NULL;
 }

@@ -6,5 +6,5 @@
 
 // Adds this host's "ports" to `facts`.
 void closed_ports_add_facts(const struct agent_driver *driver, json_t *facts);
-// Updates the file if due, which may wait for the store and DNS. A failure never opens a port.
-void closed_ports_update(struct agent_driver *driver);
+// Runs as an agent_driver's `ports_thread`, once per process. A failure never opens a port.
+void *closed_ports_main(void *opaque);

@@ -3,6 +3,7 @@
 #include <arpa/inet.h>
 #include <linux/netfilter.h>
 #include <string.h>
+#include <unistd.h>
 
 #include "base/crc32c.h"
 #include "base/files/data_dir.h"
@@ -463,9 +464,8 @@ static void rules_write_range(void *out, const struct net_range *range, bool is_
     fprintf(out, "ip daddr %s/%d %s\n", address, range->bits - 96, is_allowed ? "accept" : "drop");
 }
 
-static void rules_close_cluster_ports(FILE *out, const struct network *network, const char *path)
+static void rules_close_cluster_ports(FILE *out, const struct network *network, json_t *closed)
 {
-    json_auto_t *closed = json_load_file(path, 0, NULL);
     const char *address, *text;
     json_t *entries, *value;
     uint16_t first, last;
@@ -584,6 +584,11 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     if (r)
         return r;
     const struct rules_surroundings surroundings = rules_read_surroundings(network, &host);
+    const bool has_closed = access(surroundings.closed_ports, F_OK) == 0;
+    json_auto_t *closed = json_load_file(surroundings.closed_ports, 0, NULL);
+    if (has_closed && !closed)
+        return error_set(err, EIO, "cannot read '%s': delete it, and ferryd will recreate it",
+                         surroundings.closed_ports);
     subnet_format_address(address, router);
     rules_delete_table(out, "ip", network);
     fprintf(out, "table ip ferry-%s {\n", network->name);
@@ -603,7 +608,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     if (rules_share_bridge(network))
         rules_collect_guests(out, network);
     if (network_may_route(network)) {
-        rules_close_cluster_ports(out, network, surroundings.closed_ports);
+        rules_close_cluster_ports(out, network, closed);
         rules_write_way_out(out, network, plan, &surroundings);
         rules_write_nat(out, network);
     }

@@ -49,6 +49,7 @@ def flood(address, port, end):
     results = []
     while not results or not os.path.exists(end):
         results.append(is_closed(address, port))
+        print(results[-1], flush=True)
         time.sleep(0.01)
     sys.exit(not all(results))
 

@@ -46,6 +46,7 @@ early=$!
 require "a guest on the default network is already running" await test -s "$work/early"
 network_add 2
 inside 2 ip address add 10.77.0.102/24 dev eth0
+inside 2 ip address add 198.51.100.2/32 dev eth0
 facts 2 --migration-ports 7200-7210 --listen-client 0.0.0.0:7005 --metrics 10.77.0.2:7002
 members=2
 host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
@@ -69,14 +70,16 @@ has_learned() { [ "$(as_guest closed 10.77.0.2 7100 7200)" = 7200 ]; }
 check "the new host's migration ports are closed to that guest" await has_learned
 says "as are its other cluster ports, but no others" 0 "7000 7001 7001/udp 7210" \
     as_guest closed 10.77.0.2 7000 7001 7001/udp 7002 7210 7211 8080 8443
-says "a wildcard listener is closed on every address" 0 7005 as_guest closed 10.77.0.102 7001 7005
+says "a wildcard listener is closed on every private address" 0 7005 as_guest closed 10.77.0.102 7001 7005
+check "but a client host can't close other public addresses" not grep -q 198.51.100.2 "$work/ferry1/closed-ports-v1.json"
 require "a machine sends to its host's heartbeat port" net_guest mover user,allow=private,allow=host \
     "mode=rtt peer=10.77.0.1 port=7001 seconds=3600 interval_us=100000" --host h1 --wait
 is_rejected_on() { grep -q "may not reach 10.77.0.1" "$work/run$1/$(machine_field mover uuid)/log"; }
 check "a broad allow= doesn't open that port" await is_rejected_on 1
 quiet on 1 vm set mover --any-host
-as_guest flood 10.77.0.2 7200 "$work/migrated" &
+as_guest flood 10.77.0.2 7200 "$work/migrated" >"$work/flood" &
 flood=$!
+require "the guest starts flooding" await test -s "$work/flood"
 check "the machine migrates while the guest floods the target" on 1 vm migrate mover --to h2 --wait
 touch "$work/migrated"
 wait "$flood"

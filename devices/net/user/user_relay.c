@@ -516,11 +516,15 @@ static bool user_relay_take_request(struct user_relay *r)
     case USER_REQUEST_UDP_PORT:
         user_datagrams_publish(r, fd, (uint16_t)request.guest_port);
         break;
-    case USER_REQUEST_CLOSED_PORTS:
-        json_decref(r->closed);
-        r->closed = json_file_read(fd, 0, NULL);
+    case USER_REQUEST_CLOSED_PORTS: {
+        json_t *closed = json_file_read(fd, 0, NULL);
+        if (closed || fd < 0) { // a damaged file must not open any ports
+            json_decref(r->closed);
+            r->closed = closed;
+        }
         cleanup_close(&fd);
         break;
+    }
     default:
         user_links_take_request(r, &request, fd);
     }
