@@ -310,12 +310,14 @@ int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS
 {
     char host[NAME_LIMIT + 1];
     auto_free char *keys = join_keys(seed->keys);
-    auto_free char *lines = seed->host_key ? make_host_key_lines(seed) : NULL;
+    // systemd rewrites the key at every boot, which would replace one that the user data installs.
+    const bool has_key = seed->host_key && !seed->user_data;
+    auto_free char *lines = has_key ? make_host_key_lines(seed) : NULL;
     seed_make_host_name(seed->name, host, sizeof(host));
     credentials[0] = make_credential(credential_names[0], host);
     credentials[1] = make_credential(credential_names[1], keys);
-    credentials[2] = seed->host_key ? make_credential(credential_names[2], lines) : NULL;
-    if (credentials[0] && credentials[1] && (credentials[2] || !seed->host_key))
+    credentials[2] = has_key ? make_credential(credential_names[2], lines) : NULL;
+    if (credentials[0] && credentials[1] && (credentials[2] || !has_key))
         return 0;
     for (int i = 0; i < SEED_CREDENTIALS; i++) {
         free(credentials[i]);

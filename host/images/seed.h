@@ -70,8 +70,8 @@ int seed_write(const struct seed *seed, const char *path, struct error *err);
 int seed_write_early_script(const char *script, const char *path, struct error *err);
 
 // For images without cloud-init: creates strings for the SMBIOS tables, from which systemd reads
-// the host name, root's SSH keys, and the host key (systemd 252). Without a host key, the last
-// string is NULL. The caller frees them. Returns 0 or -ENOMEM.
+// the host name, root's SSH keys, and the host key (systemd 252). Without a host key, or with user
+// data, the last string is NULL. The caller frees them. Returns 0 or -ENOMEM.
 int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS]);
 // Whether an SMBIOS string is one of these.
 bool seed_is_credential(const char *text);
