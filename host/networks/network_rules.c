@@ -353,7 +353,7 @@ struct rules_surroundings {
     char outer_bridges[256];     // for a set of nft; only with shields.containers
     bool routes_others;          // the user lets the host route for the bridge's other ports
     char closed_ports[PATH_MAX]; // the path of NET_CLOSED_PORTS_FILE
-    char comment[32];            // identifies all this
+    char comment[64];            // identifies all this, and the version that wrote the rules
 };
 
 static struct rules_surroundings rules_read_surroundings(const struct network *network,
@@ -373,8 +373,9 @@ static struct rules_surroundings rules_read_surroundings(const struct network *n
         rules_share_bridge(network) && network_forwarding_is_users(network->bridge);
     data_dir_path(NET_CLOSED_PORTS_FILE, found.closed_ports, NULL);
     const uint32_t version = (uint32_t)file_stamp_read(found.closed_ports).mtime_ns;
-    snprintf(found.comment, sizeof(found.comment), "host %d %d %d %08x", found.shields.containers,
-             found.shields.host, found.routes_others, crc32c(version, bridges, strlen(bridges)));
+    snprintf(found.comment, sizeof(found.comment), FERRY_VERSION " %d %d %d %08x",
+             found.shields.containers, found.shields.host, found.routes_others,
+             crc32c(version, bridges, strlen(bridges)));
     return found;
 }
 
@@ -510,6 +511,9 @@ static void rules_write_way_out(FILE *out, const struct network *network, const 
         if (plan && net_reach_parse(&reach, json_field_text(plan, "reach"), NULL) == 0)
             net_reach_visit_ipv4(&reach, rules_write_range, out);
         fputs("drop\n", out);
+    } else { // a cloud's metadata service would hand out the host's credentials
+        reach = (struct net_reach){.internet = true, .private = true};
+        net_reach_visit_ipv4(&reach, rules_write_range, out);
     }
     fputs("}\n", out);
 }

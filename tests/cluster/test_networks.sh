@@ -123,7 +123,7 @@ has_rules() { inside 1 nft list chain ip ferry-shop cluster | grep -q 7200; }
 check "an existing network learns the new host's ports" await has_rules
 says "it reaches only what its tenant may, and no other host" 0 "203.0.113.1:9" routes acme/app acme
 says "nor its own host, or another network" 0 "*packets 0 *" inside 1 nft list counter ip seen hits
-says "other guests reach all but the hosts' tunnels and cluster ports" 0 "*10.77.0.2:9 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
+says "other guests reach all but tunnels, cluster ports and metadata services" 0 "*10.77.0.2:9 192.168.0.1:9 203.0.113.1:9" routes shop_db shop
 says "also their host" 0 "*packets [1-9]*" inside 1 nft list counter ip seen hits
 says "but not its tunnels" 0 "*packets 0 *" inside 1 nft list counter ip seen tunnel
 quiet sends ports evil shop_db

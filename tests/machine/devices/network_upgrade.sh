@@ -30,6 +30,7 @@ check "the new version takes the network over, with its tunnel" ferry net up lan
 echo after >&7
 check "the connection goes on" await grep -q after "$work/answers"
 check "and new ones work" await echoes tcp:127.0.0.1:8007
+says "its rules now block metadata services" 0 "*169.254.0.0/16 drop*" nft list chain ip ferry-lan way_out
 exec 7>&-
 check "route_localnet is reset" await localnet_is 0
 check "the UDP client goes on" await echoes $steady
