@@ -426,6 +426,18 @@ static void rules_check_errors(FILE *out, const struct network *network)
             network->bridge, subnet, subnet);
 }
 
+// A full conntrack table would cut off the host itself, so a tenant's network may only use 65,536
+// entries. They're spread over many lists, because the kernel walks a whole list to add an entry.
+static void rules_limit_connections(FILE *out, const struct network *network)
+{
+    fputs("set flows { type mark; flags dynamic; }\n", out);
+    rules_begin_hook(out, "new_flows", "filter", "prerouting", "filter");
+    fprintf(out,
+            "iifname \"%s\" ct status & confirmed == 0 "
+            "add @flows { numgen inc mod 1024 ct count over 64 } counter drop\n}\n",
+            network->bridge);
+}
+
 // These chains come after those of all firewalls (network_probe.h).
 static void rules_note_probes(FILE *out, const struct network *network)
 {
@@ -605,8 +617,10 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         rules_note_probes(out, network);
     if (network->own_bridge && network->filters && network->subnet.prefix)
         rules_exclude_user_nets(out, network);
-    if (network->dhcp && cluster->is_isolated)
+    if (network->dhcp && cluster->is_isolated) {
         rules_check_errors(out, network);
+        rules_limit_connections(out, network);
+    }
     if ((network->dhcp && cluster->is_isolated) || surroundings.shields.host)
         rules_protect_host(out, network, router);
     if (rules_share_bridge(network))

@@ -137,6 +137,10 @@ says "as an operator's could" 0 "arp mtu" lies shop_db shop
 sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
 check "the host reaches the tenant's guest" sends_as 0
 check "the relay of other guests doesn't" not sends_as nobody
+python3 tests/lib/forge_frames.py flood "$(card_of acme/app)" \
+    "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1"
+tracked=$(inside 1 cat /proc/sys/net/netfilter/nf_conntrack_count)
+check "a tenant's guest can't fill its host's conntrack table" test "$tracked" -gt 10000 -a "$tracked" -lt 69000
 says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 

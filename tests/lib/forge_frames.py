@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
-"""forge_frames.py forged|ports|fragments|routed|lies SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
+"""forge_frames.py forged|ports|fragments|routed|lies|flood SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
 
 SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one card. Prints the names of the frames that have reached the
 receiver's tap. `routed` sends to the gateway, whose MAC address is that of RECEIVER, and watches all interfaces in the
 network namespace of that PID. An honest frame comes last, so its arrival shows that the others were dropped.
 `lies` asks ARP for the host's address, sends an ICMP error about its connection to ADDRESS, and prints what has worked.
+`flood` starts 70,000 UDP flows through the gateway.
 
 forge_frames.py sent|received SENDER RECEIVER [RULE]...: generates frames, and prints those for which the filter and a model
 of it disagree. For `sent`, the rule `any-address` says that the network has no DHCP. For `received`, the rules are those of `open=`."""
@@ -253,9 +254,17 @@ def compare(cases):
     print(*wrong[:20], sep="\n")
 
 
+def flood():
+    tap = tap_of(me.pid)
+    for port, source_port in itertools.product(range(1, 71), range(2000, 3000)):
+        os.write(tap, bytes(12) + ether(0x800, udp(port, source_port=source_port, target=socket.inet_aton("203.0.113.1"))))
+
+
 def main():
     if sys.argv[1] == "lies":
         lies()
+    elif sys.argv[1] == "flood":
+        flood()
     elif sys.argv[1] in ("sent", "received"):
         compare(list(sent() if sys.argv[1] == "sent" else received()))
     else:
