@@ -1,13 +1,25 @@
-// The budget for socket buffers, with real TCP sockets that carry no data.
+// The budget for socket buffers, with real TCP sockets that carry no data. user_traffic.py
+// covers real transfers.
 #include <check.h>
 #include <linux/socket.h>
-#include <unistd.h>
+#include <sys/resource.h>
+#include <time.h>
 
+#include "base/clock.h"
 #include "devices/net/user/user_buffers.h"
 #include "devices/net/user/user_socket.h"
 #include "tests/unit/run_suite.h"
 
-enum { SOCKETS = 900, BURST = 1 << 20 };
+enum { SOCKETS = 1500, BURST = 1 << 20 };
+
+static uint64_t now_ns = NSEC_PER_SEC;
+
+// Replaces the C library's function, so that time only passes when a test advances it.
+int clock_gettime(clockid_t clock, struct timespec *time)
+{
+    *time = (struct timespec){(time_t)(now_ns / NSEC_PER_SEC), (long)(now_ns % NSEC_PER_SEC)};
+    return 0;
+}
 
 static int option(int fd, int name)
 {
@@ -27,8 +39,8 @@ static int add_socket(void)
 // Returns false if the budget ran out.
 static bool transfer(int fd)
 {
-    user_buffers_count(fd, true, BURST);
-    return user_buffers_count(fd, false, BURST);
+    user_buffers_count(fd, USER_SEND, BURST);
+    return user_buffers_count(fd, USER_RECEIVE, BURST);
 }
 
 // Keeps all sockets busy until the budget runs out.
@@ -53,16 +65,27 @@ START_TEST(a_peer_cannot_grow_a_receive_buffer)
 }
 END_TEST
 
-START_TEST(buffers_stay_within_the_budget)
+START_TEST(receive_buffers_stay_within_the_budget)
 {
     int fds[SOCKETS], total = 0;
     exhaust(fds);
-    for (int i = 0; i < SOCKETS; i++) {
-        const bool is_locked = option(fds[i], SO_BUF_LOCK) & SOCK_SNDBUF_LOCK;
-        total += is_locked ? option(fds[i], SO_SNDBUF) : 512 << 10;
-        total += option(fds[i], SO_RCVBUF) - 2 * USER_BUFFER_MINIMUM;
-    }
+    for (int i = 0; i < SOCKETS; i++)
+        total += option(fds[i], SO_RCVBUF) - USER_BUFFER_MINIMUM;
     ck_assert_int_le(total, 161 << 20);
+}
+END_TEST
+
+START_TEST(small_messages_and_closed_connections_do_not_reach_the_limit)
+{
+    for (int i = 0; i < SOCKETS; i++) {
+        const int fd = add_socket();
+        for (int message = 0; message < 100; message++)
+            ck_assert(user_buffers_count(fd, USER_SEND, 100) &&
+                      user_buffers_count(fd, USER_RECEIVE, 100));
+        if (i % 2)
+            user_buffers_finish(fd, 0);
+    }
+    ck_assert(transfer(add_socket()));
 }
 END_TEST
 
@@ -77,23 +100,31 @@ START_TEST(closed_sockets_return_their_memory)
 }
 END_TEST
 
-START_TEST(idle_sockets_return_their_memory)
+START_TEST(only_idle_sockets_return_their_memory)
 {
     int fds[SOCKETS];
     exhaust(fds);
-    while (!transfer(fds[SOCKETS - 1]) || option(fds[0], SO_RCVBUF) != USER_BUFFER_MINIMUM)
-        usleep(10000);
+    const int slow = fds[0], idle = fds[1], size = option(slow, SO_RCVBUF);
+    do {
+        now_ns += 100 * NSEC_PER_MSEC;
+        user_buffers_count(slow, USER_RECEIVE, 100);
+    } while (!transfer(fds[SOCKETS - 1]) || option(idle, SO_RCVBUF) != USER_BUFFER_MINIMUM);
+    ck_assert_int_eq(option(slow, SO_RCVBUF), size);
 }
 END_TEST
 
 int main(void)
 {
+    struct rlimit files;
+    getrlimit(RLIMIT_NOFILE, &files);
+    setrlimit(RLIMIT_NOFILE, &(struct rlimit){files.rlim_max, files.rlim_max});
     Suite *suite = suite_create("user_buffers");
     TCase *tests = tcase_create("user_buffers");
     tcase_add_test(tests, a_peer_cannot_grow_a_receive_buffer);
-    tcase_add_test(tests, buffers_stay_within_the_budget);
+    tcase_add_test(tests, receive_buffers_stay_within_the_budget);
+    tcase_add_test(tests, small_messages_and_closed_connections_do_not_reach_the_limit);
     tcase_add_test(tests, closed_sockets_return_their_memory);
-    tcase_add_test(tests, idle_sockets_return_their_memory);
+    tcase_add_test(tests, only_idle_sockets_return_their_memory);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

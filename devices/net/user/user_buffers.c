@@ -9,50 +9,68 @@
 #include "devices/net/user/user_socket.h"
 
 enum {
-    BUDGET = 160 << 20,         // for everything beyond USER_BUFFER_MINIMUM
-    RESERVE = 32 << 20,         // the part of the budget that large buffers can't use
-    SEND_HEADROOM = 512 << 10,  // covers the writes until the next review
-    SEGMENT_OVERHEAD = 1 << 10, // the kernel's bookkeeping
-    BYTES_PER_US = 4096,        // of round-trip time, which is enough for 16 Gbit/s
-    SLOW_GROWTH = 3 << 10,      // per review beyond that, so long transfers can absorb jitter
+    BUDGET = 160 << 20,              // for everything beyond USER_BUFFER_MINIMUM
+    RESERVE = 32 << 20,              // the part of the budget that large buffers can't use
+    SHARES = 4,                      // a buffer may take one of this many parts of what is left
+    SHRUNK_SIZE = 384 << 10,         // for buffers over their share; default sysctls allow this
+    REVIEW_BYTES = 16 << 10,         // the least traffic between two reviews of a buffer
+    SEND_HEADROOM_LIMIT = 512 << 10, // the headroom covers the writes until the next review
+    SEGMENT_OVERHEAD = 1 << 10,      // the kernel's bookkeeping
+    RECEIVE_REVIEWS = 8,             // per buffer's worth of received data
+    ROUND_TRIPS = 12,                // of data per receive buffer, to stay ahead of slow start
+    BYTES_PER_US = 4096,             // of round-trip time, which is enough for 16 Gbit/s
+    SLOW_GROWTH = 3 << 10,           // per review beyond that, so long transfers can absorb jitter
 };
 
 static struct user_buffer {
     int fd;
-    bool sends;
-    int size, borrowed, traffic; // in bytes; traffic is counted since the last review
-    uint64_t reviewed_ns;
-} buffers[2 * USER_ENGINE_DESCRIPTORS]; // each descriptor's send buffer, then its receive buffer
+    bool sends, is_locked;
+    int size;              // in bytes; for an unlocked send buffer, its headroom
+    int borrowed, traffic; // in bytes; traffic is counted since the last review
+    uint64_t active_ms, reviewed_ms;
+} buffers[USER_ENGINE_DESCRIPTORS][USER_DIRECTIONS];
 static int available = BUDGET;
-static uint64_t reclaimed_ns;
+static uint64_t reclaimed_ms;
+
+static bool user_buffers_are_scarce(void)
+{
+    return available < BUDGET / 2;
+}
 
 // The kernel doesn't autotune a locked buffer.
-static void user_buffer_lock(const struct user_buffer *b, bool is_locked)
+static void user_buffer_lock(struct user_buffer *b, bool is_locked)
 {
     int locks = 0, bit = b->sends ? SOCK_SNDBUF_LOCK : SOCK_RCVBUF_LOCK;
     getsockopt(b->fd, SOL_SOCKET, SO_BUF_LOCK, &locks, &(socklen_t){sizeof(locks)});
     locks = is_locked ? locks | bit : locks & ~bit;
     setsockopt(b->fd, SOL_SOCKET, SO_BUF_LOCK, &locks, sizeof(locks));
+    b->is_locked = is_locked;
 }
 
-// Borrows enough for `size` bytes or what the kernel holds, whichever is larger, plus `headroom`.
-static void user_buffer_charge(struct user_buffer *b, int size, int headroom)
+// Returns the bytes that the buffer holds, or that the peer could make it hold.
+static int user_buffer_held(const struct user_buffer *b)
 {
     int memory[SK_MEMINFO_VARS] = {0};
     getsockopt(b->fd, SOL_SOCKET, SO_MEMINFO, memory, &(socklen_t){sizeof(memory)});
-    const int held = b->sends ? memory[SK_MEMINFO_WMEM_QUEUED]
-                              : MAX(memory[SK_MEMINFO_RMEM_ALLOC], memory[SK_MEMINFO_RCVBUF]);
+    return b->sends ? memory[SK_MEMINFO_WMEM_QUEUED]
+                    : MAX(memory[SK_MEMINFO_RMEM_ALLOC], memory[SK_MEMINFO_RCVBUF]);
+}
+
+// Borrows enough for the buffer's size or for `bytes`, whichever is larger.
+static void user_buffer_charge(struct user_buffer *b, int bytes)
+{
     available += b->borrowed;
-    b->borrowed = MAX(MAX(size, held) + headroom - USER_BUFFER_MINIMUM, 0);
+    b->borrowed = MAX(MAX(b->size, bytes) - USER_BUFFER_MINIMUM, 0);
     available -= b->borrowed;
 }
 
 // Locks the buffer at `size`. The kernel doubles our value, and keeps any excess data.
-static void user_buffer_fix(struct user_buffer *b, int size)
+static void user_buffer_set_size(struct user_buffer *b, int size)
 {
     setsockopt(b->fd, SOL_SOCKET, b->sends ? SO_SNDBUF : SO_RCVBUF, &(int){size / 2}, sizeof(int));
     b->size = size;
-    user_buffer_charge(b, size, 0);
+    b->is_locked = true;
+    user_buffer_charge(b, user_buffer_held(b));
 }
 
 // A peer can inflate an autotuned receive buffer at any time, so we choose the size ourselves.
@@ -62,63 +80,98 @@ static void user_buffer_grow(struct user_buffer *b, int share)
     struct tcp_info info = {0}; // tcpi_rcv_space is the most that we have read in one round trip
     getsockopt(b->fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof(info)});
     const long ceiling = MAX((long)BYTES_PER_US * info.tcpi_rtt, b->size + SLOW_GROWTH);
-    const long useful = MIN(12L * info.tcpi_rcv_space, ceiling);
-    const int size = (int)MIN(MAX(useful, 2L * USER_BUFFER_NORMAL), share);
+    const long useful = MIN((long)ROUND_TRIPS * info.tcpi_rcv_space, ceiling);
+    const int least = user_buffers_are_scarce() ? USER_BUFFER_NORMAL : 2 * USER_BUFFER_NORMAL;
+    const int size = (int)MIN(MAX(useful, least), share);
     if (size <= b->size)
         return;
-    b->size = size;
     int granted = size / 2;
     user_buffer_lock(b, false);
     setsockopt(b->fd, SOL_SOCKET, SO_RCVLOWAT, &granted, sizeof(int));
     getsockopt(b->fd, SOL_SOCKET, SO_RCVLOWAT, &granted, &(socklen_t){sizeof(int)});
     setsockopt(b->fd, SOL_SOCKET, SO_RCVLOWAT, &(int){1}, sizeof(int));
     user_buffer_lock(b, granted == size / 2); // otherwise, tcp_rmem is the tighter limit
-    user_buffer_charge(b, 2 * granted, 0);
+    b->size = 2 * granted;
+    user_buffer_charge(b, user_buffer_held(b));
 }
 
-bool user_buffers_count(int fd, bool sends, unsigned bytes)
+static void user_buffer_review_receive(struct user_buffer *b, int share)
 {
-    struct user_buffer *b = &buffers[2 * fd + !sends];
-    b->traffic += bytes ? (int)bytes + SEGMENT_OVERHEAD : 0;
-    if (b->traffic < b->size / (b->sends ? 2 : 8))
+    if (b->size <= USER_BUFFER_NORMAL || b->reviewed_ms != b->active_ms)
+        user_buffer_grow(b, share);
+    b->reviewed_ms = b->active_ms;
+    // Shrinking a receive buffer can drop packets in flight, so it may exceed its share.
+    if (b->borrowed > SHARES * share)
+        user_buffer_set_size(b, MIN(share, SHRUNK_SIZE));
+}
+
+// Only our writes fill a send buffer, so the kernel may tune it as long as we borrow ahead of them.
+static void user_buffer_review_send(struct user_buffer *b, int share)
+{
+    const int held = user_buffer_held(b);
+    b->size = MIN(USER_BUFFER_MINIMUM + held, SEND_HEADROOM_LIMIT);
+    user_buffer_charge(b, held + b->size);
+    if (b->borrowed > share || share <= USER_BUFFER_NORMAL)
+        user_buffer_set_size(b, MIN(MIN(share, SHRUNK_SIZE), held + b->size));
+    else if (b->is_locked)
+        user_buffer_lock(b, false);
+}
+
+// When memory is scarce, takes it back from the buffers that have had no traffic for a second.
+static void user_buffers_reclaim(uint64_t now_ms)
+{
+    if (!user_buffers_are_scarce() || now_ms - reclaimed_ms < 1000)
+        return;
+    reclaimed_ms = now_ms;
+    for (int fd = 0; fd < USER_ENGINE_DESCRIPTORS; fd++)
+        for (struct user_buffer *b = buffers[fd]; b < buffers[fd] + USER_DIRECTIONS; b++)
+            if (b->borrowed && now_ms - b->active_ms > 1000)
+                user_buffer_set_size(b, USER_BUFFER_MINIMUM);
+}
+
+bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
+{
+    struct user_buffer *b = &buffers[fd][direction];
+    if (!bytes)
         return true;
-    const uint64_t previous_ms = b->reviewed_ns / NSEC_PER_MSEC;
+    const uint64_t now_ms = clock_monotonic_ns() / NSEC_PER_MSEC;
+    if (!b->sends && now_ms / 1000 != b->active_ms / 1000)
+        b->traffic = 0; // a trickle doesn't need a larger buffer, however long it lasts
+    b->active_ms = now_ms;
+    b->traffic += (int)bytes + (b->sends ? SEGMENT_OVERHEAD : 0);
+    if (b->traffic < MAX(b->size / (b->sends ? 2 : RECEIVE_REVIEWS), REVIEW_BYTES))
+        return true;
     b->traffic = 0;
-    b->reviewed_ns = clock_monotonic_ns();
-    // When memory is scarce, take it back from the buffers that have been quiet for a second.
-    if (available < BUDGET / 2 && b->reviewed_ns - reclaimed_ns > NSEC_PER_SEC) {
-        reclaimed_ns = b->reviewed_ns;
-        for (int i = 0; i < 2 * USER_ENGINE_DESCRIPTORS; i++)
-            if (buffers[i].borrowed && reclaimed_ns - buffers[i].reviewed_ns > NSEC_PER_SEC)
-                user_buffer_fix(&buffers[i], USER_BUFFER_MINIMUM);
-    }
+    user_buffers_reclaim(now_ms);
     // A buffer may only take part of what is left, so that later connections can grow too.
     const int left = available + b->borrowed;
     const int least = left < USER_BUFFER_NORMAL ? USER_BUFFER_MINIMUM : USER_BUFFER_NORMAL;
-    const int share = MAX((left - RESERVE) / 4, least);
-    if (b->sends) { // only our writes fill it, so the kernel may tune it while there is headroom
-        b->size = SEND_HEADROOM;
-        user_buffer_lock(b, false);
-        user_buffer_charge(b, 0, SEND_HEADROOM);
-    } else if (b->size <= USER_BUFFER_NORMAL || b->reviewed_ns / NSEC_PER_MSEC != previous_ms) {
-        user_buffer_grow(b, share);
-    }
-    // Shrinking a receive buffer can drop packets in flight, so it may exceed its share further.
-    if (b->borrowed > (b->sends ? share : 4 * share))
-        user_buffer_fix(b, MIN(share, 3 * USER_BUFFER_NORMAL));
+    const int share = MAX((left - RESERVE) / SHARES, least);
+    if (b->sends)
+        user_buffer_review_send(b, share);
+    else
+        user_buffer_review_receive(b, share);
     return share > least;
 }
 
 void user_buffers_add(int fd)
 {
-    const int size = available > BUDGET / 2 ? USER_BUFFER_NORMAL : USER_BUFFER_MINIMUM;
-    buffers[2 * fd] = (struct user_buffer){.fd = fd, .sends = true, .size = USER_BUFFER_MINIMUM};
-    buffers[2 * fd + 1] = (struct user_buffer){.fd = fd, .reviewed_ns = clock_monotonic_ns()};
-    user_buffer_fix(&buffers[2 * fd + 1], size);
+    const uint64_t now_ms = clock_monotonic_ns() / NSEC_PER_MSEC;
+    const int size = user_buffers_are_scarce() ? USER_BUFFER_MINIMUM : USER_BUFFER_NORMAL;
+    buffers[fd][USER_SEND] = (struct user_buffer){.fd = fd, .sends = true, .active_ms = now_ms};
+    buffers[fd][USER_RECEIVE] = (struct user_buffer){.fd = fd, .active_ms = now_ms};
+    user_buffer_set_size(&buffers[fd][USER_RECEIVE], size);
+}
+
+void user_buffers_finish(int fd, int unwritten)
+{
+    struct user_buffer *b = &buffers[fd][USER_SEND];
+    user_buffer_charge(b, user_buffer_held(b) + unwritten);
+    user_buffer_set_size(&buffers[fd][USER_RECEIVE], USER_BUFFER_MINIMUM);
 }
 
 void user_buffers_remove(int fd)
 {
-    available += buffers[2 * fd].borrowed + buffers[2 * fd + 1].borrowed;
-    buffers[2 * fd] = buffers[2 * fd + 1] = (struct user_buffer){0};
+    available += buffers[fd][USER_SEND].borrowed + buffers[fd][USER_RECEIVE].borrowed;
+    buffers[fd][USER_SEND] = buffers[fd][USER_RECEIVE] = (struct user_buffer){0};
 }

@@ -4,8 +4,12 @@
 
 #include <stdbool.h>
 
+enum user_direction { USER_SEND, USER_RECEIVE, USER_DIRECTIONS };
+
 // Start and stop limiting a socket, which the caller still owns. Add it only after connect().
 void user_buffers_add(int fd);
 void user_buffers_remove(int fd);
 // Records `bytes` sent or received, and may resize the buffer. Returns false if the budget ran out.
-bool user_buffers_count(int fd, bool sends, unsigned bytes);
+bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes);
+// Charges a closed connection only for its queued data and the `unwritten` bytes still to come.
+void user_buffers_finish(int fd, int unwritten);

@@ -4,6 +4,7 @@
 #include <linux/if_ether.h>
 #include <linux/sockios.h>
 #include <malloc.h>
+#include <netinet/tcp.h>
 #include <slirp/libslirp.h>
 #include <stdlib.h>
 #include <string.h>
@@ -48,8 +49,9 @@ enum {
     NEIGHBOUR_ANSWERS = 8,
     HINTS = 1 << 13,
     PROBE_INTERVAL_MS = 5000,
-    DELIVERY_POLL_MS = 50, // no event reports that a peer has acknowledged everything
-    OUTGOING_SHARE = 16,   // one in so many places stays free of clients
+    ORPHAN_TIMEOUT_MS = 300000, // without progress; about as long as Linux waits after close()
+    DELIVERY_POLL_MS = 50,      // no event reports that a peer has acknowledged everything
+    OUTGOING_SHARE = 16,        // one in so many places stays free of clients
 };
 
 // What the engine knows about one of libslirp's descriptors.
@@ -90,7 +92,7 @@ struct user_engine {
     unsigned count, limit;      // of connections
     int highest;                // of their descriptors
     bool has_clients;           // they wait at the relay
-    unsigned reached, reported; // USER_LIMIT_* bits
+    unsigned reached, reported; // USER_LIMIT_* bits, since the last round of probes
     int64_t advertise_at_ms;    // the next router advertisement
     int64_t probe_at_ms;
     int64_t library_time_ns;
@@ -295,7 +297,7 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     const bool answers_reset = f.resets && e->input && e->input_frame.resets;
     if (answers_reset || (c && !user_engine_note_segment(c, &f)))
         return (ssize_t)length;
-    if (c && !user_buffers_count((int)(c - e->connections), false, f.data_length))
+    if (c && !user_buffers_count((int)(c - e->connections), USER_RECEIVE, f.data_length))
         e->reached |= USER_LIMIT_BUFFERS;
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
@@ -384,7 +386,8 @@ static void user_engine_unregister(int fd, void *opaque)
         orphan->rest_written = c->rest_written;
         c->rest = (struct byte_writer){0};
         user_engine_set_linger(copy, orphan->rest.length);
-        user_buffers_count(copy, true, USER_BUFFER_MINIMUM); // charges the queued data
+        setsockopt(copy, IPPROTO_TCP, TCP_USER_TIMEOUT, &(int){ORPHAN_TIMEOUT_MS}, sizeof(int));
+        user_buffers_finish(copy, (int)orphan->rest.length);
         user_engine_register(e, copy, EPOLLIN | EPOLLOUT | EPOLLET);
     }
     user_engine_forget(e, fd);
@@ -535,7 +538,7 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
 static void user_engine_note_guest_segment(struct user_engine *e, struct user_connection *c,
                                            const struct user_frame *f)
 {
-    if (!user_buffers_count((int)(c - e->connections), true, f->data_length))
+    if (!user_buffers_count((int)(c - e->connections), USER_SEND, f->data_length))
         e->reached |= USER_LIMIT_BUFFERS;
     c->is_silent = false;
     c->sent_acknowledged = f->acknowledged;
@@ -720,6 +723,7 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     if (e->count && now_ms >= e->probe_at_ms && user_stream_queued(&e->relay) <= CONGESTED) {
         user_engine_probe_guest(e);
         e->probe_at_ms = now_ms + PROBE_INTERVAL_MS;
+        e->reached = e->reported = 0; // the relay decides when to log a limit again
     }
     if (now_ms >= e->advertise_at_ms)
         library.slirp_handle_timer(e->slirp, SLIRP_TIMER_RA, NULL);

@@ -74,6 +74,7 @@ static const struct sock_filter filter[] = {
     ALLOW_OPTION(SOL_SOCKET, SO_BUF_LOCK),
     ALLOW_OPTION(SOL_SOCKET, SO_MEMINFO),
     ALLOW_OPTION(SOL_TCP, TCP_INFO),
+    ALLOW_OPTION(SOL_TCP, TCP_USER_TIMEOUT),
     IGNORE(setsockopt),
     ALLOW_FLAGS(mmap, 2, PROT_READ | PROT_WRITE),
     ALLOW_FLAGS(mremap, 3, MREMAP_MAYMOVE), // or realloc() would touch each page of a new buffer

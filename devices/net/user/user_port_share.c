@@ -9,10 +9,7 @@
 #include "base/files/bounded_read.h"
 #include "devices/net/user/user_relay_internal.h"
 
-enum {
-    ATTEMPTS = 64, // for one socket; 99.9% find a port even if 90% of the share is in use
-    REPORT_INTERVAL_SECONDS = 600,
-};
+enum { ATTEMPTS = 64 }; // for one socket; 99.9% find a port even if 90% of the share is in use
 
 // The text of the host's sysctls, which also apply to IPv6.
 struct user_port_settings {
@@ -98,12 +95,9 @@ int user_port_share_connect(struct user_relay *r, const union user_address *to, 
         if (i == 0 && !user_host_has_source_address(to))
             return -EADDRNOTAVAIL;
     }
-    if (r->now >= share->report_at) {
-        user_relay_tell_helper(
-            r, USER_REQUEST_REPORT,
-            "the guest reached its limit of host ports for --net user, so some new connections "
-            "are being refused; use a named network to avoid this limit");
-        share->report_at = r->now + REPORT_INTERVAL_SECONDS;
-    }
+    user_relay_report_limit(
+        r, &share->report_at,
+        "the guest reached its limit of host ports for --net user, so some new connections "
+        "are being refused; use a named network to avoid this limit");
     return -ECONNREFUSED;
 }

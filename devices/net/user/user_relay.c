@@ -23,6 +23,7 @@ enum {
     ANSWERS_QUEUE = 1 << 18, // the relay's own answers are dropped if the machine's queue is longer
     DATAGRAM_HEADER = 8,     // of UDP and ICMP
     DHCPV6_CLIENT = 546,
+    REPORT_INTERVAL_SECONDS = 600,
 };
 
 void user_relay_tell_helper(struct user_relay *r, enum user_request_kind kind, const char *text)
@@ -30,6 +31,14 @@ void user_relay_tell_helper(struct user_relay *r, enum user_request_kind kind, c
     struct user_request request = {.kind = kind};
     snprintf(request.text, sizeof(request.text), "%s", text);
     send(r->options->helper, &request, sizeof(request), MSG_DONTWAIT | MSG_NOSIGNAL);
+}
+
+void user_relay_report_limit(struct user_relay *r, uint32_t *report_at, const char *text)
+{
+    if (r->now < *report_at)
+        return;
+    *report_at = r->now + REPORT_INTERVAL_SECONDS;
+    user_relay_tell_helper(r, USER_REQUEST_REPORT, text);
 }
 
 // ---- flows ----
@@ -338,18 +347,17 @@ static int user_relay_connect(struct user_relay *r, const struct user_ends *ends
                                     : user_port_share_connect(r, &to, IPPROTO_TCP);
 }
 
-static void user_relay_report_limits(struct user_relay *r, unsigned limits)
+static void user_relay_report_engine_limits(struct user_relay *r, unsigned limits)
 {
-    if (limits & ~r->reported_limits & USER_LIMIT_CONNECTIONS)
-        user_relay_tell_helper(
-            r, USER_REQUEST_REPORT,
+    if (limits & USER_LIMIT_CONNECTIONS)
+        user_relay_report_limit(
+            r, &r->report_connections_at,
             "the guest has reached the limit of TCP connections for --net user, "
             "so new ones are refused or must wait; a named network has no limit");
-    if (limits & ~r->reported_limits & USER_LIMIT_BUFFERS)
-        user_relay_tell_helper(r, USER_REQUEST_REPORT,
-                               "the guest reached the socket buffer limit for --net user, so its "
-                               "connections may slow down; use a named network to avoid this");
-    r->reported_limits |= limits;
+    if (limits & USER_LIMIT_BUFFERS)
+        user_relay_report_limit(r, &r->report_buffers_at,
+                                "the guest reached the socket buffer limit for --net user, so its "
+                                "connections may slow down; use a named network to avoid this");
 }
 
 static void user_relay_take_call(struct user_relay *r)
@@ -360,7 +368,7 @@ static void user_relay_take_call(struct user_relay *r)
         r->engine.is_broken |= n >= 0 || errno != EAGAIN;
         return;
     }
-    user_relay_report_limits(r, call.limits);
+    user_relay_report_engine_limits(r, call.limits);
     if (call.kind == USER_CALL_AT_LIMIT)
         return;
     auto_close int fd = call.kind == USER_CALL_ACCEPT ? user_ports_accept(r, &call.ends)

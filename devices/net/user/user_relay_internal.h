@@ -22,10 +22,10 @@ struct user_relay {
     int calls;  // the socket for the engine's struct user_call, or -1
     int unread; // the socket of USER_REQUEST_UNREAD, or -1
     bool has_refused;
-    unsigned reported_limits; // USER_LIMIT_* bits
-    bool has_former_hosts;    // now or earlier; else all flows are its own
-    bool is_away;             // the machine has migrated away, and hasn't completed a return
-    json_t *closed;           // the contents of NET_CLOSED_PORTS_FILE, or NULL
+    uint32_t report_connections_at, report_buffers_at;
+    bool has_former_hosts; // now or earlier; else all flows are its own
+    bool is_away;          // the machine has migrated away, and hasn't completed a return
+    json_t *closed;        // the contents of NET_CLOSED_PORTS_FILE, or NULL
     struct user_guest guest;
     struct user_flows flows;
     struct host_addresses host;
@@ -46,6 +46,8 @@ void user_relay_free(struct user_relay *relay);
 bool user_relay_may_reach(struct user_relay *relay, const uint8_t address[NET_ADDRESS_SIZE]);
 void user_relay_tell_helper(struct user_relay *relay, enum user_request_kind kind,
                             const char *text);
+// Logs `text` at most once every ten minutes. *report_at starts at 0 and tracks the next time.
+void user_relay_report_limit(struct user_relay *relay, uint32_t *report_at, const char *text);
 // Records that `origin` carries a flow, with the bits `closed`. Returns false if the flow belongs
 // to another origin, or can't come from there.
 bool user_relay_claim(struct user_relay *relay, const struct user_frame *frame, uint64_t origin,

@@ -5,6 +5,8 @@ import errno
 import fcntl
 import os
 import re
+import resource
+import selectors
 import signal
 import socket
 import struct
@@ -19,6 +21,7 @@ from user_network import HOST4, HOST6, PEER4, PEER6, PUBLIC, STRANGER, WAIT_SECO
 WIRE = [sys.argv[1]]
 DNS = ("169.254.0.53", 53)
 ABORT = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 host, lan = make_host_and_lan()
 lan.serve("::", 7, echo)
 lan.serve_udp(PUBLIC, 7)
@@ -182,9 +185,18 @@ def fill(connection):
     connection.settimeout(WAIT_SECONDS)
 
 
-def slow_peers():
-    buffers = host.shell("cat /proc/sys/net/ipv4/tcp_wmem")
+@contextlib.contextmanager
+def tiny_send_buffers():
+    before = host.shell("cat /proc/sys/net/ipv4/tcp_wmem")
     host.shell("echo 4096 4096 4096 >/proc/sys/net/ipv4/tcp_wmem")
+    try:
+        yield
+    finally:
+        host.shell(f"echo {before.strip()} >/proc/sys/net/ipv4/tcp_wmem")
+
+
+@tiny_send_buffers()
+def slow_peers():
     server = lan.listen(PUBLIC, 91)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     data = os.urandom(100000)  # more than both kernels take, and less than the engine's buffer
@@ -216,7 +228,6 @@ def slow_peers():
             expect(f"a slow peer gets them also after the machine's end, {'with' if closes else 'without'} a FIN", reader.read(len(data)) == data)
             expect("and then the right end", failure_of(read_to_end, served), None if closes else ConnectionResetError)
         expect("then the engine ends", eventually(lambda: not engine.exists()))
-    host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
 
 
 def broken_connections():
@@ -310,6 +321,7 @@ def limit_of_connections():
         expect("and there is space again later", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
 
 
+@tiny_send_buffers()
 def limit_in_every_state():
     def connecting():
         client = guest.bound(socket.SOCK_STREAM)
@@ -330,8 +342,6 @@ def limit_in_every_state():
     def offered():
         return [lan.connect(HOST4, 8080)]
 
-    buffers = host.shell("cat /proc/sys/net/ipv4/tcp_wmem")
-    host.shell("echo 4096 4096 4096 >/proc/sys/net/ipv4/tcp_wmem")
     server = lan.listen(PUBLIC, 93)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
     with Guest(host, ["prlimit", "--nofile=132", *WIRE], "tcp=8080:80", mtu=1500) as guest:
@@ -344,13 +354,12 @@ def limit_in_every_state():
         kept = [state() for state in (offered, established, lambda: closed_by(0), lambda: closed_by(1)) for _ in range(10)]
         expect("connections count in every state", eventually(lambda: count_descriptors(engine) == idle + 45))
         kept += [connecting() for _ in range(55)]
-        eventually(lambda: count_descriptors(engine) == idle + 100)
+        expect("even while they are connecting", eventually(lambda: count_descriptors(engine) == idle + 100))
         expect("at the limit, every new connection is refused",
                all(failure_of(guest.connect, PUBLIC, 7) == ConnectionRefusedError for _ in range(50)))
         expect("existing connections keep working", talk(login), b"hello")
         expect("closed connections deliver their data", all(served.makefile("rb").read() == data for _, served in orphans))
         expect("and then free their slots", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
-    host.shell(f"echo {buffers.strip()} >/proc/sys/net/ipv4/tcp_wmem")
 
 
 def socket_memory(field, selection):
@@ -391,6 +400,72 @@ def socket_buffers():
         expect("only 256 UDP flows have large buffers", sum(size > 32 << 10 for size in socket_memory("rb", "-u dport = :7")) <= 256)
 
 
+def read_log(guest):
+    """Returns what the network has logged since the last call, without waiting."""
+    log = guest.process.stderr
+    with selectors.DefaultSelector() as selector:
+        selector.register(log, selectors.EVENT_READ)
+        return log.read(4096) if selector.select(0) else b""
+
+
+def transfer(sender, receiver, data):
+    in_background(sender.sendall, data)
+    return receiver.makefile("rb").read(len(data)) == data
+
+
+def chatty_connections():
+    with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 95) as server:
+        pairs = [(guest.connect(PUBLIC, 95), server.accept()[0]) for _ in range(500)]
+        for side in (0, 1) * 20:
+            for pair in pairs:
+                pair[side].send(b"x")
+            for pair in pairs:
+                pair[1 - side].recv(1)
+        expect("small messages don't grow receive buffers", max(socket_memory("rb", "-t dport = :95")), 128 << 10)
+        expect("a download works beside 500 chatty connections", transfer(*reversed(pairs[0]), bytes(4 << 20)))
+        expect("and its buffer grows", max(socket_memory("rb", "-t dport = :95")) > 128 << 10)
+        expect("without reaching the limit", read_log(guest), b"")
+
+
+def stalled_downloads():
+    def stall():
+        client, served = guest.connect(PUBLIC, 96), server.accept()[0]
+        in_background(served.sendall, data)
+        reader = client.makefile("rb")
+        reader.read(start)
+        return reader, served
+
+    data, start, downloads, log = os.urandom(1 << 20), 64 << 10, [], b""
+    with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 96) as server:
+        guest.shell("echo 4096 65536 65536 >/proc/sys/net/ipv4/tcp_rmem")
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
+        while not log and len(downloads) < 2000:
+            downloads.append(stall())
+            log = read_log(guest)
+        expect("stalled downloads reach the buffer limit, which is logged", b"socket buffer limit" in log)
+        downloads += [stall() for _ in range(400)]
+        held = sum(socket_memory("r", "-t dport = :96"))
+        print(f"# {len(downloads)} downloads hold {held >> 20} MiB")
+        expect("they stay within the budget", 64 << 20 < held <= (160 << 20) + len(downloads) * (32 << 10))
+        expect("and can resume", all(reader.read(len(data) - start) == data[start:] for reader, _ in downloads[::100]))
+
+
+def peer_that_never_reads():
+    with Guest(host, WIRE, mtu=1500) as guest, lan.listen(PUBLIC, 97) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        engine = guest.helpers()["ferry-slirp"]
+        idle = count_descriptors(engine)
+        with guest.connect(PUBLIC, 97) as client, server.accept()[0] as served:
+            served.shutdown(socket.SHUT_WR)
+            client.sendall(bytes(50000))
+            client.shutdown(socket.SHUT_WR)
+            time.sleep(200)
+            expect("a closed connection waits for its peer for minutes", count_descriptors(engine), idle + 1)
+            time.sleep(100)
+            expect("but not forever", eventually(lambda: count_descriptors(engine) == idle))
+            expect("and the truncated data doesn't look complete", failure_of(read_to_end, served), ConnectionResetError)
+
+
 def limit_of_ports():
     small, outside = make_host_and_lan()
     # Without timestamps, the kernel never reuses a port in TIME_WAIT.
@@ -398,7 +473,7 @@ def limit_of_ports():
         echo 0 >tcp_timestamps""")
     usable = set(range(40000, 40075)) - {40003, *range(40020, 40030)}
     share = len(usable) * 3 // 8
-    servers = {port: outside.listen("::", port) for port in range(80, 85)}
+    servers = {port: outside.listen("::", port) for port in range(80, 86)}
 
     def nic_of(machine):
         return Guest(small, ["env", f"MACHINE_PATH=/nonexistent/{machine}", *WIRE])
@@ -441,13 +516,14 @@ def limit_of_ports():
         busy = {served.getpeername()[1] for _, served in held}
         expect("but open and half-closed ones keep their ports", busy & set(use_up(guest, PUBLIC, 84)), set())
         small.shell("echo 0 >/proc/sys/net/ipv4/tcp_timestamps")
-    others = []
-    for machine in "bcdef":
-        with nic_of(machine) as guest:
-            others.append(use_up(guest, PUBLIC, 80))
-    expect("two busy guests leave ports for a third", all(others[:2]))
-    expect("all guests together use at most three quarters", len(own.union(*others)) <= 2 * share)
-    expect("the host can use the rest", failure_of(lambda: [small.connect(PUBLIC, 80) for _ in range(len(usable) // 4)]), None)
+    with contextlib.ExitStack() as stack:
+        guests = [stack.enter_context(nic_of(machine)) for machine in "abcdef"]  # start them first, because TIME_WAIT only lasts a minute
+        taken = [use_up(guest, PUBLIC, 85) for guest in guests]
+        total = sum(map(len, taken))
+        expect("two busy guests leave ports for a third", all(taken[:3]))
+        expect("all guests together use at most three quarters", total <= 2 * share)
+        expect("these ports are in TIME_WAIT", eventually(lambda: small.shell("ss -tnH state time-wait dport = :85").count("\n") == total))
+        expect("the host can use the rest", failure_of(lambda: [small.connect(PUBLIC, 85) for _ in range(len(usable) // 4)]), None)
     with nic_of("a") as guest:
         guest.connect(PUBLIC, 83).close()
         small.shell("echo 50000 50002 >/proc/sys/net/ipv4/ip_local_port_range")
