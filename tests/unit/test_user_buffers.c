@@ -10,7 +10,7 @@
 #include "devices/net/user/user_socket.h"
 #include "tests/unit/run_suite.h"
 
-enum { SOCKETS = 1500, BURST = 1 << 20 };
+enum { SOCKETS = 1800, BURST = 1 << 20 };
 
 static uint64_t now_ns = NSEC_PER_SEC;
 
@@ -105,11 +105,22 @@ START_TEST(only_idle_sockets_return_their_memory)
     int fds[SOCKETS];
     exhaust(fds);
     const int slow = fds[0], idle = fds[1], size = option(slow, SO_RCVBUF);
-    do {
-        now_ns += 100 * NSEC_PER_MSEC;
-        user_buffers_count(slow, USER_RECEIVE, 100);
-    } while (!transfer(fds[SOCKETS - 1]) || option(idle, SO_RCVBUF) != USER_BUFFER_MINIMUM);
+    now_ns += 2 * NSEC_PER_SEC;
+    user_buffers_count(slow, USER_RECEIVE, 100);
+    transfer(add_socket());
+    ck_assert_int_eq(option(idle, SO_RCVBUF), USER_BUFFER_MINIMUM);
     ck_assert_int_eq(option(slow, SO_RCVBUF), size);
+}
+END_TEST
+
+START_TEST(idle_sockets_keep_their_memory_until_it_is_needed)
+{
+    const int idle = add_socket();
+    for (int i = 0; i < SOCKETS / 3; i++)
+        transfer(add_socket());
+    now_ns += 2 * NSEC_PER_SEC;
+    ck_assert(transfer(add_socket()));
+    ck_assert_int_eq(option(idle, SO_RCVBUF), USER_BUFFER_NORMAL);
 }
 END_TEST
 
@@ -125,6 +136,7 @@ int main(void)
     tcase_add_test(tests, small_messages_and_closed_connections_do_not_reach_the_limit);
     tcase_add_test(tests, closed_sockets_return_their_memory);
     tcase_add_test(tests, only_idle_sockets_return_their_memory);
+    tcase_add_test(tests, idle_sockets_keep_their_memory_until_it_is_needed);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

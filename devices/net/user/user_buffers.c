@@ -13,12 +13,14 @@ enum {
     RESERVE = 32 << 20,              // the part of the budget that large buffers can't use
     SHARES = 4,                      // a buffer may take one of this many parts of what is left
     SHRUNK_SIZE = 384 << 10,         // for buffers over their share; default sysctls allow this
+    IDLE_MS = 1000,                  // without traffic, before a buffer can be reclaimed
     REVIEW_BYTES = 16 << 10,         // the least traffic between two reviews of a buffer
     SEND_HEADROOM_LIMIT = 512 << 10, // the headroom covers the writes until the next review
     SEGMENT_OVERHEAD = 1 << 10,      // the kernel's bookkeeping
     RECEIVE_REVIEWS = 8,             // per buffer's worth of received data
     ROUND_TRIPS = 12,                // of data per receive buffer, to stay ahead of slow start
     BYTES_PER_US = 4096,             // of round-trip time, which is enough for 16 Gbit/s
+    SCARCE_BYTES_PER_US = 512,       // the same when memory is scarce, for 2 Gbit/s
     SLOW_GROWTH = 3 << 10,           // per review beyond that, so long transfers can absorb jitter
 };
 
@@ -73,16 +75,39 @@ static void user_buffer_set_size(struct user_buffer *b, int size)
     user_buffer_charge(b, user_buffer_held(b));
 }
 
+// Called when a buffer needs more than its share. Idle buffers aren't shrunk any sooner, because a
+// peer can still fill the window that it was offered, and would then have to retransmit.
+static void user_buffers_reclaim(uint64_t now_ms)
+{
+    if (now_ms - reclaimed_ms < IDLE_MS)
+        return;
+    reclaimed_ms = now_ms;
+    for (int fd = 0; fd < USER_ENGINE_DESCRIPTORS && user_buffers_are_scarce(); fd++)
+        for (struct user_buffer *b = buffers[fd]; b < buffers[fd] + USER_DIRECTIONS; b++)
+            if (b->borrowed && now_ms - b->active_ms > IDLE_MS)
+                user_buffer_set_size(b, USER_BUFFER_MINIMUM);
+}
+
+// Returns the size at which a receive buffer doesn't slow down its connection.
+static long user_buffer_wanted(const struct user_buffer *b)
+{
+    struct tcp_info info = {0}; // tcpi_rcv_space is the most that we have read in one round trip
+    getsockopt(b->fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof(info)});
+    const long useful = (long)ROUND_TRIPS * info.tcpi_rcv_space;
+    if (user_buffers_are_scarce())
+        return MAX(MIN(useful, (long)SCARCE_BYTES_PER_US * info.tcpi_min_rtt), USER_BUFFER_NORMAL);
+    const long ceiling = MAX((long)BYTES_PER_US * info.tcpi_rtt, b->size + SLOW_GROWTH);
+    return MAX(MIN(useful, ceiling), 2L * USER_BUFFER_NORMAL);
+}
+
 // A peer can inflate an autotuned receive buffer at any time, so we choose the size ourselves.
 // SO_RCVBUF is capped at net.core.rmem_max, but SO_RCVLOWAT grows an unlocked buffer beyond that.
 static void user_buffer_grow(struct user_buffer *b, int share)
 {
-    struct tcp_info info = {0}; // tcpi_rcv_space is the most that we have read in one round trip
-    getsockopt(b->fd, IPPROTO_TCP, TCP_INFO, &info, &(socklen_t){sizeof(info)});
-    const long ceiling = MAX((long)BYTES_PER_US * info.tcpi_rtt, b->size + SLOW_GROWTH);
-    const long useful = MIN((long)ROUND_TRIPS * info.tcpi_rcv_space, ceiling);
-    const int least = user_buffers_are_scarce() ? USER_BUFFER_NORMAL : 2 * USER_BUFFER_NORMAL;
-    const int size = (int)MIN(MAX(useful, least), share);
+    const long wanted = user_buffer_wanted(b);
+    if (wanted > MAX(share, b->size))
+        user_buffers_reclaim(b->active_ms);
+    const int size = (int)MIN(wanted, share);
     if (size <= b->size)
         return;
     int granted = size / 2;
@@ -111,22 +136,12 @@ static void user_buffer_review_send(struct user_buffer *b, int share)
     const int held = user_buffer_held(b);
     b->size = MIN(USER_BUFFER_MINIMUM + held, SEND_HEADROOM_LIMIT);
     user_buffer_charge(b, held + b->size);
+    if (b->borrowed > share)
+        user_buffers_reclaim(b->active_ms);
     if (b->borrowed > share || share <= USER_BUFFER_NORMAL)
         user_buffer_set_size(b, MIN(MIN(share, SHRUNK_SIZE), held + b->size));
     else if (b->is_locked)
         user_buffer_lock(b, false);
-}
-
-// When memory is scarce, takes it back from the buffers that have had no traffic for a second.
-static void user_buffers_reclaim(uint64_t now_ms)
-{
-    if (!user_buffers_are_scarce() || now_ms - reclaimed_ms < 1000)
-        return;
-    reclaimed_ms = now_ms;
-    for (int fd = 0; fd < USER_ENGINE_DESCRIPTORS; fd++)
-        for (struct user_buffer *b = buffers[fd]; b < buffers[fd] + USER_DIRECTIONS; b++)
-            if (b->borrowed && now_ms - b->active_ms > 1000)
-                user_buffer_set_size(b, USER_BUFFER_MINIMUM);
 }
 
 bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
@@ -142,7 +157,6 @@ bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
     if (b->traffic < MAX(b->size / (b->sends ? 2 : RECEIVE_REVIEWS), REVIEW_BYTES))
         return true;
     b->traffic = 0;
-    user_buffers_reclaim(now_ms);
     // A buffer may only take part of what is left, so that later connections can grow too.
     const int left = available + b->borrowed;
     const int least = left < USER_BUFFER_NORMAL ? USER_BUFFER_MINIMUM : USER_BUFFER_NORMAL;

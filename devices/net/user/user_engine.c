@@ -68,6 +68,7 @@ struct user_connection {
     bool is_cut_off; // the network has ended before the guest's FIN
     bool has_sent_fin, has_guest_fin;
     bool is_shut_down; // libslirp writes nothing more
+    bool is_throttled; // libslirp last offered the guest less than a full window
     bool is_silent;    // no frame has come from the guest since the last round of probes
     // For each direction: the sequence number after all that was sent, and the last one that was
     // acknowledged. `guest_end` counts only with `has_guest_fin`.
@@ -280,6 +281,7 @@ static bool user_engine_note_segment(struct user_connection *c, const struct use
     if (f->synchronizes || (int32_t)(end - c->sent_end) > 0)
         c->sent_end = end;
     c->guest_acknowledged = f->acknowledged;
+    c->is_throttled = f->window < UINT16_MAX;
     c->has_sent_fin |= f->finishes;
     return true;
 }
@@ -503,7 +505,7 @@ static void user_engine_probe_guest(struct user_engine *e)
         if (c->is_silent && c->has_sent_fin != c->has_guest_fin)
             user_engine_put(e, probe,
                             user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
-                                                   c->guest_acknowledged, probe));
+                                                   c->guest_acknowledged, false, probe));
         c->is_silent = c->is_open;
     }
 }
@@ -530,6 +532,18 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
     c->ready = event->events & (EPOLLERR | EPOLLHUP) ? wanted : (uint8_t)(event->events & wanted);
     if (c->ready != event->events)
         user_engine_register(e, fd, wanted | (c->rest.length ? EPOLLOUT : 0));
+}
+
+// libslirp only announces a window that grew by two segments, which never happens with a large MTU,
+// so the guest would wait 200 ms to probe it. A segment far outside the window forces an update.
+static void user_engine_update_window(struct user_engine *e, const struct user_connection *c)
+{
+    uint8_t probe[USER_FRAME_SMALL];
+    if (!c->is_throttled || !(c->ready & EPOLLOUT) || c->is_shut_down)
+        return;
+    const size_t length = user_frame_write_probe(&c->ends, c->guest_acknowledged + (1u << 30),
+                                                 c->sent_acknowledged, true, probe);
+    library.slirp_input(e->slirp, probe, (int)length);
 }
 
 // ---- frames of the guest ----
@@ -707,6 +721,7 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     }
     library.slirp_pollfds_poll(e->slirp, !has_sockets, user_engine_get_revents, e);
     for (int i = 0; i < count; i++) {
+        user_engine_update_window(e, &e->connections[events[i].data.fd]);
         user_engine_repeat_syn(e, &e->connections[events[i].data.fd]);
         user_engine_reset_if_broken(e, &e->connections[events[i].data.fd]);
     }

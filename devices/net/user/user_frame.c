@@ -83,6 +83,7 @@ static void user_frame_read_ports(struct user_frame *f, const uint8_t *at, size_
         f->resets = flags & TCP_RST;
         f->sequence = get_u32(at + 4);
         f->acknowledged = get_u32(at + 8);
+        f->window = get_u16(at + 14);
     } else {
         return;
     }
@@ -311,9 +312,10 @@ size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
 }
 
 size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, uint8_t out[USER_FRAME_SMALL])
+                              uint32_t acknowledged, bool from_guest, uint8_t out[USER_FRAME_SMALL])
 {
-    return user_frame_write_segment(ends, sequence, acknowledged, TCP_ACK, out);
+    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
+    return user_frame_write_segment(&own, sequence, acknowledged, TCP_ACK, out);
 }
 
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL])

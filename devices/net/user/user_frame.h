@@ -54,6 +54,7 @@ struct user_frame {
     bool opens;                          // the first packet of a TCP connection
     bool synchronizes, finishes, resets; // TCP's flags SYN, FIN and RST
     uint32_t sequence, acknowledged;     // of a TCP segment
+    uint16_t window;                     // of a TCP segment; libslirp never scales it
     size_t header;                       // where the header of TCP, UDP or ICMP begins
     uint32_t data_length;                // after that header. The frame contains these bytes
 };
@@ -77,9 +78,10 @@ size_t user_frame_write_echo(const struct user_ends *ends, const void *message, 
 size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
                               uint32_t acknowledged, bool from_guest,
                               uint8_t out[USER_FRAME_SMALL]);
-// A TCP keepalive probe. `sequence` is one that the guest has acknowledged.
+// An empty TCP segment, which the receiver acknowledges if `sequence` is outside its window.
 size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, uint8_t out[USER_FRAME_SMALL]);
+                              uint32_t acknowledged, bool from_guest,
+                              uint8_t out[USER_FRAME_SMALL]);
 // The reset that answers a TCP segment of the guest.
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL]);
 // The ICMP "destination unreachable" for the errno `code`, about the guest's packet in `frame`.

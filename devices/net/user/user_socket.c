@@ -5,6 +5,8 @@
 #include <string.h>
 #include <unistd.h>
 
+enum { LOCAL_PORT_RANGE = 51 }; // IP_LOCAL_PORT_RANGE, since Linux 6.3
+
 union user_address user_address_make(const uint8_t address[NET_ADDRESS_SIZE], uint16_t port)
 {
     union user_address made = {.ipv6 = {.sin6_family = AF_INET6, .sin6_port = htons(port)}};
@@ -50,8 +52,14 @@ static int user_socket_start(int fd, const union user_address *to, bool is_tcp, 
     // TCP connections share their port with those to other destinations, and with a host service
     // that starts later. Datagram sockets must not, or they could receive each other's responses.
     setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &(int){is_tcp}, sizeof(int));
-    if (port && bind(fd, &from.any, user_address_size(&from)) != 0)
-        return -errno;
+    if (port && bind(fd, &from.any, user_address_size(&from)) != 0) {
+        // bind() conflicts with the host's own connections to any destination, even in TIME_WAIT.
+        // connect() can share their port if it chooses it, so offer it a range of only that port.
+        const int error = errno;
+        const uint32_t range = (uint32_t)port << 16 | port;
+        if (!is_tcp || setsockopt(fd, IPPROTO_IP, LOCAL_PORT_RANGE, &range, sizeof(range)) != 0)
+            return -error;
+    }
     if (connect(fd, &to->any, user_address_size(to)) != 0 && errno != EINPROGRESS)
         return -errno;
     // Between bind() and connect(), the socket accepted datagrams from anyone.

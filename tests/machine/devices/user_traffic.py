@@ -413,6 +413,16 @@ def transfer(sender, receiver, data):
     return receiver.makefile("rb").read(len(data)) == data
 
 
+def window_updates():
+    with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 98) as server:
+        guest.shell("ip route change default via 10.0.2.2 rto_min 100s")  # so the guest doesn't probe a closed window
+        with guest.connect(PUBLIC, 98) as client, server.accept()[0] as served:
+            served.settimeout(WAIT_SECONDS)
+            fill(client)
+            client.shutdown(socket.SHUT_WR)
+            expect("a stalled upload resumes as soon as the peer reads", failure_of(read_to_end, served), None)
+
+
 def chatty_connections():
     with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 95) as server:
         pairs = [(guest.connect(PUBLIC, 95), server.accept()[0]) for _ in range(500)]
@@ -528,6 +538,11 @@ def limit_of_ports():
         guest.connect(PUBLIC, 83).close()
         small.shell("echo 50000 50002 >/proc/sys/net/ipv4/ip_local_port_range")
         expect("a running guest follows a change to a tiny range", eventually(lambda: {50001, 50002} & set(use_up(guest, PUBLIC, 81))) != set())
+        if not failure_of(small.udp().getsockopt, socket.IPPROTO_IP, 51):  # IP_LOCAL_PORT_RANGE
+            small.shell("echo 45000 45007 >/proc/sys/net/ipv4/ip_local_port_range")
+            held = [small.connect(PUBLIC, 85) for _ in range(8)]
+            expect("a guest can share ports with the host's connections to other servers",
+                   eventually(lambda: len(set(use_up(guest, PUBLIC, 82)) & set(range(45000, 45008))) > 0))
 
 
 def query(name, kind=1, flags=0x0100):
@@ -619,7 +634,8 @@ def long_pause():
 
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
-         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, limit_of_ports, names, confinement)
+         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, window_updates, limit_of_ports,
+         names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
