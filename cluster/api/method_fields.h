@@ -43,8 +43,7 @@ enum { OPTIONAL = true };
 #define TENANT_NETWORK "name tenant subnet nat encrypted uplink vlan mtu hosts? refusals? awaited? "
 #define TENANT_NIC     "name uuid id network mac ip router open host "
 #define TENANT_OPERATION                                                                           \
-    "id method name uuid state message? percent power_cut begun_ms ended_ms result tenant "        \
-    "operation running "
+    "id method name uuid state message? percent power_cut begun_ms ended_ms result* "
 #define TENANT_SAMPLES                                                                             \
     "interval_ms samples time_ms cpu cpu_steal memory_used disk net_received net_sent "
 

@@ -1,11 +1,32 @@
 #include "cluster/api/tenant_view.h"
 
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/text/text_list.h"
+#include "cluster/records/verdict.h"
 
 #define ASK_OPERATOR "ask the cluster's operator for details"
 
-const char *tenant_view_text(const char *text, const char *topic)
+// Returns a fixed text for a cause that tenants need to know about, or NULL. Nothing is copied from
+// `text`, so a false match can't reveal anything.
+static const char *tenant_view_summarize(const char *text)
+{
+    static const char *const summaries[][2] = {
+        {"not protected against", "not protected against the loss of its host: " ASK_OPERATOR},
+        {"restore a backup, or recreate", "its disks were on a lost host: restore a backup"},
+        {"can no longer fail over", "it can no longer fail over: " ASK_OPERATOR},
+        {"no host fits", "no host fits: " ASK_OPERATOR},
+        {"after another request", "a later request replaced this one"},
+        {"is left out, because", "part of the machine isn't in the backup: " ASK_OPERATOR},
+        {"earlier backups may lack", "earlier backups may be incomplete: " ASK_OPERATOR},
+    };
+    for (size_t i = 0; i < sizeof(summaries) / sizeof(summaries[0]); i++)
+        if (strstr(text, summaries[i][0]))
+            return summaries[i][1];
+    return NULL;
+}
+
+const char *tenant_view_text(const char *text, const char *status)
 {
     // Records don't show where a text came from, so only an exact match is safe.
     static const char harmless[] =
@@ -14,12 +35,34 @@ const char *tenant_view_text(const char *text, const char *topic)
         "pending|starting|running|stopping|stopped|restoring|deleting|it is about to get a host|"
         "it is starting|it is stopping|it is being restarted|it is being deleted|"
         "protected against the loss of its host";
+    static const char routine[] =
+        "fine in-progress pending starting running paused stopped deleting deleted done desired";
     if (!text[0] || text_list_has(harmless, '|', text))
         return text;
-    if (strcmp(topic, "protection") == 0)
-        return "not protected against the loss of its host: " ASK_OPERATOR;
-    return text_list_has("pending why_not", ' ', topic) ? "no host fits: " ASK_OPERATOR
-                                                        : ASK_OPERATOR;
+    return tenant_view_summarize(text) ?: text_list_has(routine, ' ', status) ? "" : ASK_OPERATOR;
+}
+
+// Returns the verdict, state or event type that the field `key` explains.
+static const char *tenant_view_status(const json_t *object, const char *key)
+{
+    const char *verdict = json_field_text(object, "verdict");
+    const char *state = json_field_text(object, "state");
+    if (text_list_has("failure error", ' ', key) || verdict_is_bad(verdict_parse(verdict)))
+        return "failed";
+    return state[0] ? state : verdict[0] ? verdict : json_field_text(object, "event");
+}
+
+static json_t *tenant_view_mask(const json_t *field, const char *status)
+{
+    if (json_is_string(field))
+        return json_string(tenant_view_text(json_string_value(field), status));
+    json_t *masked = json_is_array(field) ? json_array() : json_integer(0);
+    for (size_t i = 0; i < json_array_size(field); i++) {
+        const char *text = tenant_view_summarize(json_string_value(json_array_get(field, i)) ?: "");
+        if (text)
+            json_array_append_new(masked, json_string(text));
+    }
+    return masked;
 }
 
 static bool tenant_view_lists(const char *allowed, const char *key, const char *suffix)
@@ -37,13 +80,9 @@ void tenant_view_filter(json_t *value, const char *allowed)
     for (size_t i = 0; i < json_array_size(value); i++)
         tenant_view_filter(json_array_get(value, i), allowed);
     json_object_foreach_safe (value, next, key, field) {
-        const bool is_masked = tenant_view_lists(allowed, key, "?");
-        const char *text = json_string_value(field);
-        const char *topic = json_string_value(json_object_get(value, "state")) ?: key;
-        if (is_masked && text)
-            json_object_set_new(value, key, json_string(tenant_view_text(text, topic)));
-        else if (is_masked)
-            json_object_set_new(value, key, json_is_array(field) ? json_array() : json_integer(0));
+        if (tenant_view_lists(allowed, key, "?"))
+            json_object_set_new(value, key,
+                                tenant_view_mask(field, tenant_view_status(value, key)));
         else if (tenant_view_lists(allowed, key, ""))
             tenant_view_filter(field, allowed);
         else if (!tenant_view_lists(allowed, key, "*"))
@@ -66,8 +105,10 @@ void tenant_view_error(const char *tenant, const char *method, struct error *err
     log_info("%s failed for tenant '%s': %s", method, tenant, err->message);
     if (error_is(err, "no-room"))
         text = "the machine would use the capacity that is reserved for a host failure";
+    else if (strstr(err->message, "no host fits"))
+        text = "no host fits the machine";
     else if (strcmp(code, "wrong-state") == 0)
-        text = "no host fits, or the machine's current state doesn't allow this";
+        text = "the current state of the machine or its host doesn't allow this";
     else if (strcmp(code, "not-supported") == 0)
         text = "the machine's configuration doesn't support this";
     else if (err->code == EAGAIN || err->code == ETIMEDOUT || error_is(err, "busy"))

@@ -95,23 +95,28 @@ def send(verb, path, params):
     return request("acme", verb.upper(), path, params or None)
 
 
+def parameters(method):
+    """Returns the schemas of a method's parameters, and plausible values for the required ones."""
+    plausible = {"string": "box", "integer": 1, "boolean": False, "array": [], "object": {}}
+    body = method.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
+    outside = [one for one in method.get("parameters", []) if one.get("in") in ("path", "query")]
+    schemas = body.get("properties", {}) | {one["name"]: one["schema"] for one in outside}
+    required = body.get("required", []) + [one["name"] for one in outside if one.get("required")]
+    return schemas, {name: "h1" if name == "host" else plausible[schemas[name]["type"]] for name in required}
+
+
 def methods():
     """Lies in each parameter of each method, while the others are plausible."""
     other = read("/v1/machines/zeta%2Fother")
     lies = {"string": ["zeta", "zeta/other", other["uuid"], "root", f"{work}/root", "../..", "x" * 20000, 1],
             "integer": [-1, 2 ** 63 - 1, "1"], "boolean": [True, False, None],
             "array": [[f"{work}/root"], [{}]], "object": [{"tenant": "zeta"}, {"machines": None}, {"nets": []}, []]}
-    plausible = {"string": "box", "integer": 1, "boolean": False, "array": [], "object": {}}
     before, served = protected(), set()
     for path, verbs in read("/openapi.json")["paths"].items():
         for verb, method in verbs.items():
             if "operationId" not in method:
                 continue
-            body = method.get("requestBody", {}).get("content", {}).get("application/json", {}).get("schema", {})
-            outside = [one for one in method.get("parameters", []) if one.get("in") in ("path", "query")]
-            schemas = body.get("properties", {}) | {one["name"]: one["schema"] for one in outside}
-            required = body.get("required", []) + [one["name"] for one in outside if one.get("required")]
-            usual = {name: "h1" if name == "host" else plausible[schemas[name]["type"]] for name in required}
+            schemas, usual = parameters(method)
             if verb == "delete" and "name" in usual:
                 usual["name"] = "spare"
             for name, lie in [(name, lie) for name in schemas for lie in lies[schemas[name]["type"]]] + [("unknown", 1)]:
@@ -146,9 +151,18 @@ def canaries():
                 continue
             query = {one["name"]: values[one["name"]] for one in method.get("parameters", []) if one.get("name") in values}
             url = re.sub(r"{\w+}", name, path)
+            body = {key: value for key, value in parameters(method)[1].items() if f"{{{key}}}" not in path} | truth(path)
+            if verb == "patch":
+                body |= {"revision": request("apart", "GET", url)[1].get("revision"), "next": {"cpus": 2}}
             for full in {url, f"{url}?{urllib.parse.urlencode(query)}".rstrip("?")}:
-                check(full, request("apart", verb.upper(), full)[1])
+                check(full, request("apart", verb.upper(), full, body if body and verb != "get" else None)[1])
     assert "operator" in request("apart", "GET", "/v1/machines/stranded/migration")[1]["error"]
+    assert "no host fits" in request("apart", "GET", "/v1/machines/large")[1]["verdict_reason"]
+    assert "no host fits" not in request("apart", "POST", "/v1/machines/large/pause")[1]["detail"]
+    stored = [one["result"] for one in request("apart", "GET", "/v1/operations")[1]["operations"] if "result" in one]
+    assert any(result.get("tenant") == "apart" for result in stored), stored
+    for name in "broken", "stranded", "large":
+        check("clone", request("apart", "POST", f"/v1/machines/{name}/clone")[1])
 
     for mistake, words in (({"name": "large"}, "there is a machine"), ({"image": "nothing"}, "no image 'nothing'"),
                            ({"ssh_keys": ["x"]}, "key"), ({"user": "a b"}, "a b"), ({"pool": "a/b"}, "pool's name"),
@@ -162,8 +176,17 @@ def canaries():
         event = json.loads(line[5:]) if line.startswith(b"data:") else {}
         check("the event stream", event)
         if event.get("name") == "large" and event.get("reason"):
-            return
-    raise AssertionError("the event stream closed early")
+            break
+    else:
+        raise AssertionError("the event stream closed early")
+    server.close()
+
+    for machine in request("apart", "GET", "/v1/machines")[1]["machines"]:
+        if machine["name"] not in ("reach", "broken", "stranded", "large"):
+            check("delete", request("apart", "DELETE", "/v1/machines/" + machine["name"])[1])
+    for token in request("apart", "GET", "/v1/tokens")[1]["tokens"]:
+        if token["name"] != "curious":
+            check("revoke", request("apart", "DELETE", "/v1/tokens/" + token["id"])[1])
 
 
 def budget():

@@ -68,7 +68,7 @@ check "it gets another card" quiet on 1 vm set apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
 too_large() {
-    refuses "no host fits, or .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+    refuses "no host fits the machine (ask .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
 }
 check "a tenant doesn't learn what hosts lack for its machine" too_large
 check "its change of a built-in device may store the cards' slots" \
@@ -115,7 +115,7 @@ quiet on 1 cluster token revoke curious
 quiet on 1 vm kill apart/stranded
 quiet on 1 vm delete apart/reach apart/broken apart/stranded apart/large --wait
 quiet on 1 cluster client-revoke tess
-quiet on 1 cluster tenant remove apart
+require "the tenant is removed once its machines are deleted" await quiet on 1 cluster tenant remove apart
 
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null

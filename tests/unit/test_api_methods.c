@@ -277,6 +277,40 @@ START_TEST(test_no_method_shows_host_texts_to_tenants)
 }
 END_TEST
 
+START_TEST(test_only_problems_refer_tenants_to_the_operator)
+{
+    static const char ask[] = "ask the cluster's operator for details";
+    static const struct {
+        const char *event, *state, *verdict, *key, *expected;
+    } cases[] = {
+        {NULL, "starting", "in-progress", "reason", ""},
+        {NULL, "done", NULL, "message", ""},
+        {"desired", NULL, NULL, "reason", ""},
+        {"verdict", NULL, "in-progress", "reason", ""},
+        {NULL, "pending", "stuck", "reason", ask},
+        {NULL, "failed", "in-progress", "reason", ask},
+        {NULL, "failed", NULL, "message", ask},
+        {NULL, NULL, "fine", "failure", ask},
+        {NULL, NULL, NULL, "reason", ask},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        json_auto_t *result =
+            json_pack("{s:s*, s:s*, s:s*, s:s}", "event", cases[i].event, "state", cases[i].state,
+                      "verdict", cases[i].verdict, cases[i].key, "canary");
+        tenant_view_filter(result, "event state verdict reason? message? failure?");
+        ck_assert_str_eq(json_string_value(json_object_get(result, cases[i].key)),
+                         cases[i].expected);
+    }
+
+    json_auto_t *job = json_pack("{s:[s, s]}", "notes", "reading all of disk0, because canary",
+                                 "canary is left out, because canary");
+    tenant_view_filter(job, api_find_method("vm.backup.status")->for_tenants);
+    const char *note;
+    ck_assert_int_eq(json_unpack(job, "{s:[s!]}", "notes", &note), 0);
+    ck_assert(strstr(note, "isn't in the backup") && !strstr(note, "canary"));
+}
+END_TEST
+
 START_TEST(test_other_clusters_reach_only_ports_for_migrations)
 {
     static const char *const refused[] = {"tcp://127.0.0.1:22",    "tcp://127.0.0.1:7099",
@@ -301,6 +335,7 @@ int main(void)
     tcase_add_test(tcase, test_table);
     tcase_add_test(tcase, test_methods_for_tenants);
     tcase_add_test(tcase, test_no_method_shows_host_texts_to_tenants);
+    tcase_add_test(tcase, test_only_problems_refer_tenants_to_the_operator);
     tcase_add_test(tcase, test_other_clusters_reach_only_ports_for_migrations);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);

@@ -349,6 +349,7 @@ START_TEST(a_start_needs_quota_and_spares_bases)
     ck_assert(record_rules_check(&call, &change) == 0 && reservations == 1);
     add_machine(FOREIGN, "acme2", "{'disks': [{'path': 'p:top', 'base': 'p:own'}]}");
     ck_assert_int_eq(record_rules_check(&call, &change), -EBUSY);
+    ck_assert_ptr_nonnull(strstr(call.err.message, "web"));
     tenant_view_error("acme", "vm.set", &call.err);
     ck_assert_ptr_null(strstr(call.err.message, "web")); // another tenant's name
 }

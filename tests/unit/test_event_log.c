@@ -13,7 +13,8 @@ static struct event_log *log_;
 static struct logged_event event(const char *tenant, const char *name, const char *text)
 {
     struct logged_event one = {.text = strdup(text)};
-    one.tenant_text = tenant[0] ? strdup(text) : NULL;
+    if (tenant[0])
+        ck_assert_int_gt(asprintf(&one.tenant_text, "masked %s", text), 0);
     snprintf(one.tenant, sizeof(one.tenant), "%s", tenant);
     snprintf(one.name, sizeof(one.name), "%s", name);
     snprintf(one.uuid, sizeof(one.uuid), "uuid-%s", name);
@@ -66,7 +67,7 @@ START_TEST(test_the_number_follows_all_events_of_its_revision)
     add_pair(5);
     add(7, "red", "c", "3");
     ck_assert_str_eq(read_all(all, 4, 100), "data: 1\n\ndata: 2\nid: 5\n\ndata: 3\nid: 7\n\n");
-    ck_assert_str_eq(read_all(red, 4, 100), "data: 1\nid: 5\n\ndata: 3\nid: 7\n\n");
+    ck_assert_str_eq(read_all(red, 4, 100), "data: masked 1\nid: 5\n\ndata: masked 3\nid: 7\n\n");
     ck_assert_str_eq(read_all(b, 4, 100), "data: 2\nid: 5\n\n");
     ck_assert_str_eq(read_all(all, 5, 100), "data: 3\nid: 7\n\n");
     ck_assert_str_eq(read_all(all, 7, 100), "");

@@ -6,7 +6,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
-#include "cluster/api/methods.h"
+#include "cluster/api/tenant_view.h"
 #include "cluster/manager/operations.h"
 
 enum { LIST_LIMIT = 1000, TRIES = 5 };
@@ -205,6 +205,9 @@ static json_t *operation_json(const struct api_call *call, const struct record *
         json_object_set_new(object, "power_cut", json_true());
     if (object && operation->result)
         json_object_set_new(object, "result", json_loads(operation->result, 0, NULL));
+    const struct api_method_entry *method = api_find_method(operation->method);
+    if (call->caller->tenant[0]) // a stored result has the fields of the method that returned it
+        tenant_view_filter(json_object_get(object, "result"), method ? method->for_tenants : "");
     return object;
 }
 

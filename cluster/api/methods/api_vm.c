@@ -219,7 +219,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
         reason = verdict.reason;
     }
     if (waits->call->caller->tenant[0]) // the filter can't see the fields inside a row
-        reason = tenant_view_text(reason, state);
+        reason = tenant_view_text(reason, verdict_is_bad(verdict.kind) ? "failed" : state);
     row_add_field(rows, reason, '\n');
 }
 

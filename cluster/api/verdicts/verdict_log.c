@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "base/clock.h"
+#include "cluster/api/tenant_view.h"
 #include "cluster/api/verdicts/verdicts.h"
 #include "cluster/records/backup_records.h"
 #include "cluster/records/shared_view.h"
@@ -30,6 +31,17 @@ static struct record_key verdict_log_key_of(const struct judged *judged)
     return record_key_of(RECORD_VERDICT, judged->kind == JUDGED_MACHINE ? judged->id : name);
 }
 
+// Hosts that still run 0.4.0 send a record's reason to the machine's tenant without filtering it.
+static struct verdict verdict_log_mask(struct api_call *call, const struct judged *judged)
+{
+    const struct verdict *verdict = &judged->verdict;
+    const struct machine_entry *entry = record_view_machine(&call->view, judged->id);
+    if (!entry || !entry->machine.tenant[0] || !api_check_format(call, FORMAT_EDITS, "filter"))
+        return *verdict;
+    return verdict_make(verdict->kind, "%s",
+                        tenant_view_text(verdict->reason, verdict_name(verdict->kind)));
+}
+
 // Does nothing if out of memory, because the next round tries again.
 static void verdict_round_plan(struct verdict_round *round, struct record record,
                                const struct verdict *verdict)
@@ -43,7 +55,7 @@ static void verdict_round_plan(struct verdict_round *round, struct record record
 static void verdict_round_visit(void *opaque, const struct judged *judged)
 {
     struct verdict_round *round = opaque;
-    const struct verdict verdict = judged->verdict;
+    const struct verdict verdict = verdict_log_mask(&round->call, judged);
     struct record record = {.key = verdict_log_key_of(judged)};
     struct verdict_record *value = &record.value.verdict;
     const struct verdict_record *old =
