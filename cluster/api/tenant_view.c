@@ -8,14 +8,19 @@
 #define ASK_OPERATOR "ask the cluster's operator for details"
 
 // Returns a fixed text for a cause that tenants need to know about, or NULL. Nothing is copied from
-// `text`, so a false match can't reveal anything.
+// `text`, so a false match can't reveal anything. tests/repo/documents.py checks the phrases.
 static const char *tenant_view_summarize(const char *text)
 {
     static const char *const summaries[][2] = {
-        {"not protected against", "not protected against the loss of its host: " ASK_OPERATOR},
+        {"protected against the", "not protected against the loss of its host: " ASK_OPERATOR},
         {"restore a backup, or recreate", "its disks were on a lost host: restore a backup"},
         {"can no longer fail over", "it can no longer fail over: " ASK_OPERATOR},
+        {"--disk-size: the image", "--disk-size is smaller than the image"},
+        {"UEFI firmware needs at least 128 MiB", "UEFI firmware needs at least 128 MiB of memory"},
+        {"lack a pool", "no host fits: check the pool's name, or " ASK_OPERATOR},
+        {"lacks a pool", "no host fits: check the pool's name, or " ASK_OPERATOR},
         {"no host fits", "no host fits: " ASK_OPERATOR},
+        {"and isn't started again", "it failed and won't restart automatically: " ASK_OPERATOR},
         {"after another request", "a later request replaced this one"},
         {"is left out, because", "part of the machine isn't in the backup: " ASK_OPERATOR},
         {"earlier backups may lack", "earlier backups may be incomplete: " ASK_OPERATOR},
@@ -39,7 +44,8 @@ const char *tenant_view_text(const char *text, const char *status)
         "fine in-progress pending starting running paused stopped deleting deleted done desired";
     if (!text[0] || text_list_has(harmless, '|', text))
         return text;
-    return tenant_view_summarize(text) ?: text_list_has(routine, ' ', status) ? "" : ASK_OPERATOR;
+    const char *fallback = text_list_has(routine, ' ', status) ? "" : ASK_OPERATOR;
+    return tenant_view_summarize(text) ?: fallback;
 }
 
 // Returns the verdict, state or event type that the field `key` explains.
@@ -49,7 +55,9 @@ static const char *tenant_view_status(const json_t *object, const char *key)
     const char *state = json_field_text(object, "state");
     if (text_list_has("failure error", ' ', key) || verdict_is_bad(verdict_parse(verdict)))
         return "failed";
-    return state[0] ? state : verdict[0] ? verdict : json_field_text(object, "event");
+    if (state[0])
+        return state;
+    return verdict[0] ? verdict : json_field_text(object, "event");
 }
 
 static json_t *tenant_view_mask(const json_t *field, const char *status)

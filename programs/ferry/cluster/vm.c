@@ -332,7 +332,8 @@ static void vm_print_explanation(const json_t *result)
         printf("it waits: %s\n", output_text_of(result, "waits"));
     if (output_text_of(result, "protection")[0])
         printf("it is %s\n", output_text_of(result, "protection"));
-    printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
+    if (json_array_size(json_object_get(result, "hosts")))
+        printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
     json_array_foreach (json_object_get(result, "hosts"), i, host) {
         bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;
         char score[24] = "-";

@@ -228,10 +228,12 @@ void vm_warn_if_no_host_fits(const struct common_options *common, const char *na
     json_auto_t *result = NULL;
     daemon_call(common, "vm.explain", json_pack("{s:s}", "name", name), &result,
                 &(struct error){0});
-    if (*output_text_of(result, "why_not") && !*output_text_of(result, "host"))
-        fprintf(stderr,
-                "warning: '%s' can't start yet (%s). For details, run: ferry vm explain %s\n", name,
-                output_text_of(result, "why_not"), name);
+    if (!*output_text_of(result, "why_not") || *output_text_of(result, "host"))
+        return;
+    const bool has_details = json_array_size(json_object_get(result, "hosts")); // not for tenants
+    fprintf(stderr, "warning: '%s' can't start yet (%s)%s%s\n", name,
+            output_text_of(result, "why_not"),
+            has_details ? ". For details, run: ferry vm explain " : "", has_details ? name : "");
 }
 
 void vm_report_protection(const struct common_options *common, const char *name, json_t *object)
