@@ -22,6 +22,7 @@ static const char *tenant_view_summarize(const char *text)
         {"no host fits", "no host fits: " ASK_OPERATOR},
         {"and isn't started again", "it failed and won't restart automatically: " ASK_OPERATOR},
         {"after another request", "a later request replaced this one"},
+        {"freezing the file systems", "cannot freeze the file systems: check the guest agent"},
         {"is left out, because", "part of the machine isn't in the backup: " ASK_OPERATOR},
         {"earlier backups may lack", "earlier backups may be incomplete: " ASK_OPERATOR},
     };
