@@ -25,7 +25,12 @@
 #include "devices/net/user/user_socket.h"
 #include "devices/net/user/user_stream.h"
 
+// From GLib, which libslirp loads. Declaring it here avoids a dependency on GLib's headers.
+typedef void glib_log_handler(const char *domain, int level, const char *message, void *opaque);
+glib_log_handler *g_log_set_default_handler(glib_log_handler *handler, void *opaque);
+
 #define SLIRP_FUNCTIONS(X)                                                                         \
+    X(g_log_set_default_handler)                                                                   \
     X(slirp_add_hostxfwd)                                                                          \
     X(slirp_handle_timer)                                                                          \
     X(slirp_input)                                                                                 \
@@ -50,6 +55,7 @@ enum {
     HINTS = 1 << 13,
     PROBE_INTERVAL_MS = 5000,
     ORPHAN_TIMEOUT_MS = 300000, // without progress; about as long as Linux waits after close()
+    CROWDED_TIMEOUT_MS = 10000, // the same while new clients are waiting for a slot
     DELIVERY_POLL_MS = 50,      // no event reports that a peer has acknowledged everything
     OUTGOING_SHARE = 16,        // one in so many places stays free of clients
 };
@@ -366,6 +372,14 @@ static void user_engine_forget(struct user_engine *e, int fd)
     e->count--;
 }
 
+// The guest can't free an orphan's slot, so a peer that doesn't read must not keep it forever.
+static void user_engine_set_orphan_timeout(const struct user_engine *e, int fd)
+{
+    const bool is_crowded = e->has_clients && e->count >= user_engine_limit_for_clients(e);
+    const int timeout_ms = is_crowded ? CROWDED_TIMEOUT_MS : ORPHAN_TIMEOUT_MS;
+    setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof(timeout_ms));
+}
+
 // libslirp is about to close the descriptor. A copy stays until the peer has the guest's last
 // bytes, which would otherwise occupy the kernel without counting toward any limit.
 static void user_engine_unregister(int fd, void *opaque)
@@ -388,7 +402,7 @@ static void user_engine_unregister(int fd, void *opaque)
         orphan->rest_written = c->rest_written;
         c->rest = (struct byte_writer){0};
         user_engine_set_linger(copy, orphan->rest.length);
-        setsockopt(copy, IPPROTO_TCP, TCP_USER_TIMEOUT, &(int){ORPHAN_TIMEOUT_MS}, sizeof(int));
+        user_engine_set_orphan_timeout(e, copy);
         user_buffers_finish(copy, (int)orphan->rest.length);
         user_engine_register(e, copy, EPOLLIN | EPOLLOUT | EPOLLET);
     }
@@ -507,6 +521,8 @@ static void user_engine_probe_guest(struct user_engine *e)
                             user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
                                                    c->guest_acknowledged, false, probe));
         c->is_silent = c->is_open;
+        if (c->is_orphan)
+            user_engine_set_orphan_timeout(e, (int)(c - e->connections));
     }
 }
 
@@ -693,6 +709,8 @@ static int user_engine_wait(struct user_engine *e, const int polls[2], struct ep
 {
     const uint32_t asked_ms = user_engine_begin_turn(e);
     int64_t timeout_ms = MAX(e->advertise_at_ms - user_engine_now_ms(), 0);
+    if (e->count) // libslirp has no timer for orphans
+        timeout_ms = MIN(timeout_ms, PROBE_INTERVAL_MS);
     if (asked_ms < IDLE_TIMEOUT_MS)
         timeout_ms = MIN(timeout_ms, asked_ms);
     if (e->has_clients && e->count < user_engine_limit_for_clients(e))
@@ -734,7 +752,6 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
         send(e->calls, &report, sizeof(report), MSG_NOSIGNAL);
     e->reported = e->reached;
     const int64_t now_ms = user_engine_now_ms();
-    // While there are connections, libslirp's own timer wakes the engine.
     if (e->count && now_ms >= e->probe_at_ms && user_stream_queued(&e->relay) <= CONGESTED) {
         user_engine_probe_guest(e);
         e->probe_at_ms = now_ms + PROBE_INTERVAL_MS;
@@ -791,6 +808,11 @@ static void user_engine_ignore_error(const char *message, void *opaque)
 {
 }
 
+// GLib's own handler needs system calls that the filter rejects, so any warning would be fatal.
+static void user_engine_ignore_log(const char *domain, int level, const char *message, void *opaque)
+{
+}
+
 static void user_engine_ignore_descriptor(int fd, void *opaque)
 {
 }
@@ -831,6 +853,7 @@ static Slirp *user_engine_create_library(struct user_engine *e, const char *sear
                           .if_mru = USER_MTU,
                           .disable_host_loopback = true,
                           .disable_dns = true};
+    library.g_log_set_default_handler(user_engine_ignore_log, NULL);
     return library.slirp_new(&config, &callbacks, e);
 }
 

@@ -460,6 +460,17 @@ def stalled_downloads():
         expect("and can resume", all(reader.read(len(data) - start) == data[start:] for reader, _ in downloads[::100]))
 
 
+def clients_that_never_read():
+    with Guest(host, ["prlimit", "--nofile=132", *WIRE], "tcp=8080:80") as guest:
+        guest.serve("0.0.0.0", 80, lambda connection: connection.sendall(bytes(20000)))
+        clients = [lan.bound(socket.SOCK_STREAM) for _ in range(100)]
+        for client in clients:
+            client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            client.connect((HOST4, 8080))
+            client.shutdown(socket.SHUT_WR)
+        expect("clients that never read don't block a published port", lan.connect(HOST4, 8080).recv(1), bytes(1))
+
+
 def peer_that_never_reads():
     with Guest(host, WIRE, mtu=1500) as guest, lan.listen(PUBLIC, 97) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
