@@ -16,13 +16,15 @@
 #include "programs/ferry-machine/ssh_receiver.h"
 #include "vmm/cpu/cpu_host.h"
 
-static void receive_print_address(const struct migration_target_params *params)
+// Only a generated token is printed, because this output often ends up in a log.
+static void receive_print_address(const struct receiver *receiver)
 {
+    const struct migration_target_params *params = &receiver->params;
     char endpoint[sizeof(params->listen.text)];
     channel_address_format(&params->listen, endpoint, sizeof(endpoint));
     printf("listening at %s\n", endpoint);
-    if (params->token[0])
-        printf("token %s\n", params->token);
+    if (receiver->token)
+        printf("token %s\n", strcmp(receiver->token, "auto") == 0 ? params->token : "(hidden)");
     fflush(stdout);
 }
 
@@ -124,7 +126,7 @@ int receiver_command_run(struct receiver *receiver, struct error *err)
     // Otherwise the user would learn only from the source's error that no machine can run here.
     if (!receiver->request.offline && cpu_host_check_kvm(err))
         return STATUS_FAILED;
-    receive_print_address(&receiver->params);
+    receive_print_address(receiver);
     if (receiver->detach)
         receiver_command_close_inherited();
     pid_t child = receiver->detach ? program_fork_detached() : 0;
