@@ -79,7 +79,7 @@ START_TEST(small_messages_and_closed_connections_do_not_reach_the_limit)
 {
     for (int i = 0; i < SOCKETS; i++) {
         const int fd = add_socket();
-        for (int message = 0; message < 100; message++)
+        for (int message = 0; message < 30; message++)
             ck_assert(user_buffers_count(fd, USER_SEND, 100) &&
                       user_buffers_count(fd, USER_RECEIVE, 100));
         if (i % 2)

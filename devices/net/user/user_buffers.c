@@ -14,7 +14,6 @@ enum {
     SHARES = 4,                      // a buffer may take one of this many parts of what is left
     SHRUNK_SIZE = 384 << 10,         // for buffers over their share; default sysctls allow this
     IDLE_MS = 1000,                  // without traffic, before a buffer can be reclaimed
-    REVIEW_BYTES = 16 << 10,         // the least traffic between two reviews of a buffer
     SEND_HEADROOM_LIMIT = 512 << 10, // the headroom covers the writes until the next review
     SEGMENT_OVERHEAD = 1 << 10,      // the kernel's bookkeeping
     RECEIVE_REVIEWS = 8,             // per buffer's worth of received data
@@ -154,7 +153,7 @@ bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
         b->traffic = 0; // a trickle doesn't need a larger buffer, however long it lasts
     b->active_ms = now_ms;
     b->traffic += (int)bytes + (b->sends ? SEGMENT_OVERHEAD : 0);
-    if (b->traffic < MAX(b->size / (b->sends ? 2 : RECEIVE_REVIEWS), REVIEW_BYTES))
+    if (b->traffic < b->size / (b->sends ? 2 : RECEIVE_REVIEWS))
         return true;
     b->traffic = 0;
     // A buffer may only take part of what is left, so that later connections can grow too.
@@ -172,7 +171,8 @@ void user_buffers_add(int fd)
 {
     const uint64_t now_ms = clock_monotonic_ns() / NSEC_PER_MSEC;
     const int size = user_buffers_are_scarce() ? USER_BUFFER_MINIMUM : USER_BUFFER_NORMAL;
-    buffers[fd][USER_SEND] = (struct user_buffer){.fd = fd, .sends = true, .active_ms = now_ms};
+    buffers[fd][USER_SEND] = (struct user_buffer){
+        .fd = fd, .sends = true, .size = USER_BUFFER_MINIMUM, .active_ms = now_ms};
     buffers[fd][USER_RECEIVE] = (struct user_buffer){.fd = fd, .active_ms = now_ms};
     user_buffer_set_size(&buffers[fd][USER_RECEIVE], size);
 }

@@ -12,7 +12,6 @@
 
 enum { EVENTS = 32, BURST = 16, BATCH_BYTES = 64 << 10, ICMP_HEADER = 8, UDP_HEADER = 8 };
 enum { UNANSWERED_SECONDS = 2 }; // after which a flow's source address is checked
-enum { FULL_SIZE_FLOWS = 256 };  // further sockets have a small receive buffer
 
 // Where a datagram for a published port came from, and where it arrived. Compared as bytes.
 struct user_client {
@@ -104,8 +103,6 @@ static struct user_datagram_flow *user_datagrams_create(struct user_datagrams *d
         free(flow);
         return NULL;
     }
-    if (kind <= FLOW_PING && d->counts[0] >= FULL_SIZE_FLOWS)
-        setsockopt(fd, SOL_SOCKET, SO_RCVBUF, &(int){USER_BUFFER_MINIMUM / 2}, sizeof(int));
     flow->kind = kind;
     flow->fd = fd;
     return flow;

@@ -397,7 +397,7 @@ def socket_buffers():
         for port in range(10000, 10300):
             with guest.udp(port=port) as one:
                 ask(one, (PUBLIC, 7))
-        expect("only 256 UDP flows have large buffers", sum(size > 32 << 10 for size in socket_memory("rb", "-u dport = :7")) <= 256)
+        expect("earlier UDP flows don't reduce the buffers of later ones", len(set(socket_memory("rb", "-u dport = :7"))), 1)
 
 
 def read_log(guest):
@@ -469,6 +469,8 @@ def clients_that_never_read():
             client.connect((HOST4, 8080))
             client.shutdown(socket.SHUT_WR)
         expect("clients that never read don't block a published port", lan.connect(HOST4, 8080).recv(1), bytes(1))
+        for client in clients:
+            client.close()
 
 
 def peer_that_never_reads():
