@@ -311,7 +311,7 @@ int seed_credentials(const struct seed *seed, char *credentials[SEED_CREDENTIALS
     char host[NAME_LIMIT + 1];
     auto_free char *keys = join_keys(seed->keys);
     // systemd rewrites the key at every boot, which would replace one that the user data installs.
-    const bool has_key = seed->host_key && !seed->user_data;
+    const bool has_key = seed->host_key && !(seed->user_data && seed->has_program);
     auto_free char *lines = has_key ? make_host_key_lines(seed) : NULL;
     seed_make_host_name(seed->name, host, sizeof(host));
     credentials[0] = make_credential(credential_names[0], host);

@@ -310,21 +310,29 @@ void network_publish_forget_stale(const json_t *port)
         netlink_dump(&query, publish_sweep_connection, &sweep);
 }
 
-static bool publish_sweep_untranslated(const void *head, struct netlink_bytes entry, void *subnet)
+struct publish_outgoing_sweep {
+    const struct subnet *subnet;
+    enum outgoing_connections which;
+};
+
+static bool publish_sweep_outgoing(const void *head, struct netlink_bytes entry, void *opaque)
 {
+    const struct publish_outgoing_sweep *sweep = opaque;
     const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
     const uint32_t sender = publish_read_end(original, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT).address;
-    if (subnet_overlaps(subnet, &(struct subnet){sender, 32}) &&
-        !publish_has_status(entry, IPS_SEEN_REPLY | IPS_NAT_MASK))
+    const bool matches = sweep->which == OUTGOING_TRANSLATED
+                             ? publish_has_status(entry, IPS_NAT_MASK)
+                             : !publish_has_status(entry, IPS_SEEN_REPLY | IPS_NAT_MASK);
+    if (matches && subnet_overlaps(sweep->subnet, &(struct subnet){sender, 32}))
         publish_forget(original);
     return true;
 }
 
-void network_publish_forget_untranslated(const struct network *network)
+void network_publish_forget_outgoing(const struct network *network, enum outgoing_connections which)
 {
     const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
-    struct subnet subnet = network->subnet;
-    netlink_dump(&query, publish_sweep_untranslated, &subnet);
+    netlink_dump(&query, publish_sweep_outgoing,
+                 &(struct publish_outgoing_sweep){&network->subnet, which});
 }
 
 // ---- the setting of version 0.3.0 ----

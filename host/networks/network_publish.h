@@ -41,9 +41,14 @@ void network_publish_write_rules(FILE *out, const struct network *network, const
 // would reach the card through the ports of an earlier machine. `port` is from
 // network_ports_list().
 void network_publish_forget_stale(const json_t *port);
-// The same for connections that guests have begun while the network's NAT was missing, and that
-// have had no answer.
-void network_publish_forget_untranslated(const struct network *network);
+
+enum outgoing_connections {
+    OUTGOING_UNTRANSLATED, // opened while the NAT rules were missing, and still without a response
+    OUTGOING_TRANSLATED,
+};
+// Deletes the conntrack entries of those connections from the network's guests. Ignores errors.
+void network_publish_forget_outgoing(const struct network *network,
+                                     enum outgoing_connections which);
 
 // Version 0.3.0 has translated connections to localhost, too, and has set route_localnet for the
 // bridge. Returns whether that is still set.

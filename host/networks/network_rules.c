@@ -426,15 +426,20 @@ static void rules_check_errors(FILE *out, const struct network *network)
             network->bridge, subnet, subnet);
 }
 
+#define FLOWS_TABLE "ip ferry_flows-%s"
+
 // A full conntrack table would cut off the host itself, so a tenant's network may only use 65,536
 // entries. They're spread over many lists, because the kernel walks a whole list to add an entry.
+// The lists have their own table, so that they survive when the network's rules are replaced.
 static void rules_limit_connections(FILE *out, const struct network *network)
 {
-    fputs("set flows { type mark; flags dynamic; }\n", out);
+    fprintf(out, "table " FLOWS_TABLE "\nflush table " FLOWS_TABLE "\ntable " FLOWS_TABLE " {\n",
+            network->name, network->name, network->name);
+    fputs("set flows { type mark; flags dynamic; size 4096; }\n", out);
     rules_begin_hook(out, "new_flows", "filter", "prerouting", "filter");
     fprintf(out,
             "iifname \"%s\" ct status & confirmed == 0 "
-            "add @flows { numgen inc mod 1024 ct count over 64 } counter drop\n}\n",
+            "add @flows { numgen inc mod 1024 ct count over 64 } counter drop\n}\n}\n",
             network->bridge);
 }
 
@@ -602,8 +607,8 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     const struct rules_surroundings surroundings = rules_read_surroundings(network, &host);
     const bool has_closed = access(surroundings.closed_ports, F_OK) == 0;
     json_auto_t *closed = json_load_file(surroundings.closed_ports, 0, NULL);
-    if (has_closed && !closed)
-        return error_set(err, EIO, "cannot read '%s': delete it, and ferryd will recreate it",
+    if (has_closed && !closed && network_may_route(network))
+        return error_set(err, EIO, "cannot read '%s': start ferryd to recreate it",
                          surroundings.closed_ports);
     subnet_format_address(address, router);
     rules_delete_table(out, "ip", network);
@@ -617,10 +622,8 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         rules_note_probes(out, network);
     if (network->own_bridge && network->filters && network->subnet.prefix)
         rules_exclude_user_nets(out, network);
-    if (network->dhcp && cluster->is_isolated) {
+    if (network->dhcp && cluster->is_isolated)
         rules_check_errors(out, network);
-        rules_limit_connections(out, network);
-    }
     if ((network->dhcp && cluster->is_isolated) || surroundings.shields.host)
         rules_protect_host(out, network, router);
     if (rules_share_bridge(network))
@@ -633,6 +636,8 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     if (network->own_bridge || network->nat)
         rules_write_forward(out, network, surroundings.routes_others);
     fputs("}\n", out);
+    if (network->dhcp && cluster->is_isolated)
+        rules_limit_connections(out, network);
     rules_write_seal(out, network, NFPROTO_IPV4, surroundings.comment);
     return 0;
 }
@@ -671,6 +676,9 @@ static int rules_write_removal(FILE *out, const void *opaque, struct error *err)
         rules_delete_table(out, "ip", network);
     if (network->filters)
         rules_delete_table(out, "bridge", network);
+    if (network->cluster.is_isolated)
+        fprintf(out, "table " FLOWS_TABLE "\ndelete table " FLOWS_TABLE "\n", network->name,
+                network->name);
     return 0;
 }
 

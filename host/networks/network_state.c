@@ -354,7 +354,7 @@ static int network_apply_rules(const struct network *network, const char *direct
         if (json_object_get(json_array_get(ports, i), "forward"))
             network_publish_forget_stale(json_array_get(ports, i));
     if (!r && network->nat)
-        network_publish_forget_untranslated(network);
+        network_publish_forget_outgoing(network, OUTGOING_UNTRANSLATED);
     return r;
 }
 
@@ -465,5 +465,7 @@ int network_take_down(const struct network *network, const char *directory, stru
         r = network_links_down(network, err);
     if (!r)
         r = network_rules_remove(network, err);
+    if (!r && network->dhcp && network->cluster.is_isolated) // they no longer count toward a limit
+        network_publish_forget_outgoing(network, OUTGOING_TRANSLATED);
     return r ? r : network_forwarding_apply(err);
 }

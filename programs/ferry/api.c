@@ -31,7 +31,7 @@ static int api_read_params(const struct api_method_entry *method, char **words, 
     for (; *words && !r; words++) {
         char *separator = strpbrk(*words, "=@");
         if (!separator)
-            return error_set(err, EINVAL, "'%s': write NAME=VALUE", *words);
+            return error_set(err, EINVAL, "'%s': write NAME=VALUE or NAME@FILE", *words);
         const char *value = separator + 1;
         if (*separator == '@' && options_read_secret(&value, value, err) != 0)
             return -err->code;

@@ -71,7 +71,7 @@ check "the new host's migration ports are closed to that guest" await has_learne
 says "as are its other cluster ports, but no others" 0 "7000 7001 7001/udp 7210" \
     as_guest closed 10.77.0.2 7000 7001 7001/udp 7002 7210 7211 8080 8443
 says "a wildcard listener is closed on every private address" 0 7005 as_guest closed 10.77.0.102 7001 7005
-check "but a client host can't close other public addresses" not grep -q 198.51.100.2 "$work/ferry1/closed-ports-v1.json"
+check "but a client host can't close other public addresses" jq -e 'has("198.51.100.2") | not' "$work/ferry1/closed-ports-v1.json"
 require "a machine sends to its host's heartbeat port" net_guest mover user,allow=private,allow=host \
     "mode=rtt peer=10.77.0.1 port=7001 seconds=3600 interval_us=100000" --host h1 --wait
 is_rejected_on() { grep -q "may not reach 10.77.0.1" "$work/run$1/$(machine_field mover uuid)/log"; }
@@ -137,10 +137,17 @@ says "as an operator's could" 0 "arp mtu" lies shop_db shop
 sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
 check "the host reaches the tenant's guest" sends_as 0
 check "the relay of other guests doesn't" not sends_as nobody
+inside 1 sh -c 'echo 600 >/proc/sys/net/netfilter/nf_conntrack_udp_timeout'
 python3 tests/lib/forge_frames.py flood "$(card_of acme/app)" \
     "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1"
-tracked=$(inside 1 cat /proc/sys/net/netfilter/nf_conntrack_count)
+count_tracked() { inside 1 cat /proc/sys/net/netfilter/nf_conntrack_count; }
+tracked=$(count_tracked)
 check "a tenant's guest can't fill its host's conntrack table" test "$tracked" -gt 10000 -a "$tracked" -lt 69000
+table_handle() { inside 1 nft -a -t list table ip ferry-acme | sed -n 1p; }
+before=$(table_handle)
+require "the tenant starts another machine" net_guest second acme "ip=dhcp mode=echo" --tenant acme --host h1
+check "which replaces the network's rules" await eval '[ "$(table_handle)" != "$before" ]'
+says "but keeps the count" 0 "*0x000003ff ct count*" inside 1 nft list set ip ferry_flows-acme flows
 says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
@@ -158,8 +165,9 @@ check "the host doesn't even answer ARP" test -z "$(inside office ip neighbour s
 check "a running machine gets a card in a network that its host didn't have" on 1 vm set evil --net office
 says "which is connected" 0 "*office-0*" inside 2 ip link show master br-office
 
-quiet on 1 vm delete acme/app acme/own --wait
+quiet on 1 vm delete acme/app acme/own acme/second --wait
 check "an unused network is removed" await on 1 net rm acme
+check "along with its conntrack entries" await eval '[ "$(count_tracked)" -lt 10000 ]'
 is_gone() { ! { inside 1 ip link && inside 1 nft list tables && ls "$work/ferry1/networks"; } | grep acme; }
 check "also from its host" await is_gone
 finish

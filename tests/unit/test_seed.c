@@ -313,6 +313,7 @@ START_TEST(credentials)
         free(strings[i]);
     }
     seed.user_data = "#cloud-config";
+    seed.has_program = true;
     ck_assert_int_eq(seed_credentials(&seed, strings), 0);
     ck_assert_ptr_null(strings[SEED_SECRET_CREDENTIAL]);
     free(strings[0]);

@@ -67,6 +67,7 @@ struct user_connection {
     uint32_t registered; // what epoll reports. It may be more, until such an event comes
     uint8_t ready;       // what has happened in this turn
     bool is_open;        // it is a socket from the relay
+    bool is_client;      // it arrived at a published port
     bool is_offered;     // a client's connection that the guest hasn't accepted yet
     bool is_orphan;      // libslirp has closed its descriptor, but the peer is still owed data
     bool has_error;      // the socket has reported one, so the end of its data is no orderly end
@@ -375,7 +376,8 @@ static void user_engine_forget(struct user_engine *e, int fd)
 // The guest can't free an orphan's slot, so a peer that doesn't read must not keep it forever.
 static void user_engine_set_orphan_timeout(const struct user_engine *e, int fd)
 {
-    const bool is_crowded = e->has_clients && e->count >= user_engine_limit_for_clients(e);
+    const bool is_crowded = e->connections[fd].is_client && e->has_clients &&
+                            e->count >= user_engine_limit_for_clients(e);
     const int timeout_ms = is_crowded ? CROWDED_TIMEOUT_MS : ORPHAN_TIMEOUT_MS;
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof(timeout_ms));
 }
@@ -398,6 +400,7 @@ static void user_engine_unregister(int fd, void *opaque)
     if (copy >= 0) {
         struct user_connection *orphan = user_engine_open(e, copy, &(struct user_ends){0});
         orphan->is_orphan = true;
+        orphan->is_client = c->is_client;
         orphan->rest = c->rest;
         orphan->rest_written = c->rest_written;
         c->rest = (struct byte_writer){0};
@@ -668,7 +671,8 @@ static void user_engine_offer(struct user_engine *e, int client, const struct us
     const socklen_t size = user_address_size(&guest);
     e->client = client;
     e->client_address = user_address_make(ends->remote, ends->remote_port);
-    user_engine_open(e, client, ends)->is_offered = true;
+    struct user_connection *c = user_engine_open(e, client, ends);
+    c->is_client = c->is_offered = true;
     user_engine_register(e, client, EPOLLERR);
     if (library.slirp_add_hostxfwd(e->slirp, &e->client_address.any, size, &guest.any, size, 0) ==
         0) {

@@ -449,9 +449,9 @@ def stalled_downloads():
     with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 96) as server:
         guest.shell("echo 4096 65536 65536 >/proc/sys/net/ipv4/tcp_rmem")
         server.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 16384)
-        while not log and len(downloads) < 2000:
+        while b"socket buffer limit" not in log and len(downloads) < 2000:
             downloads.append(stall())
-            log = read_log(guest)
+            log += read_log(guest)
         expect("stalled downloads reach the buffer limit, which is logged", b"socket buffer limit" in log)
         downloads += [stall() for _ in range(400)]
         held = sum(socket_memory("r", "-t dport = :96"))
