@@ -17,7 +17,7 @@ enum {
     SEND_HEADROOM_LIMIT = 512 << 10, // the headroom covers the writes until the next review
     SEGMENT_OVERHEAD = 1 << 10,      // the kernel's bookkeeping
     RECEIVE_REVIEWS = 8,             // per buffer's worth of received data
-    ROUND_TRIPS = 12,                // of data per receive buffer, to stay ahead of slow start
+    ROUND_TRIPS = 24,                // of data per receive buffer, to stay ahead of slow start
     BYTES_PER_US = 4096,             // of round-trip time, which is enough for 16 Gbit/s
     SCARCE_BYTES_PER_US = 512,       // the same when memory is scarce, for 2 Gbit/s
     SLOW_GROWTH = 3 << 10,           // per review beyond that, so long transfers can absorb jitter
