@@ -385,7 +385,7 @@ static pid_t start_engine(int *frames, int *calls)
     }
     close(streams[1]);
     close(packets[1]);
-    r = (int)recv(packets[0], &(char){0}, 1, 0);
+    r = (int)TEMP_FAILURE_RETRY(recv(packets[0], &(char){0}, 1, 0)); // libFuzzer uses SIGALRM
     assert(r == 1);
     *frames = streams[0];
     *calls = packets[0];
@@ -427,7 +427,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
         cleanup_close(&peers[i]);
     while (crowd_count)
         close(crowd[--crowd_count]);
-    waitpid(engine, &status, 0);
+    TEMP_FAILURE_RETRY(waitpid(engine, &status, 0));
     assert(status == 0);
     merge_counters(counters, engine_counters);
     munmap(engine_counters, counters_size);
