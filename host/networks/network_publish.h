@@ -46,7 +46,7 @@ enum outgoing_connections {
     OUTGOING_UNTRANSLATED, // opened while the NAT rules were missing, and still without a response
     OUTGOING_TRANSLATED,
 };
-// Deletes the conntrack entries of those connections from the network's guests. Ignores errors.
+// Deletes the conntrack entries for the guests' connections that match `which`. Ignores errors.
 void network_publish_forget_outgoing(const struct network *network,
                                      enum outgoing_connections which);
 

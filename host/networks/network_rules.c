@@ -443,6 +443,12 @@ static void rules_limit_connections(FILE *out, const struct network *network)
             network->bridge);
 }
 
+static void rules_delete_flows(FILE *out, const struct network *network)
+{
+    fprintf(out, "table " FLOWS_TABLE "\ndelete table " FLOWS_TABLE "\n", network->name,
+            network->name);
+}
+
 // These chains come after those of all firewalls (network_probe.h).
 static void rules_note_probes(FILE *out, const struct network *network)
 {
@@ -677,8 +683,7 @@ static int rules_write_removal(FILE *out, const void *opaque, struct error *err)
     if (network->filters)
         rules_delete_table(out, "bridge", network);
     if (network->cluster.is_isolated)
-        fprintf(out, "table " FLOWS_TABLE "\ndelete table " FLOWS_TABLE "\n", network->name,
-                network->name);
+        rules_delete_flows(out, network);
     return 0;
 }
 
@@ -756,6 +761,7 @@ static int rules_write_revived_removal(FILE *out, const void *opaque, struct err
             continue;
         rules_delete_table(out, "ip", &revived);
         rules_delete_table(out, "bridge", &revived);
+        rules_delete_flows(out, &revived);
     }
     return 0;
 }

@@ -465,7 +465,8 @@ int network_take_down(const struct network *network, const char *directory, stru
         r = network_links_down(network, err);
     if (!r)
         r = network_rules_remove(network, err);
-    if (!r && network->dhcp && network->cluster.is_isolated) // they no longer count toward a limit
+    // Leftover conntrack entries would no longer count toward the tenant's limit.
+    if (!r && network->dhcp && network->cluster.is_isolated)
         network_publish_forget_outgoing(network, OUTGOING_TRANSLATED);
     return r ? r : network_forwarding_apply(err);
 }

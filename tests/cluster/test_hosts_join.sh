@@ -99,12 +99,12 @@ garbage 7000
 check "garbage at its ports does nothing" on 1 cluster status
 
 echo "$token" >"$work/token"
-kill -STOP "$(ferryd_pid 2)" # keeps the command waiting
+ferryd_stop 2 # keeps the command waiting
 on 2 cluster join "$token@10.77.0.3:7001" >/dev/null 2>&1 &
 asking=$!
 is_hidden() { ps -eww -o args | grep -q "cluster join [*]" && ! ps -eww -o args | grep -qFf "$work/token"; }
 check "the token is hidden from the process list" await is_hidden
-kill -CONT "$(ferryd_pid 2)"
+ferryd_continue 2
 wait $asking
 check "a host joins with a token from a file" on 2 cluster join --token-file "$work/token" "$(member_address 1)"
 check "and is alive at once" sees 2 h1 h2

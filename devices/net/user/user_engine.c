@@ -67,7 +67,7 @@ struct user_connection {
     uint32_t registered; // what epoll reports. It may be more, until such an event comes
     uint8_t ready;       // what has happened in this turn
     bool is_open;        // it is a socket from the relay
-    bool is_client;      // it arrived at a published port
+    bool is_client;      // accepted on a published port
     bool is_offered;     // a client's connection that the guest hasn't accepted yet
     bool is_orphan;      // libslirp has closed its descriptor, but the peer is still owed data
     bool has_error;      // the socket has reported one, so the end of its data is no orderly end
