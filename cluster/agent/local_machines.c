@@ -46,6 +46,7 @@ struct local_spawn {
     char address[RECORD_ADDRESS_SIZE], token[80];
     const char *advertised; // replaces all of the receiver's address but its port; or NULL
     bool copies;            // the migration copies disks
+    bool has_run;           // the guest was seen running in this process
     char reason[RECORD_TEXT_SIZE];
 };
 
@@ -326,7 +327,7 @@ static void report_none(struct local_machines *machines, const char *uuid, bool 
     bool receiver = spawn && spawn->migration_id[0];
     if (starting) {
         report->view.process = LOCAL_STARTING;
-        if (receiver && spawn->address[0])
+        if (receiver && spawn->address[0] && !spawn->has_run)
             set_incoming(spawn, report);
         return;
     }
@@ -359,7 +360,7 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     json_auto_t *query = NULL;
     if (report->settled && local_link_recall(machines, uuid, report))
         return;
-    const struct local_spawn *spawn = find_spawn(machines, uuid);
+    struct local_spawn *spawn = find_spawn(machines, uuid);
     const struct local_lost *lost = NULL;
     bool searched = report->searched;
     int runs = 1;
@@ -389,6 +390,10 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     if (spawn && spawn->migration_id[0] && report->view.process == LOCAL_LIVE &&
         !report->view.ran && report->view.epoch == spawn->epoch)
         set_incoming(spawn, report);
+    // An exiting process gives up its directory before its start lock, and must not look like a
+    // waiting receiver again.
+    if (spawn && report->view.ran && report->view.epoch == spawn->epoch)
+        spawn->has_run = true;
     if (report->view.process == LOCAL_LIVE && report->view.ran)
         report->settled = local_link_remember(machines, uuid, report);
 }
