@@ -19,6 +19,7 @@
 #include "base/process/fatal_signal.h"
 #include "base/retry.h"
 #include "base/text/printable.h"
+#include "devices/net/user/user_usage.h"
 #include "vmm/machine_button.h"
 #include "vmm/recorded_process.h"
 
@@ -216,11 +217,11 @@ static const char *const machine_files[] = {
     "exit.json", "console.log", "console.earlier", "log", "stop-request", RUNTIME_COMMAND_RECORD,
     RUNTIME_COMMAND_LOG,
     // A start leaves these in place. The last two are locks.
-    "exit.json.new", "restart", "lock"};
+    "exit.json.new", USER_USAGE_FILE, "restart", "lock"};
 enum {
     MACHINE_FILES = sizeof(machine_files) / sizeof(machine_files[0]),
     RUN_FILES_BEGIN = 5,
-    RUN_FILES_END = MACHINE_FILES - 3,
+    RUN_FILES_END = MACHINE_FILES - 4,
     COMMAND_FILES_BEGIN = RUN_FILES_END - 2,
     FILE_NAME_SIZE = 32,
 };

@@ -1,13 +1,19 @@
 // The budget for socket buffers, with real TCP sockets that carry no data. user_traffic.py
 // covers real transfers.
 #include <check.h>
+#include <fcntl.h>
 #include <linux/socket.h>
+#include <stdio.h>
+#include <sys/mman.h>
 #include <sys/resource.h>
+#include <sys/wait.h>
 #include <time.h>
+#include <unistd.h>
 
 #include "base/clock.h"
 #include "devices/net/user/user_buffers.h"
 #include "devices/net/user/user_socket.h"
+#include "devices/net/user/user_usage.h"
 #include "tests/unit/run_suite.h"
 
 enum { SOCKETS = 1800, BURST = 1 << 20 };
@@ -124,6 +130,26 @@ START_TEST(idle_sockets_keep_their_memory_until_it_is_needed)
 }
 END_TEST
 
+START_TEST(engines_share_the_budget_until_one_dies)
+{
+    int fds[SOCKETS], status;
+    char path[32];
+    const int file = memfd_create("usage", 0);
+    ck_assert_int_eq(ftruncate(file, USER_USAGE_SIZE), 0);
+    snprintf(path, sizeof(path), "/proc/self/fd/%d", file);
+    user_usage_attach(open(path, O_RDWR));
+    if (fork() == 0) {
+        user_usage_attach(open(path, O_RDWR));
+        exhaust(fds);
+        _exit(0);
+    }
+    ck_assert(wait(&status) > 0 && status == 0);
+    ck_assert(!transfer(add_socket()));
+    now_ns += 60 * NSEC_PER_SEC;
+    ck_assert(transfer(add_socket()));
+}
+END_TEST
+
 int main(void)
 {
     struct rlimit files;
@@ -137,6 +163,7 @@ int main(void)
     tcase_add_test(tests, closed_sockets_return_their_memory);
     tcase_add_test(tests, only_idle_sockets_return_their_memory);
     tcase_add_test(tests, idle_sockets_keep_their_memory_until_it_is_needed);
+    tcase_add_test(tests, engines_share_the_budget_until_one_dies);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -33,6 +33,7 @@
 #include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_relay.h"
 #include "devices/net/user/user_request.h"
+#include "devices/net/user/user_usage.h"
 #include "vmm/helpers/helper.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -42,6 +43,7 @@ enum {
     NEARBY_PORTS = 32,
     NOBODY = 65534,
     START_LIMIT_MS = 30000,                                        // for each process
+    EXIT_LIMIT_MS = 10000,                                         // for an engine, after delivery
     FORWARDS_SIZE = PORT_FORWARDS_LIMIT * (PORT_FORWARD_SIZE + 5), // with "tcp=" and commas
     RELAY_DESCRIPTORS = 16384,                                     // its sandbox allows no more
     FLOW_DESCRIPTORS = 2048, // of those, for UDP flows, DNS queries and links
@@ -87,6 +89,14 @@ struct user_net_helper {
 static bool helper_user_net_is_of_cluster(const struct user_net_helper *h)
 {
     return uuid_parse(basename(h->arguments->machine_path), &(struct uuid){0}) == 0;
+}
+
+// Opens a file in the machine's directory, which the machine can write to. Returns -1 on failure.
+static int helper_user_net_open(const struct user_net_arguments *a, const char *name, int flags)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s/%s", a->machine_path, name);
+    return *a->machine_path ? open(path, flags | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC, 0600) : -1;
 }
 
 // ---- the relay ----
@@ -138,8 +148,11 @@ HELPER_KIND(relay_helper, .name = "ferry-relay", .calls = CALLS_READ_FILES | CAL
 
 // ---- the engine ----
 
+enum { ENGINE_FRAMES = HELPER_FIRST_FD, ENGINE_USAGE };
+
 static int engine_prepare(void *options, struct error *err)
 {
+    user_usage_attach(ENGINE_USAGE);
     const int r = user_engine_load(err);
     return r ? r : helper_enter_sandbox(NULL, err);
 }
@@ -266,17 +279,18 @@ static void helper_user_net_pass_closed_ports(struct user_net_helper *h)
 // Starts the engine, waits until it is confined, and connects it to the relay.
 static int helper_user_net_start_engine(struct user_net_helper *h, struct error *err)
 {
-    struct user_engine_options options = {.frames = HELPER_FIRST_FD, .calls = HELPER_SOCKET};
+    struct user_engine_options options = {.frames = ENGINE_FRAMES, .calls = HELPER_SOCKET};
     int ends[2];
     engine_read_search_domains(options.search);
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "starting %s", engine_helper.name);
     auto_close int frames = ends[0];
+    auto_close int usage = helper_user_net_open(h->arguments, USER_USAGE_FILE, O_RDWR);
     const struct helper_request request = {.kind = &engine_helper,
                                            .arguments = &options,
                                            .size = sizeof(options),
-                                           .fds = {ends[1]},
-                                           .fd_count = 1};
+                                           .fds = {ends[1], usage},
+                                           .fd_count = 2};
     int r = helper_child_start(&request, &h->engine, err);
     close(ends[1]);
     if (r)
@@ -315,7 +329,7 @@ static void helper_user_net_await_last_engine(struct user_net_helper *h)
 {
     int status;
     if (h->last_engine.pid)
-        program_wait_within(h->last_engine.pid, USER_ENGINE_DELIVERY_SECONDS * 1000, &status);
+        program_wait_within(h->last_engine.pid, USER_ENGINE_DELIVERY_MS + EXIT_LIMIT_MS, &status);
 }
 
 // Retires the engine, and reports a signal that has ended it before.
@@ -652,9 +666,7 @@ static bool helper_user_net_take_machine(struct user_net_helper *h, int control)
 // process may have replaced the file.
 static void helper_user_net_log_end(const struct user_net_helper *h)
 {
-    char path[LOCAL_SOCKET_PATH_LIMIT + 8];
-    snprintf(path, sizeof(path), "%s/log", h->arguments->machine_path);
-    auto_close int fd = open(path, O_WRONLY | O_APPEND | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
+    auto_close int fd = helper_user_net_open(h->arguments, "log", O_WRONLY | O_APPEND);
     log_open(fd, LOG_LEVEL_INFO);
     log_info("net%u: the forwarding %s has ended: %s", h->migration.card,
              h->is_forwarding ? "by this host" : "by former hosts",
@@ -816,6 +828,9 @@ int helper_user_net_start(const struct helper_user_net_options *o, int *socket, 
     int r = net_reach_parse(&arguments.reach, o->allow, err);
     if (r < 0)
         return r;
+    // If the helper created this file, it could race with the removal of the directory.
+    auto_close int usage = helper_user_net_open(&arguments, USER_USAGE_FILE, O_RDWR | O_CREAT);
+    posix_fallocate(usage, 0, USER_USAGE_SIZE);
     r = helper_start(&request, socket, err);
     if (r == 0 && o->at_once) {
         r = helper_await_connection(*socket, 2 * START_LIMIT_MS, err);

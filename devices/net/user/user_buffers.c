@@ -7,6 +7,7 @@
 #include "base/clock.h"
 #include "devices/net/user/user_engine.h"
 #include "devices/net/user/user_socket.h"
+#include "devices/net/user/user_usage.h"
 
 enum {
     BUDGET = 160 << 20,              // for everything beyond USER_BUFFER_MINIMUM
@@ -30,12 +31,17 @@ static struct user_buffer {
     int borrowed, traffic; // in bytes; traffic is counted since the last review
     uint64_t active_ms, reviewed_ms;
 } buffers[USER_ENGINE_DESCRIPTORS][USER_DIRECTIONS];
-static int available = BUDGET;
+static int borrowed;
 static uint64_t reclaimed_ms;
+
+static int user_buffers_available(void)
+{
+    return BUDGET - borrowed - user_usage_exchange(USER_BUFFER_BYTES, borrowed);
+}
 
 static bool user_buffers_are_scarce(void)
 {
-    return available < BUDGET / 2;
+    return user_buffers_available() < BUDGET / 2;
 }
 
 // The kernel doesn't autotune a locked buffer.
@@ -60,9 +66,10 @@ static int user_buffer_held(const struct user_buffer *b)
 // Borrows enough for the buffer's size or for `bytes`, whichever is larger.
 static void user_buffer_charge(struct user_buffer *b, int bytes)
 {
-    available += b->borrowed;
+    borrowed -= b->borrowed;
     b->borrowed = MAX(MAX(b->size, bytes) - USER_BUFFER_MINIMUM, 0);
-    available -= b->borrowed;
+    borrowed += b->borrowed;
+    user_usage_exchange(USER_BUFFER_BYTES, borrowed);
 }
 
 // Locks the buffer at `size`. The kernel doubles our value, and keeps any excess data.
@@ -74,9 +81,7 @@ static void user_buffer_set_size(struct user_buffer *b, int size)
     user_buffer_charge(b, user_buffer_held(b));
 }
 
-// Called when a buffer needs more than its share. Idle buffers aren't shrunk any sooner, because a
-// peer can still fill the window that it was offered, and would then have to retransmit.
-static void user_buffers_reclaim(uint64_t now_ms)
+void user_buffers_reclaim(uint64_t now_ms)
 {
     if (now_ms - reclaimed_ms < IDLE_MS)
         return;
@@ -157,7 +162,7 @@ bool user_buffers_count(int fd, enum user_direction direction, unsigned bytes)
         return true;
     b->traffic = 0;
     // A buffer may only take part of what is left, so that later connections can grow too.
-    const int left = available + b->borrowed;
+    const int left = user_buffers_available() + b->borrowed;
     const int least = left < USER_BUFFER_NORMAL ? USER_BUFFER_MINIMUM : USER_BUFFER_NORMAL;
     const int share = MAX((left - RESERVE) / SHARES, least);
     if (b->sends)
@@ -186,6 +191,7 @@ void user_buffers_finish(int fd, int unwritten)
 
 void user_buffers_remove(int fd)
 {
-    available += buffers[fd][USER_SEND].borrowed + buffers[fd][USER_RECEIVE].borrowed;
+    borrowed -= buffers[fd][USER_SEND].borrowed + buffers[fd][USER_RECEIVE].borrowed;
+    user_usage_exchange(USER_BUFFER_BYTES, borrowed);
     buffers[fd][USER_SEND] = buffers[fd][USER_RECEIVE] = (struct user_buffer){0};
 }

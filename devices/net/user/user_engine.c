@@ -1,7 +1,6 @@
 #include "devices/net/user/user_engine.h"
 
 #include <errno.h>
-#include <linux/if_ether.h>
 #include <linux/sockios.h>
 #include <malloc.h>
 #include <netinet/tcp.h>
@@ -24,6 +23,7 @@
 #include "devices/net/user/user_engine_filter.h"
 #include "devices/net/user/user_socket.h"
 #include "devices/net/user/user_stream.h"
+#include "devices/net/user/user_usage.h"
 
 // From GLib, which libslirp loads. Declaring it here avoids a dependency on GLib's headers.
 typedef void glib_log_handler(const char *domain, int level, const char *message, void *opaque);
@@ -54,8 +54,7 @@ enum {
     NEIGHBOUR_ANSWERS = 8,
     HINTS = 1 << 13,
     PROBE_INTERVAL_MS = 5000,
-    ORPHAN_TIMEOUT_MS = 300000, // without progress; about as long as Linux waits after close()
-    CROWDED_TIMEOUT_MS = 10000, // the same while new clients are waiting for a slot
+    CROWDED_TIMEOUT_MS = 10000, // for an orphan, while new clients are waiting for its slot
     DELIVERY_POLL_MS = 50,      // no event reports that a peer has acknowledged everything
     OUTGOING_SHARE = 16,        // one in so many places stays free of clients
 };
@@ -141,10 +140,18 @@ static int user_engine_call(struct user_engine *e, struct user_call *call)
     return call->error ? -call->error : -EMFILE;
 }
 
+// The machine's limit exceeds a NIC's, so that one full engine can't lock out the others.
+static unsigned user_engine_limit(const struct user_engine *e)
+{
+    const int left = (int)e->limit * 5 / 4 - user_usage_exchange(USER_CONNECTIONS, (int)e->count);
+    return MIN(e->limit, (unsigned)MAX(left, 0));
+}
+
 // Strangers must not take all places, or the guest couldn't connect anywhere.
 static unsigned user_engine_limit_for_clients(const struct user_engine *e)
 {
-    return e->limit - e->limit / OUTGOING_SHARE;
+    const unsigned limit = user_engine_limit(e);
+    return limit - limit / OUTGOING_SHARE;
 }
 
 static bool user_engine_has_space(struct user_engine *e, unsigned limit)
@@ -169,7 +176,7 @@ static struct user_connection *user_engine_open(struct user_engine *e, int fd,
     user_engine_set_linger(fd, true);
     e->connections[fd] = (struct user_connection){.is_open = true, .ends = *ends};
     user_buffers_add(fd);
-    e->count++;
+    user_usage_exchange(USER_CONNECTIONS, (int)++e->count);
     e->highest = MAX(e->highest, fd);
     return &e->connections[fd];
 }
@@ -254,28 +261,6 @@ static void user_engine_put(struct user_engine *e, const uint8_t *frame, size_t 
         user_stream_put(&e->relay, frame, length);
 }
 
-// libslirp offers no MTU, so this inserts the option after the message type. Large frames make the
-// network several times as fast.
-static void user_engine_put_dhcp(struct user_engine *e, const struct user_frame *f,
-                                 const uint8_t *frame)
-{
-    enum { UDP_HEADER = 8, INSERT_AT = 240 + 3, LIMIT = 1472 };
-    static const uint8_t option[] = {26, 2, USER_MTU >> 8, USER_MTU & 255};
-    uint8_t message[LIMIT + sizeof(option)], out[USER_FRAME_HEADERS + sizeof(message)];
-    const uint8_t *payload = frame + f->header + UDP_HEADER;
-    size_t length = f->data_length;
-    if (length <= INSERT_AT || length > LIMIT)
-        return;
-    memcpy(message, payload, INSERT_AT);
-    memcpy(message + INSERT_AT, option, sizeof(option));
-    memcpy(message + INSERT_AT + sizeof(option), payload + INSERT_AT, length - INSERT_AT);
-    if (memcmp(message + length, "\0\0\0", sizeof(option)) != 0)
-        length += sizeof(option); // otherwise, the option takes the place of padding
-    length = user_frame_write_datagram(&f->ends, message, length, out);
-    memcpy(out, frame, ETH_ALEN);
-    user_engine_put(e, out, length);
-}
-
 // Returns false if the guest must not get this segment.
 static bool user_engine_note_segment(struct user_connection *c, const struct user_frame *f)
 {
@@ -299,6 +284,7 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
 {
     struct user_engine *e = opaque;
     const struct user_frame f = user_frame_read(frame, length, false);
+    uint8_t dhcp[USER_FRAME_HEADERS + USER_DHCP_LIMIT];
     struct user_saved_frame answer;
     answer.length = user_frame_answer_neighbour(frame, length, answer.bytes);
     struct user_connection *c = user_engine_find(e, &f);
@@ -311,7 +297,7 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     if (answer.length && e->answer_count < NEIGHBOUR_ANSWERS)
         e->answers[e->answer_count++] = answer;
     else if (f.protocol == IPPROTO_UDP)
-        user_engine_put_dhcp(e, &f, frame);
+        user_engine_put(e, dhcp, user_frame_add_dhcp_mtu(&f, frame, dhcp));
     else if (!answer.length)
         user_engine_put(e, frame, length);
     return (ssize_t)length;
@@ -370,7 +356,7 @@ static void user_engine_forget(struct user_engine *e, int fd)
     byte_writer_free(&c->rest);
     *c = (struct user_connection){0};
     user_buffers_remove(fd);
-    e->count--;
+    user_usage_exchange(USER_CONNECTIONS, (int)--e->count);
 }
 
 // The guest can't free an orphan's slot, so a peer that doesn't read must not keep it forever.
@@ -378,7 +364,7 @@ static void user_engine_set_orphan_timeout(const struct user_engine *e, int fd)
 {
     const bool is_crowded = e->connections[fd].is_client && e->has_clients &&
                             e->count >= user_engine_limit_for_clients(e);
-    const int timeout_ms = is_crowded ? CROWDED_TIMEOUT_MS : ORPHAN_TIMEOUT_MS;
+    const int timeout_ms = is_crowded ? CROWDED_TIMEOUT_MS : USER_ENGINE_DELIVERY_MS;
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof(timeout_ms));
 }
 
@@ -460,8 +446,8 @@ static void user_engine_write_rest(struct user_engine *e, int fd)
         user_engine_finish(e, fd);
 }
 
-// Returns whether the peer still has to take bytes of the guest. Otherwise closes the socket.
-static bool user_engine_deliver(struct user_engine *e, int fd)
+// Sends the guest's remaining bytes, and closes the socket once the peer has them all.
+static void user_engine_deliver(struct user_engine *e, int fd)
 {
     struct user_connection *c = &e->connections[fd];
     union user_address peer;
@@ -473,10 +459,9 @@ static bool user_engine_deliver(struct user_engine *e, int fd)
         ioctl(fd, SIOCOUTQ, &queued);
     const bool is_connected = getpeername(fd, &peer.any, &(socklen_t){sizeof(peer)}) == 0;
     if (is_connected && (c->rest.length || queued))
-        return true;
+        return;
     user_engine_forget(e, fd);
     close(fd);
-    return false;
 }
 
 // Once both sides have sent their FIN, libslirp closes the socket, and drops the bytes that a slow
@@ -608,7 +593,8 @@ static bool user_engine_admit(struct user_engine *e, const uint8_t *frame, size_
         user_engine_drop(e, c);
     if (c && c->is_open)
         return true;
-    const int fd = user_engine_has_space(e, e->limit) ? user_engine_call(e, &call) : -ECONNREFUSED;
+    const int fd =
+        user_engine_has_space(e, user_engine_limit(e)) ? user_engine_call(e, &call) : -ECONNREFUSED;
     if (fd >= 0)
         e->outgoing = fd;
     else if (fd == -ECONNREFUSED)
@@ -690,7 +676,7 @@ static void user_engine_offer(struct user_engine *e, int client, const struct us
 // At the limit, clients wait in the backlog of their port.
 static void user_engine_accept(struct user_engine *e)
 {
-    const unsigned limit = user_engine_limit_for_clients(e);
+    const unsigned limit = user_engine_limit_for_clients(e); // also renews our usage entry
     for (unsigned i = 0; i < ACCEPTS && e->has_clients && user_engine_has_space(e, limit); i++) {
         struct user_call call = {.kind = USER_CALL_ACCEPT};
         const int client = user_engine_call(e, &call);
@@ -713,7 +699,7 @@ static int user_engine_wait(struct user_engine *e, const int polls[2], struct ep
 {
     const uint32_t asked_ms = user_engine_begin_turn(e);
     int64_t timeout_ms = MAX(e->advertise_at_ms - user_engine_now_ms(), 0);
-    if (e->count) // libslirp has no timer for orphans
+    if (e->count || e->has_clients) // no event covers orphans or other engines
         timeout_ms = MIN(timeout_ms, PROBE_INTERVAL_MS);
     if (asked_ms < IDLE_TIMEOUT_MS)
         timeout_ms = MIN(timeout_ms, asked_ms);
@@ -758,6 +744,8 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     const int64_t now_ms = user_engine_now_ms();
     if (e->count && now_ms >= e->probe_at_ms && user_stream_queued(&e->relay) <= CONGESTED) {
         user_engine_probe_guest(e);
+        if (user_usage_exchange(USER_CONNECTIONS, (int)e->count)) // another NIC is in use
+            user_buffers_reclaim((uint64_t)now_ms);
         e->probe_at_ms = now_ms + PROBE_INTERVAL_MS;
         e->reached = e->reported = 0; // the relay decides when to log a limit again
     }
@@ -772,18 +760,24 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
 // `idle` is an epoll set without events.
 static void user_engine_deliver_all(struct user_engine *e, int idle)
 {
-    const int64_t end_ms = user_engine_now_ms() + USER_ENGINE_DELIVERY_SECONDS * 1000;
+    const int64_t end_ms = user_engine_now_ms() + USER_ENGINE_DELIVERY_MS;
     for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
         c->is_cut_off = c->is_open && !c->is_orphan && !c->is_shut_down;
         if (c->is_cut_off)
             user_engine_take_rest(e, c);
+        if (c->is_open)
+            user_buffers_finish((int)(c - e->connections), (int)c->rest.length);
     }
-    for (bool waits = true; waits && user_engine_now_ms() < end_ms;) {
-        waits = false;
+    while (e->count && user_engine_now_ms() < end_ms) {
         for (int fd = 0; fd <= e->highest; fd++)
-            waits |= e->connections[fd].is_open && user_engine_deliver(e, fd);
-        epoll_wait(idle, &(struct epoll_event){0}, 1, waits ? DELIVERY_POLL_MS : 0);
+            if (e->connections[fd].is_open)
+                user_engine_deliver(e, fd);
+        user_usage_exchange(USER_CONNECTIONS, (int)e->count);
+        epoll_wait(idle, &(struct epoll_event){0}, 1, e->count ? DELIVERY_POLL_MS : 0);
     }
+    // Otherwise, the remaining data would stay in the kernel without counting toward any limit.
+    for (int fd = 0; fd <= e->highest; fd++)
+        user_engine_set_linger(fd, true);
 }
 
 // ---- starting ----

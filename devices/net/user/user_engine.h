@@ -10,9 +10,10 @@
 #include "devices/net/user/user_frame.h"
 
 enum {
-    USER_ENGINE_CONNECTIONS = 4096, // at the same time
+    USER_ENGINE_CONNECTIONS = 4096, // per NIC; a machine's engines together get a quarter more
     USER_ENGINE_DESCRIPTORS = USER_ENGINE_CONNECTIONS + 32,
-    USER_ENGINE_DELIVERY_SECONDS = 120, // at the end, for peers to take the guest's last bytes
+    // For a peer to accept the guest's last bytes; about as long as Linux waits after close().
+    USER_ENGINE_DELIVERY_MS = 300000,
     USER_ENGINE_SEARCH_SIZE = 256,
     // A message of this size among the relay's frames says that a client waits at a published port.
     USER_ENGINE_NOTICE_SIZE = 1,

@@ -275,6 +275,25 @@ size_t user_frame_write_datagram(const struct user_ends *ends, const void *paylo
     return user_frame_finish(out, udp, UDP_HEADER + length, 6);
 }
 
+size_t user_frame_add_dhcp_mtu(const struct user_frame *f, const uint8_t *frame, uint8_t *out)
+{
+    enum { INSERT_AT = 240 + 3 }; // after the message type
+    static const uint8_t option[] = {26, 2, USER_MTU >> 8, USER_MTU & 255};
+    uint8_t message[USER_DHCP_LIMIT];
+    const uint8_t *payload = frame + f->header + UDP_HEADER;
+    size_t length = f->data_length;
+    if (length <= INSERT_AT || length + sizeof(option) > sizeof(message))
+        return 0;
+    memcpy(message, payload, INSERT_AT);
+    memcpy(message + INSERT_AT, option, sizeof(option));
+    memcpy(message + INSERT_AT + sizeof(option), payload + INSERT_AT, length - INSERT_AT);
+    if (memcmp(message + length, "\0\0\0", sizeof(option)) != 0)
+        length += sizeof(option); // otherwise, the option takes the place of padding
+    length = user_frame_write_datagram(&f->ends, message, length, out);
+    memcpy(out, frame, ETH_ALEN);
+    return length;
+}
+
 size_t user_frame_write_echo(const struct user_ends *ends, const void *message, size_t length,
                              uint8_t *out)
 {

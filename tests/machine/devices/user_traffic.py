@@ -11,6 +11,7 @@ import signal
 import socket
 import struct
 import sys
+import tempfile
 import termios
 import time
 import traceback
@@ -362,6 +363,35 @@ def limit_in_every_state():
         expect("and then free their slots", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
 
 
+def limit_of_machine():
+    def use_up(guest):
+        pairs = []
+        with contextlib.suppress(ConnectionRefusedError):
+            while True:
+                pairs.append((guest.connect(PUBLIC, 99), server.accept()[0]))
+        return pairs
+
+    with tempfile.TemporaryDirectory() as machine, lan.listen(PUBLIC, 99) as server:
+        server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        nic = ["env", f"MACHINE_PATH={machine}", "prlimit", "--nofile=132", *WIRE]
+        data = bytes(20000)  # more than the peer's buffer holds
+        with Guest(host, nic, mtu=1500) as first:
+            stalled = use_up(first)
+            with Guest(host, nic) as second:
+                expect("a machine's NICs share one connection limit", (len(stalled), len(use_up(second))), (100, 25))
+            for client, _ in stalled:
+                client.sendall(data)
+                client.shutdown(socket.SHUT_WR)
+            eventually(lambda: not any(count_unacknowledged(client) for client, _ in stalled))
+            first.process.stdin.close()
+            first.process.wait()
+            with Guest(host, nic) as restarted:
+                kept = use_up(restarted)
+                expect("stalled connections still count after a restart", len(kept), 25)
+                expect("their data is delivered", all(served.makefile("rb").read() == data for _, served in stalled))
+                expect("which frees their slots", eventually(lambda: not failure_of(restarted.connect, PUBLIC, 7)))
+
+
 def socket_memory(field, selection):
     """One field of `ss -m` for each selected socket on the host, in bytes."""
     return [int(value) for value in re.findall(rf"[(,]{field}(\d+)", host.shell(f"ss -mnH {selection}"))]
@@ -647,8 +677,8 @@ def long_pause():
 
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
-         odd_addresses, transfers, limit_of_connections, limit_in_every_state, socket_buffers, window_updates, limit_of_ports,
-         names, confinement)
+         odd_addresses, transfers, limit_of_connections, limit_in_every_state, limit_of_machine, socket_buffers, window_updates,
+         limit_of_ports, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
