@@ -7,8 +7,6 @@
 #include "host/clones/clone_identity.h"
 #include "host/pools/pools.h"
 
-// The user data is left out, because cloud-init would run it again on disks that are set up
-// already.
 static json_t *copy_plan_take_login(const json_t *seed)
 {
     const char *user = json_field_text(seed, "user");
@@ -18,7 +16,8 @@ static json_t *copy_plan_take_login(const json_t *seed)
         if (json_is_string(key))
             json_array_append(keys, key);
     }
-    return json_pack("{s:s, s:o}", "user", seed_user_is_valid(user) ? user : "root", "keys", keys);
+    return json_pack("{s:s, s:o, s:s*}", "user", seed_user_is_valid(user) ? user : "root", "keys",
+                     keys, "user_data", json_string_value(json_object_get(seed, "user_data")));
 }
 
 int copy_plan_describe_original(struct machine_descriptions *descriptions,
@@ -102,6 +101,8 @@ int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config
         machine_config_forget_addresses(&plan->config.nets[i]);
     if (r || !seed)
         return r;
+    if (!*json_field_text(plan->image, "name"))
+        json_array_append_new(notes, json_string("user data from outside a cluster isn't copied"));
     if (!json_object_get(plan->image, "seed"))
         json_object_set_new(plan->image, "seed", copy_plan_take_login(NULL));
     json_object_set_new(json_object_get(plan->image, "seed"), "name", json_string(name));

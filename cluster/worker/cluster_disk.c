@@ -114,6 +114,7 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
         .uuid = p->config.uuid,
         .user = json_string_value(json_object_get(object, "user")),
         .is_of_clone = p->copy != NULL,
+        .inherits_user_data = p->copy != NULL,
         .networks = networks,
         .network_count = login_list_networks(&p->config, networks),
         .has_program = p->config.guest_program,

@@ -13,7 +13,6 @@
 #include "devices/block/block_nbd.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/machines/copy_identity.h"
 #include "host/machines/host_path.h"
 #include "host/machines/login.h"
 #include "host/machines/removal_proof.h"
@@ -357,16 +356,18 @@ static int restoring_describe(struct restoring *s, struct error *err)
 }
 
 // A copy gets new SSH keys, in a new seed at the place of the original's.
-static int restoring_renew_seed(struct restoring *s, const char *directory, struct error *err)
+static int restoring_renew_seed(struct restoring *s, const char *seed, const char *directory,
+                                struct error *err)
 {
     const char *user = json_field_text(json_object_get(s->backup->record, "login"), "user");
-    struct login_options options = {.user = seed_user_is_valid(user) ? user : NULL};
+    struct login_options options = {
+        .user = seed_user_is_valid(user) ? user : NULL, .is_of_clone = true, .original_seed = seed};
     struct machine_config *config = &s->config;
     // The seed is added as a further disk, so the call gets a description without disks.
     const unsigned count = config->disk_count;
     const struct disk_config first = config->disks[0];
     config->disk_count = 0;
-    int r = copy_identity_create(config, directory, &options, err);
+    int r = login_create(config, directory, &options, err);
     if (config->disk_count)
         free(config->disks[0].path);
     config->disks[0] = first;
@@ -401,15 +402,15 @@ static int restoring_write_files(struct restoring *s, struct error *err)
         if (paths[i] && json_object_get(s->backup->files, basename(paths[i])))
             r = restoring_write(s->backup, basename(paths[i]), paths[i], err);
     for (unsigned i = 0; i < s->hardware.disk_count && !r; i++) {
-        if (restore->keeps_identity || !restoring_is_seed(s, &s->hardware.disks[i])) {
-            r = restoring_write_disk(s->backup, s->config.disks[i].number, restore->runtime_dir,
-                                     restore->name, &s->config.disks[i], err);
-        } else {
-            r = restoring_renew_seed(s, directory, err);
+        struct disk_config *disk = &s->config.disks[i];
+        r = restoring_write_disk(s->backup, disk->number, restore->runtime_dir, restore->name, disk,
+                                 err);
+        if (!r && !restore->keeps_identity && restoring_is_seed(s, &s->hardware.disks[i])) {
+            r = restoring_renew_seed(s, disk->path, directory, err);
             login = NULL;
         }
         if (!r)
-            restoring_check_cache(s, &s->config.disks[i]);
+            restoring_check_cache(s, disk);
     }
     if (!r && !restore->is_trial)
         r = saved_command_import(restore->runtime_dir, restore->name,

@@ -7,9 +7,9 @@
 #include "devices/block/block_create.h"
 #include "host/clones/clone_identity.h"
 #include "host/clones/template_files.h"
-#include "host/machines/copy_identity.h"
 #include "host/machines/host_path.h"
 #include "host/machines/image_name.h"
+#include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_spawn.h"
 #include "host/machines/saved_machine.h"
@@ -47,20 +47,23 @@ int clone_describe(struct new_clone *c, const char *name, json_t *notes, struct 
 // The new seed takes the place of the original's, because the guest knows that device.
 static int clone_create_login(struct new_clone *c, const json_t *seed, struct error *err)
 {
-    char directory[PATH_MAX];
+    char directory[PATH_MAX], original[PATH_MAX];
     struct machine_config *config = &c->config;
-    struct login_options options = {.user = json_string_value(json_object_get(seed, "user")),
-                                    .made = &c->login};
     const struct disk_config *old =
         machine_config_find_disk(config, (unsigned)json_field_number(seed, "number"));
     if (!old)
         return error_set(err, EBADMSG, "the template %s is damaged: it lacks its seed",
                          c->from->id);
     const unsigned index = (unsigned)(old - config->disks), number = old->number, slot = old->slot;
+    snprintf(original, sizeof(original), "%s", old->path);
+    struct login_options options = {.user = json_string_value(json_object_get(seed, "user")),
+                                    .is_of_clone = true,
+                                    .original_seed = original,
+                                    .made = &c->login};
     machine_config_remove_disk(config, index);
     int r = saved_machine_path(c->from->runtime_dir, config->name, NULL, directory, err);
     if (!r)
-        r = copy_identity_create(config, directory, &options, err);
+        r = login_create(config, directory, &options, err);
     login_keys_free(&options.keys);
     if (r)
         return r;

@@ -6,7 +6,7 @@
 #include "base/clock.h"
 #include "host/guest/guest_identity.h"
 #include "host/guest/guest_requests.h"
-#include "host/machines/copy_identity.h"
+#include "host/machines/login.h"
 #include "host/machines/next_start.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -52,7 +52,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
     config->temporary = false;
     for (unsigned i = 0; i < config->net_count; i++)
         clone_identity_renew_card(&config->nets[i], notes);
-    copy_identity_drop_credentials(config);
+    login_drop_credentials(config);
     if (uuid_generate_random(&config->uuid) != 0)
         return error_set(err, EIO, "can't get random bytes for a UUID");
     machine_config_choose_macs(config);

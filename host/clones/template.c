@@ -204,8 +204,9 @@ static int template_take_disk(struct clone_template *t, const struct snapshot_so
                               struct disk_config *disk, struct error *err)
 {
     char path[PATH_MAX];
-    if (disk->read_only && snapshot_source_is_seed(source, disk))
-        return template_note_seed(t, source->home.machine, disk, err);
+    if (disk->read_only && snapshot_source_is_seed(source, disk) &&
+        template_note_seed(t, source->home.machine, disk, err))
+        return -err->code;
     if (disk->read_only && !template_is_transient(t, disk->path))
         return 0;
     int r = template_files_disk_path(t->directory, disk->number, path, err);

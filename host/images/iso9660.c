@@ -1,7 +1,11 @@
 #include "host/images/iso9660.h"
 
+#include <errno.h>
 #include <stdlib.h>
 #include <string.h>
+
+#include "base/bytes.h"
+#include "base/files/file_range.h"
 
 // The layout, in sectors. References are to ECMA-119, whose byte positions begin with 1.
 enum {
@@ -106,4 +110,18 @@ uint8_t *iso9660_create(const char *label, const struct iso9660_file *files, uns
     }
     *length = (size_t)sectors * SECTOR;
     return image;
+}
+
+int iso9660_read(int fd, const char *name, size_t limit, char **text, size_t *length)
+{
+    uint8_t root[SECTOR];
+    const int r = file_range_read_all(fd, root, SECTOR, ROOT * SECTOR);
+    const uint8_t *found =
+        r ? NULL : memmem(root + RECORD_SIZE, SECTOR - RECORD_SIZE, name, strlen(name));
+    if (!found)
+        return r;
+    const uint64_t sector = bytes_get_u32(found - RECORD_SIZE + 2);
+    *length = bytes_get_u32(found - RECORD_SIZE + 10);
+    *text = *length <= limit ? calloc(1, *length + 1) : NULL;
+    return *text ? file_range_read_all(fd, *text, *length, sector * SECTOR) : -EFBIG;
 }

@@ -16,3 +16,6 @@ struct iso9660_file {
 // caller frees the result. Returns NULL if out of memory.
 uint8_t *iso9660_create(const char *label, const struct iso9660_file *files, unsigned count,
                         size_t *length);
+// Reads a file from an untrusted image with that layout, and appends a NUL. Returns 0 or -errno.
+// *text is unchanged if the file is missing. The caller frees it, even after an error.
+int iso9660_read(int fd, const char *name, size_t limit, char **text, size_t *length);

@@ -19,7 +19,8 @@
 
 FILE_SYMBOL("seed_login_script", "programs/ferry-guest/prepare_login.sh");
 FILE_SYMBOL("seed_shares_script", "programs/ferry-guest/mount_shares.sh");
-extern const char seed_login_script[], seed_shares_script[];
+FILE_SYMBOL("seed_identity_script", "programs/ferry-guest/identity.sh");
+extern const char seed_login_script[], seed_shares_script[], seed_identity_script[];
 
 enum { USER_LIMIT = 32 };
 
@@ -170,7 +171,7 @@ static json_t *make_vendor_data(const struct seed *seed)
     json_auto_t *parts =
         json_pack("[{s:s, s:s}, {s:s, s:s+++++}]", "type", "text/cloud-config", "content", text,
                   "type", "text/cloud-boothook", "content", seed_login_script, "prepare_login ",
-                  seed->user, " ", machine_id, "\n");
+                  seed->user, " ", machine_id, seed->inherits_user_data ? " inherited\n" : "\n");
     free(text);
     if (seed->has_program &&
         json_array_append_new(parts,
@@ -220,7 +221,6 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
 
 int seed_write(const struct seed *seed, const char *path, struct error *err)
 {
-    static const char nothing[] = "#cloud-config\n{}\n";
     auto_free char *metadata = format_json("", make_metadata(seed));
     auto_free char *network = format_json("", make_network(seed));
     auto_free char *vendor_data = format_json("#cloud-config-archive\n", make_vendor_data(seed));
@@ -231,9 +231,10 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},
             {"network-config", network, strlen(network)},
-            {"user-data", seed->user_data ? seed->user_data : nothing,
-             seed->user_data ? seed->user_data_length : sizeof(nothing) - 1},
+            {"user-data", seed->user_data ? seed->user_data : SEED_NO_USER_DATA,
+             seed->user_data ? seed->user_data_length : strlen(SEED_NO_USER_DATA)},
             {"vendor-data", vendor_data, strlen(vendor_data)},
+            {"vendor-identity", seed_identity_script, strlen(seed_identity_script)},
             {"vendor-program", program, program_length},
         };
         image = iso9660_create("CIDATA", files,

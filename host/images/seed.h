@@ -13,6 +13,7 @@
 #include "base/error.h"
 #include "base/ids.h"
 
+#define SEED_NO_USER_DATA "#cloud-config\n{}\n"
 enum {
     SEED_USER_DATA_LIMIT = 1 << 20, // bytes
     SEED_CREDENTIALS = 3,
@@ -46,7 +47,8 @@ struct seed {
     // The disk has another machine's /etc/machine-id, which cloud-init would keep. The UUID
     // replaces it.
     bool is_of_clone;
-    bool has_program; // ferry-guest, which cloud-init then starts at each boot
+    bool inherits_user_data; // the guest skips the parts that already ran on this disk
+    bool has_program;        // ferry-guest, which cloud-init then starts at each boot
 };
 
 // The executable file of ferry-guest, and the shell function that starts it. Both are constants.

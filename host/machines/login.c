@@ -14,6 +14,7 @@
 #include "base/files/whole_file.h"
 #include "base/json_fields.h"
 #include "base/tls/ssh_key.h"
+#include "host/images/iso9660.h"
 #include "host/images/seed.h"
 #include "host/images/user_data.h"
 #include "host/images/work_files.h"
@@ -296,6 +297,18 @@ int login_add_credentials(struct machine_config *config, const struct seed *seed
     return r;
 }
 
+void login_drop_credentials(struct machine_config *config)
+{
+    unsigned kept = 0;
+    for (unsigned i = 0; i < config->oem_string_count; i++) {
+        if (seed_is_credential(config->oem_strings[i]))
+            free(config->oem_strings[i]);
+        else
+            config->oem_strings[kept++] = config->oem_strings[i];
+    }
+    config->oem_string_count = kept;
+}
+
 void login_load_secret(struct machine_config *config, const char *directory)
 {
     char *text;
@@ -314,6 +327,13 @@ static bool login_data_chooses_host_keys(const char *user_data)
                          strstr(user_data, "HostKeyAlgorithms"));
 }
 
+static int login_inherit_user_data(const char *seed, char **text, size_t *length, struct error *err)
+{
+    auto_close int fd = path_open(seed, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
+    const int r = fd < 0 ? fd : iso9660_read(fd, "user-data", SEED_USER_DATA_LIMIT, text, length);
+    return r ? error_set_errno(err, -r, "cannot read the original's user data in '%s'", seed) : 0;
+}
+
 static int login_write_seed(struct machine_config *config, const struct login_files *files,
                             const struct login_options *options, const char *path,
                             struct error *err)
@@ -324,8 +344,11 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
     size_t length = 0;
     int r =
         options->user_data ? login_read_user_data(options->user_data, &user_data, &length, err) : 0;
+    if (!r && options->original_seed)
+        r = login_inherit_user_data(options->original_seed, &user_data, &length, err);
     if (r)
         return r;
+    const bool has_data = user_data && strcmp(user_data, SEED_NO_USER_DATA) != 0;
     const bool reads_key_later = config->guest_program && login_data_chooses_host_keys(user_data);
     const struct seed seed = {.name = config->name,
                               .uuid = config->uuid,
@@ -338,13 +361,14 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                               .network_count = login_list_networks(config, networks),
                               .shares = shares,
                               .share_count = list_shares(config, shares),
-                              .user_data = user_data,
+                              .user_data = has_data ? user_data : NULL,
+                              .inherits_user_data = options->original_seed != NULL,
                               .user_data_length = length,
                               .has_program = config->guest_program};
+    if (options->original_seed) // a backup restores the original's seed at this path
+        path_remove(path);
     r = seed_write(&seed, path, err);
-    if (!r)
-        r = login_add_credentials(config, &seed, files->directory, err);
-    return r;
+    return r ? r : login_add_credentials(config, &seed, files->directory, err);
 }
 
 int login_create(struct machine_config *config, const char *directory,
@@ -355,6 +379,8 @@ int login_create(struct machine_config *config, const char *directory,
                                       .host_key = host_key.private_text,
                                       .public_host_key = host_key.public_line};
     char seed[PATH_MAX];
+    if (options->is_of_clone)
+        login_drop_credentials(config);
     int r = host_path_join(directory, "seed.iso", seed, err);
     if (!r)
         r = login_add_port(config, 0, err);
@@ -375,7 +401,8 @@ int login_create(struct machine_config *config, const char *directory,
     if (!r)
         r = machine_option_add_seed(config, seed, err);
     if (!r)
-        r = login_set_host_key(config, directory, host_key.public_line, !options->user_data, err);
+        r = login_set_host_key(config, directory, host_key.public_line,
+                               !options->user_data && !options->original_seed, err);
     if (!r)
         r = login_write_user(&files, login_find_user(options), err);
     return r;

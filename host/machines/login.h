@@ -29,7 +29,11 @@ struct login_options {
     // The user whom that file names, or "". login_check() sets it.
     char user_of_data[LOGIN_USER_SIZE];
     struct login_keys keys; // authorized in addition to the keys of the user who runs ferry
-    bool is_of_clone;       // as in struct seed
+    // The disk comes from another machine: this is a clone, a cached boot, an import or a restored
+    // copy. Its next boot sets the host name, the SSH keys and /etc/machine-id. A guest that
+    // continues from memory also needs clone_identity_give().
+    bool is_of_clone;
+    const char *original_seed; // a copy inherits the user data in this seed; may be NULL
     // Optional: login_create() returns {user, key, host_key, public_host_key} here, for a guest
     // that doesn't boot. The caller frees the object.
     json_t **made;
@@ -63,6 +67,8 @@ unsigned login_list_networks(const struct machine_config *config, struct seed_ne
 // `directory`. Returns 0 or -errno with a message.
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
                           const char *directory, struct error *err);
+// Removes those credentials, which have the original's keys, from a copy's configuration.
+void login_drop_credentials(struct machine_config *config);
 // For the machine's process: reads that credential into config->secret_oem_string, if it exists.
 void login_load_secret(struct machine_config *config, const char *directory);
 
@@ -85,8 +91,8 @@ int login_create(struct machine_config *config, const char *directory,
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
 int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct error *err);
-// Returns false while the user data may still replace the guest's host key, and after the user
-// removed the key from known_hosts.
+// Returns false while the user data or a copy's guest may still replace the host key, and after
+// the user removed the key from known_hosts.
 bool login_host_key_is_pinned(const char *directory);
 // Replaces the guest's expected host key with the untrusted `key` ("TYPE BASE64"). Returns 0 or
 // -errno with a message.

@@ -11,10 +11,10 @@
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
-#include "host/machines/copy_identity.h"
 #include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/image_name.h"
+#include "host/machines/login.h"
 #include "host/machines/machine_files.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/saved_machine.h"
@@ -462,10 +462,9 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
     machine_config_choose_macs(config); // the seed needs the MAC addresses
     const bool has_seed = new_machine_needs_seed(machine);
     // Only the catalogue's images are known never to have been a machine.
-    const bool is_copy = machine->is_copy || !*machine->image.distribution;
+    machine->options.login.is_of_clone = machine->is_copy || !*machine->image.distribution;
     if (has_seed)
-        r = (is_copy ? copy_identity_create : login_create)(config, machine->directory,
-                                                            &machine->options.login, err);
+        r = login_create(config, machine->directory, &machine->options.login, err);
     return r || !machine->imported ? r
                                    : imported_machine_arrange_disks(machine, config, has_seed, err);
 }

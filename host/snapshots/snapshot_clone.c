@@ -8,7 +8,6 @@
 
 #include "devices/block/block_overlay.h"
 #include "host/images/image_store.h"
-#include "host/machines/copy_identity.h"
 #include "host/machines/login.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
@@ -19,7 +18,7 @@ struct clone {
     char directory[PATH_MAX]; // the new machine's data directory
     struct snapshot_source source;
     struct machine_config config;
-    bool had_seed;
+    const char *seed; // the original's; NULL if it has none
 };
 
 // Keeps the image from being removed while the new machine's disk needs it.
@@ -85,7 +84,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
     const struct disk_config *from =
         then->read_only ? snapshot_source_find_disk(&c->source, then) : then;
     bool is_seed = from && then->read_only && snapshot_source_is_seed(&c->source, from);
-    c->had_seed |= is_seed;
+    c->seed = is_seed ? from->path : c->seed;
     if (!from || is_seed)
         return 0;
     int r = snapshot_describe_disk(&c->config, from, then->number, err);
@@ -159,14 +158,14 @@ static int clone_renew_identity(struct clone *c, struct error *err)
 static int clone_renew_login(struct clone *c, struct error *err)
 {
     char first[PATH_MAX], user[LOGIN_USER_SIZE];
-    struct error why = {0};
     int r = saved_machine_path(c->runtime_dir, c->machine, NULL, first, err);
     // A machine may have arrived with its seed, but without the files for `ferry ssh`.
-    struct login_options options = {.user = !r && login_read_user(first, user, &why) == 0 ? user
-                                                                                          : NULL};
-    if (r || (!c->had_seed && !options.user))
+    const bool has_user = !r && login_read_user(first, user, NULL) == 0;
+    struct login_options options = {
+        .user = has_user ? user : NULL, .is_of_clone = true, .original_seed = c->seed};
+    if (r || (!c->seed && !options.user))
         return r;
-    r = copy_identity_create(&c->config, c->directory, &options, err);
+    r = login_create(&c->config, c->directory, &options, err);
     login_keys_free(&options.keys);
     return r;
 }

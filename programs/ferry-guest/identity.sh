@@ -9,14 +9,18 @@
 #   FERRY_LOGIN_USER            set by ferry-guest
 #
 # The user waits for this script, so it starts few programs.
+#
+# It's also the seed's file vendor-identity, for copies that boot. Its argument then names the function to call.
 set -eu
+key=/etc/ssh/ssh_host_ed25519_key
+applied=/var/lib/ferry-guest # has the instance-id and network-config that this disk is configured for
 
 has() { command -v "$1" >/dev/null; }
 has_systemd() { [ -d /run/systemd/system ]; }
 
 set_name() {
     read -r old </proc/sys/kernel/hostname || old=$(uname -n)
-    echo "$NAME" >/proc/sys/kernel/hostname
+    echo "$NAME" 2>/dev/null >/proc/sys/kernel/hostname || hostname "$NAME"
     echo "$NAME" >/etc/hostname
     [ ! -f /etc/hosts ] || [ "$old" = localhost ] || sed -i "/^127\.0\.1\.1/s/$old/$NAME/g" /etc/hosts
 }
@@ -51,9 +55,36 @@ rename_cloud_instance() {
     rm -f $cloud/instance/obj.pkl $cloud/instance/vendor-data.txt* $cloud/instance/vendor-cloud-config.txt
 }
 
+# Prints ssh-keygen's options for a key that sshd accepts, unless it accepts Ed25519.
+other_key_type() {
+    grep -iqRs '^[[:space:]]*HostKeyAlgorithms' /etc/ssh/sshd_config* /etc/crypto-policies/back-ends/opensshserver.config || return 0
+    mkdir -p /run/sshd
+    case ,$(sshd -T 2>/dev/null | sed -n 's/^hostkeyalgorithms //p'), in
+    ,, | *,ssh-ed25519,*) ;;
+    *,ecdsa-sha2-nistp256,*) echo -t ecdsa -b 256 ;;
+    *,ecdsa-sha2-nistp384,*) echo -t ecdsa -b 384 ;;
+    *,ecdsa-sha2-nistp521,*) echo -t ecdsa -b 521 ;;
+    *) echo -t rsa ;;
+    esac
+}
+
+# Keeps sshd from using the original's keys. They must still exist, because `sshd -T` fails without a key.
+select_host_key() {
+    selected=$key options=$(other_key_type)
+    if [ -n "$options" ]; then
+        selected=/etc/ssh/ferry_host_key # cloud-init deletes ssh_host_*
+        rm -f $selected $selected.pub
+        # shellcheck disable=SC2086 # a list
+        ssh-keygen -q $options -N '' -f $selected
+        grep -q '^HostKey ' /etc/ssh/sshd_config || sed -i "1i HostKey $selected" /etc/ssh/sshd_config
+    fi
+    grep -EilRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
+        while read -r file; do sed -Ei "s|^([[:space:]]*HostKey[[:space:]=]).*|\\1$selected|I" "$file"; done
+}
+
 set_host_key() {
-    key=/etc/ssh/ssh_host_ed25519_key
     [ -d /etc/ssh ] || return 0
+    select_host_key
     rm -f /etc/ssh/ssh_host_*_key /etc/ssh/ssh_host_*_key.pub
     if [ -n "$HOST_KEY" ]; then
         (umask 077 && printf '%s\n' "$HOST_KEY" >$key)
@@ -61,8 +92,6 @@ set_host_key() {
     elif has ssh-keygen; then
         ssh-keygen -q -t ed25519 -N '' -f $key
     fi
-    grep -EilRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
-        while read -r file; do sed -Ei "s|^([[:space:]]*HostKey[[:space:]=]).*|\\1$key|I" "$file"; done
     ! has restorecon || restorecon $key $key.pub || :
     if [ -f /run/sshd.pid ] && read -r pid </run/sshd.pid; then
         kill -HUP "$pid" || :
@@ -102,9 +131,10 @@ renew_cards() {
     for pair in $CARDS; do
         old=${pair%=*} new=${pair#*=}
         grep -rlis "$old" /etc/netplan /etc/network /etc/systemd/network /etc/NetworkManager /etc/sysconfig/network* \
-            /etc/udev/rules.d /run/systemd/network /run/NetworkManager/system-connections /run/udev/rules.d |
+            /etc/udev/rules.d /run/systemd/network /run/NetworkManager/system-connections /run/udev/rules.d $applied |
             while read -r file; do sed -i "s/$old/$new/Ig" "$file"; done
-        find_card "$old" || continue
+        # After a boot, the NIC already has its new address, but udev hasn't matched it.
+        find_card "$old" || find_card "$new" || continue
         ! has_lease "$old" || awaited="$awaited $new"
         device=$(readlink "$card/device")
         devices="$devices ${device##*/}"
@@ -139,12 +169,47 @@ renew_cards() {
     done
 }
 
-set_name
-rename_journal
-set_machine_id
-set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
-rename_cloud_instance
-[ -z "$LOGIN_KEY" ] || set_login_key
-renew_cards
-# The new identity must also survive a reset.
-sync -f /etc /var
+set_identity() {
+    set_name
+    rename_journal
+    set_machine_id
+    set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
+    rename_cloud_instance
+    [ -z "$LOGIN_KEY" ] || set_login_key
+    [ ! -d $applied ] || echo "$UUID" >$applied/instance-id
+    renew_cards
+    # The new identity must also survive a reset.
+    sync -f /etc /var
+}
+
+# ---- from the seed, whose JSON files have one value per line ----
+
+seed=${0%/*}
+values_of() { sed -n "s/^ *\"$1\": \"\([^\"]*\)\".*/\1/p" "$2"; } # KEY FILE
+# The configuration is JSON within a JSON string, so it's escaped twice.
+vendor_setting() { printf %b "$(sed -n 's/\\\\n/\\n/g; s/.*"'"$1"'\\":\\"\([^"]*\)\\".*/\1/p' "$seed/vendor-data")"; }
+
+# For a boot in which cloud-init applies the seed.
+record_seed() {
+    UUID=$(values_of instance-id "$seed/meta-data")
+    ! grep -qsx "$UUID" $applied/instance-id || return 0
+    mkdir -p $applied
+    cat "$seed/network-config" >$applied/network-config
+    echo "$UUID" >$applied/instance-id
+}
+
+# For a boot without cloud-init.
+apply_seed() { # LOGIN_USER
+    FERRY_LOGIN_USER=$1 UUID=$(values_of instance-id "$seed/meta-data")
+    read -r old <$applied/instance-id && [ "$old" != "$UUID" ] || return 0
+    NAME=$(values_of local-hostname "$seed/meta-data") MACHINE_ID=$(echo "$UUID" | tr -d -)
+    HOST_KEY=$(vendor_setting ed25519_private) PUBLIC_HOST_KEY=$(vendor_setting ed25519_public)
+    LOGIN_KEY=$(sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/meta-data")
+    CARDS=$(values_of macaddress "$seed/network-config" | for old in $(values_of macaddress $applied/network-config); do
+        ! read -r new || echo "$old=$new"
+    done)
+    set_identity
+}
+
+[ $# -gt 0 ] || set -- set_identity
+"$@"

@@ -44,6 +44,12 @@ add_primary_group() { # USER
 user_config=/var/lib/cloud/instance/cloud-config.txt
 accounts_done=/var/lib/cloud/instance/sem/config_users_groups
 
+# Runs the script on standard input with cloud-init's interpreter, which has a YAML parser.
+run_python() { # ARGUMENT...
+    python=$(sed -n '1s/^#!\(.*python.*\)/\1/p' "$(command -v cloud-init)")
+    ${python:-python3} - "$@"
+}
+
 # Shared folders belong to UID and GID 1000, but cloud-init creates the login user last. Creating that user here would bypass the
 # user data's mounts and /etc/skel, so temporary wrappers keep both IDs free instead. They don't interfere with explicit IDs.
 reserve_ids() { # USER
@@ -89,8 +95,7 @@ END
 # lock. Repeating those settings under `user:` gives them precedence.
 keep_account_settings() { # USER
     [ ! -e $accounts_done ] && grep -qs "name: $1\$" $user_config || return 0
-    python=$(sed -n '1s/^#!\(.*python.*\)/\1/p' "$(command -v cloud-init)")
-    ${python:-python3} - "$1" $user_config <<'END'
+    run_python "$1" $user_config <<'END'
 import sys, yaml
 login, path = sys.argv[1:]
 with open(path, "rb") as file:
@@ -123,12 +128,57 @@ set_machine_id() { # ID
     systemctl --no-block try-restart systemd-journald 2>/dev/null
 }
 
-# cloud-init treats a copy as a new instance, so without user data it would apply its defaults over the original's settings.
+has_user_data() { grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt; }
+
+drop_settings() { # KEY...
+    grep -Eqs "^($(echo "$*" | tr ' ' '|')):" $user_config || return 0
+    run_python $user_config "$@" <<'END'
+import sys, yaml
+path, *keys = sys.argv[1:]
+with open(path, "rb") as file:
+    config = {key: value for key, value in yaml.safe_load(file).items() if key not in keys}
+with open(path, "w") as file:
+    file.write("#cloud-config\n" + yaml.safe_dump(config))
+END
+}
+
+# Prepares sshd for the key that cloud-init is about to install.
+select_host_key() {
+    mkdir -p /run/ferry-seed && mount -t iso9660 -o ro LABEL=CIDATA /run/ferry-seed || return
+    sh /run/ferry-seed/vendor-identity select_host_key
+    umount /run/ferry-seed
+}
+
+# cloud-init treats a copy as a new instance, and would repeat the original's user data. So the copy takes over the markers of the
+# modules that already ran with this user data. A disk that has never booted has no markers, and is configured in full.
+resume_user_data() {
+    instance=/var/lib/cloud/instance
+    # The copy has its own name and host key.
+    drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys
+    [ ! -e $instance/sem/config_ssh ] || return 0
+    digest=$(sha256sum <$instance/user-data.txt) # minimal images have no cmp
+    for earlier in /var/lib/cloud/instances/*; do
+        [ "$earlier" != "$(readlink $instance)" ] && [ "$(sha256sum <"$earlier/user-data.txt")" = "$digest" ] || continue
+        for marker in "$earlier"/sem/*; do
+            case ${marker##*/} in
+            config_ssh | config_set?hostname | config_scripts?per?instance) ;; # these provide the new identity
+            config_runcmd) ;;                                                  # only writes the script that scripts_user runs
+            *) cp "$marker" $instance/sem ;;
+            esac
+        done
+        # A key that was revoked in the original must not return.
+        [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
+    done
+    # Only a disk that has booted has the original's host keys. The second test covers `cloud-init clean`.
+    [ -e $accounts_done ] || grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
+    drop_settings ssh_genkeytypes
+    select_host_key
+}
+
+# Without user data, cloud-init would apply its defaults over the original's settings.
 adopt_original() { # USER
-    [ ! -e $accounts_done ] && ! grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
-    # The copy has a single, new host key (as in identity.sh).
-    grep -EilRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d |
-        while read -r file; do sed -Ei 's|^([[:space:]]*HostKey[[:space:]=]).*|\1/etc/ssh/ssh_host_ed25519_key|I' "$file"; done
+    [ ! -e $accounts_done ] || return 0
+    select_host_key
     # The defaults would lock the account's password and grant it sudo.
     if grep -q "^$1:" /etc/passwd && ls /var/lib/cloud/instances/*/sem/config_users_groups >/dev/null 2>&1; then
         touch $accounts_done
@@ -144,10 +194,14 @@ skip_finished_modules() {
     cp $finished/config_* /var/lib/cloud/instance/sem && rm -r $finished
 }
 
-prepare_login() { # USER [MACHINE_ID_OF_A_COPY]
+prepare_login() { # USER [MACHINE_ID_OF_A_COPY [inherited]]
     if [ -n "${2:-}" ]; then
         set_machine_id "$2"
-        adopt_original "$1"
+        if ! has_user_data; then
+            adopt_original "$1"
+        elif [ "${3:-}" = inherited ]; then
+            resume_user_data
+        fi
         skip_finished_modules
     fi
     reserve_ids "$1"

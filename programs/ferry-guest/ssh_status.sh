@@ -52,6 +52,7 @@ authorized_keys() {
 print_host_key() { # UUID
     # A new clone still has the original's key until identity.sh renames the instance.
     [ -d "/var/lib/cloud/instances/$1" ] || [ ! -e /var/lib/cloud/instance ] || [ ! -e /run/cloud-init/status.json ] || return 0
+    ! grep -qsvx "$1" /var/lib/ferry-guest/instance-id || return 0
     files=$(sshd_setting hostkey | grep .) || files=$(ls /etc/ssh/ssh_host_*_key)
     for file in $(echo "$files" | grep ed25519) $files; do
         key=$(ssh-keygen -y -P '' -f "$file") && sshd_allows hostkeyalgorithms "${key%% *}" || continue

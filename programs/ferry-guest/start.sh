@@ -8,6 +8,7 @@ install_program() { # MOUNT_POINT
     if ! cmp -s "$1/vendor-program" $program; then
         mkdir -p ${program%/*} && rm -f $program && cp "$1/vendor-program" $program
     fi
+    sh "$1/vendor-identity" record_seed
     umount "$1"
     chmod 755 $program
 }
@@ -37,11 +38,31 @@ TasksMax=infinity"
     ln -sf $unit ${unit%/*}/multi-user.target.wants
 }
 
+# If cloud-init is disabled later, this unit applies the identity in a copy's seed.
+install_identity_unit() { # LOGIN_USER
+    file=${unit%/*}/ferry-identity.service seed=/run/ferry-seed
+    text="[Unit]
+Description=Identity of a copied ferry machine
+ConditionPathExists=!/run/cloud-init/enabled
+ConditionPathExists=!/run/cloud-init/status.json
+After=network.target cloud-init-local.service
+Before=ferry-guest.service ssh.service sshd.service
+[Service]
+Type=oneshot
+TimeoutStartSec=5min
+ExecCondition=/bin/sh -c 'mkdir -p $seed && mount -t iso9660 -o ro LABEL=CIDATA $seed && test -e $seed/vendor-identity'
+ExecStart=/bin/sh $seed/vendor-identity apply_seed $1
+ExecStopPost=-/bin/umount $seed"
+    [ "$(cat "$file" 2>/dev/null)" = "$text" ] || echo "$text" >"$file"
+    ln -sf "$file" ${unit%/*}/multi-user.target.wants
+}
+
 start() { # LOGIN_USER
     mkdir /run/ferry-guest 2>/dev/null || return 0 # cloud-init can run a hook twice
     install_program /run/ferry-guest || return
     if [ -d /run/systemd/system ]; then
         install_unit "$1"
+        install_identity_unit "$1"
         systemctl start --no-block --job-mode=ignore-dependencies ferry-guest.service
     else
         setsid $program "$1" </dev/null >/dev/null 2>&1 &

@@ -276,15 +276,6 @@ static void clone_note(const char *text)
     fprintf(stderr, "%s\n", text);
 }
 
-// Before the first start, only a machine with user data has a host key that isn't pinned.
-static bool clone_would_lose_user_data(const char *runtime_dir, const char *machine)
-{
-    char directory[PATH_MAX], user[LOGIN_USER_SIZE];
-    return saved_migration_read(runtime_dir, machine) == SAVED_CREATED &&
-           saved_machine_path(runtime_dir, machine, NULL, directory, NULL) == 0 &&
-           login_read_user(directory, user, NULL) == 0 && !login_host_key_is_pinned(directory);
-}
-
 static int clone_here(const struct clone_options *o, const char *machine, const char *snapshot,
                       struct error *err)
 {
@@ -304,11 +295,6 @@ static int clone_here(const struct clone_options *o, const char *machine, const 
                          machine);
     if (o->name && !o->count && saved_machine_has_directory(request.runtime_dir, o->name))
         return saved_machine_refuse_name(o->common.runtime_dir, o->name, err);
-    if (clone_would_lose_user_data(request.runtime_dir, machine))
-        return error_set(err, EINVAL,
-                         "cannot clone '%s': its user data hasn't run yet, and wouldn't run in a "
-                         "clone. Boot it first: ferry start %s",
-                         machine, machine);
     int r = runtime_dir_open(&b.dir, request.runtime_dir, err);
     if (r)
         return r;

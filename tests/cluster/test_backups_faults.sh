@@ -87,7 +87,8 @@ quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images2" -
 export FERRY_IMAGE_DIR="$work/images2"
 quiet on 1 cluster tenant set acme --disk 5M
 quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
-require "a tenant has a machine" create box idle --tenant acme --image own --pool near --disk-size 2M --net none
+echo '#!/bin/own-script' >"$work/user-data"
+require "a tenant has a machine" create box idle --user-data "$work/user-data" --tenant acme --image own --pool near --disk-size 2M --net none
 check "and a repository" add "$work/acme" --tenant acme
 says "it can't use the operators' repository" 1 "*has no repository*" as ada vm backup restore solo --from "$nas"
 says "nor be given it" 1 "*must not read*" on 1 backup repository add "$nas" --tenant acme
@@ -99,6 +100,7 @@ quiet on 1 backup acme/box --to "$nas"
 check "it doesn't learn where operators keep backups" eval '! as ada cluster api vm.backup.status name=box | grep "$nas"'
 check "it restores a copy" quiet as ada backup restore box --name copy
 check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
+check "which has the original's user data" grep -q own-script "$(disk_of acme/copy 1)"
 says "within its quota" 1 "*limit of tenant 'acme' for disk*" as ada backup restore box --name third
 truncate -s 6M "$work/cd"
 quiet alone run --kernel "$guest" --append test=idle --memory 32M --disk "$work/cd,ro,format=raw" --name cd -d

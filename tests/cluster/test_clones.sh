@@ -50,12 +50,14 @@ quiet "$ferry" image import "$work/raw" --name own --image-dir "$work/images1" -
 export FERRY_IMAGE_DIR="$work/images1"
 quiet on 1 cluster tenant set acme --cpus 4 --disk 1G
 quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
-require "a tenant has a machine" create box idle --tenant acme --image own --pool data --disk-size 2M --net none
+echo '#!/bin/own-script' >"$work/user-data"
+require "a tenant has a machine" create box idle --user-data "$work/user-data" --tenant acme --image own --pool data --disk-size 2M --net none
 says "100 clones don't fit into its quota" 1 "*100 clones*limit of tenant 'acme' for vCPUs*" as ada clone box -n 100
 check "so none is made" eval 'has_machines box && has_no_templates'
 says "an operator names the machine with its tenant" 0 "*acme/box-1*" on 2 clone acme/box
 check "the clone has the original's data" cmp "$(disk_of acme/box)" "$(disk_of acme/box-1)"
 check "and a seed of its own" grep -aq "$(machine_field acme/box-1 uuid)" "$(disk_of acme/box-1 1)"
+check "which has the original's user data" grep -q own-script "$(disk_of acme/box-1 1)"
 clients=
 for i in 1 2 3 4 5 6; do
     on $((i % 2 + 1)) clone acme/box >"$work/race$i" 2>&1 &

@@ -34,3 +34,12 @@ start_debian_guests() {
     prepare_debian_guests
     start_guest_programs "$FERRY_RUNTIME_DIR"
 }
+
+# Stops a machine and boots a clone of it. The container's files aren't on the machine's disk, so they have to be copied separately.
+boot_clone() { # ORIGINAL CLONE
+    local copy
+    ferry kill "$1" && ferry clone "$1" --name "$2" --no-start || return
+    copy=$work/guests/$(ferry inspect "$2" | jq -r .uuid)
+    mkdir "$copy" && flock "$work/guests/$1/../lock" cp -a "$work/guests/$1/" "$copy/upper" &&
+        ferry start "$2" && ferry wait --ready "$2"
+}

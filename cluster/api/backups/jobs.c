@@ -194,7 +194,6 @@ static json_t *backup_job_describe_machine(const struct machine_record *machine,
     if (copy_plan_describe_original(&both, machine, err) ||
         machine_config_copy(&description.config, &both.next, err))
         return NULL;
-    json_object_del(json_object_get(description.image, "seed"), "user_data");
     json_object_del(description.image, "copy"); // a tenant must not learn the operators' repository
     return json_pack("{s:o*, s:o*, s:s, s:b}", "settings",
                      cluster_description_to_json(&description), "placement",

@@ -107,16 +107,8 @@ static int backups_verify_boot(const struct backup_options *o, struct backup *ba
 {
     struct boot_trial trial = {o, &backup->observer, .text = o->expect ? o->expect : "login:"};
     struct backup_restore restore = {o->common.runtime_dir, trial.name, .is_trial = true};
-    const json_t *seed = json_object_get(backup->record, "seed");
-    char file[BACKUP_FILE_SIZE];
     snprintf(trial.name, sizeof(trial.name), "verify-%.8s", json_field_text(backup->summary, "id"));
-    // The restore compares all files but the seed, which it replaces.
-    int r = seed ? backup_extract(
-                       backup, backup_disk_file((unsigned)json_integer_value(seed), file), -1, err)
-                 : 0;
-    if (r)
-        return r;
-    r = runtime_dir_open(&trial.dir, restore.runtime_dir, err);
+    int r = runtime_dir_open(&trial.dir, restore.runtime_dir, err);
     if (r)
         return r;
     r = backup_restore_machine(backup, &restore, err);

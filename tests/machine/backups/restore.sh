@@ -10,7 +10,9 @@ is_copy() { identity "$1" >"$work/other" && not grep -Fxf "$work/identity" "$wor
 { head -c 510 /dev/zero && printf '\125\252' && head -c 1048064 /dev/urandom; } >"$work/image.raw"
 random_disk "$work/data.raw"
 require "an image is imported" ferry image import -q "$work/image.raw" --name small
-require "a machine with a seed runs" run web idle small --no-wait --disk-size 1M --disk "$work/data.raw" --restart on-failure
+echo '#!/bin/own-script' >"$work/user-data"
+require "a machine with a seed runs" run web idle small --no-wait --disk-size 1M --disk "$work/data.raw" --restart on-failure \
+    --user-data "$work/user-data"
 identity "$machines/web" >"$work/identity"
 require "it is backed up" ferry backup web --to "$repository"
 
@@ -19,6 +21,7 @@ says "a machine of this host isn't dead" 1 "*still has the original*" ferry back
 says "a copy starts, and names the settings that it lacks" 0 "*is a copy*ferry set two --restart on-failure*'two' runs" \
     ferry backup restore web --name two --start
 check "it has nothing of the original's identity" is_copy "$machines/two"
+check "but has its user data" grep -q own-script "$machines/two/seed.iso"
 check "its first disk needs no image" cmp "$work/image.raw" "$machines/two/disk"
 check "it has the second disk" cmp "$work/data.raw" "$machines/two/disk1"
 check "the inventory has them as new disks" json_is 'all(.state == "current") and (map(.uuid // empty) | length == (unique | length))' ferry disk ls

@@ -17,7 +17,7 @@ for name in web-1 web-2; do
     says "its machine ID" 0 "$(ferry inspect $name | jq -r .uuid | tr -d -)" ferry exec $name -- cat /etc/machine-id
     check "under which the original's journal continues" \
         ferry exec -w /run/log/journal $name -- sh -c 'test 0123 -ef "$(cat /etc/machine-id)"'
-    key=$(cat "$machines/$name/ssh_host_key.pub")
+    key=$(cut -d " " -f 1-3 "$machines/$name/ssh_host_key.pub")
     says "and the host key that ferry ssh expects" 0 "$key" ferry exec $name -- cat /etc/ssh/ssh_host_ed25519_key.pub
     says "which is on no other seed" 0 "$machines/$name/seed.iso" grep -lF "$key" "$machines"/*/seed.iso
 done

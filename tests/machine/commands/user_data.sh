@@ -40,9 +40,7 @@ says "a claimed UID and a rejected login both point to --user" 1 \
     "*warning: anna has UID 1002*/srv/src*--user deploy*cannot log in to 'closed' as anna: *Permission denied*--user NAME*" \
     start --name closed -d --share "$work/src:/srv/src"
 check "ferry pins a generated host key that sshd offers" grep -q ecdsa "$FERRY_RUNTIME_DIR/.machines/closed/known_hosts"
-ferry create $debian_image --user-data user-data --name unbooted >/dev/null
-says "a machine can't be cloned before its user data runs" 1 "*user data hasn't run yet*ferry start unbooted" ferry clone unbooted
-ferry rm -f closed unbooted >/dev/null 2>&1
+ferry rm -f closed >/dev/null 2>&1
 
 ssh-keygen -q -t ed25519 -N '' -f host_key
 config 'groups: [team]' 'users: [deploy, {name: db, uid: 1001}, {name: anna, shell: /bin/sh, sudo: null, lock_passwd: false}]' 'password: secret' \
@@ -60,11 +58,7 @@ check "until the user removes the old one" ferry ssh own true
 ferry exec own sh -c 'mv /etc/ssh/ssh_host_ed25519_key /etc/ssh/own_key && echo HostKey /etc/ssh/own_key >/etc/ssh/sshd_config.d/own.conf'
 # Mark two modules as finished, as `ferry bench --setup` does. The one for SSH must run anyway.
 ferry exec own sh -c 'cd /var/lib/cloud && mkdir ferry-finished && cp instance/sem/config_ssh instance/sem/*per_instance ferry-finished'
-ferry kill own >/dev/null && ferry clone own --no-start >/dev/null
-# The container's files aren't on the machine's disk, so they have to be copied separately.
-copy=guests/$(ferry inspect own-1 | jq -r .uuid)
-mkdir "$copy" && flock guests/own/../lock cp -a guests/own/ "$copy/upper"
-ferry start own-1 >/dev/null 2>&1 && ferry wait --ready own-1 >/dev/null 2>&1
+boot_clone own own-1 >/dev/null 2>&1
 says "a clone has its own host key, and keeps the account's password and sudo rules" 0 "*anna P *" \
     ferry ssh own-1 'passwd -S && ! sudo -n true 2>/dev/null'
 check "cloud-init skips a module that ran before a benchmark's setup" \

@@ -139,10 +139,13 @@ own_key() { cut -d ' ' -f 2 "$FERRY_RUNTIME_DIR/.machines/$1/ssh_host_key.pub"; 
 truncate -s 16M "$work/image.img"
 mkfs.ext4 -q "$work/image.img" 2>/dev/null
 export FERRY_IMAGE_DIR="$work/images"
-if ferry image import "$work/image.img" --name tiny >/dev/null 2>&1 && ferry run tiny --force --no-wait --detach --name origin >/dev/null 2>&1; then
+echo '#!/bin/own-script' >"$work/user-data"
+if ferry image import "$work/image.img" --name tiny >/dev/null 2>&1 &&
+    ferry run tiny --user-data "$work/user-data" --force --no-wait --detach --name origin >/dev/null 2>&1; then
     check "a snapshot of a machine from an image" await ferry snapshot origin first
     says "and a second one of it" 0 "branch" ferry restore origin first --name branch
     check "which has another host key" [ "$(own_key origin)" != "$(own_key branch)" ]
+    check "inherits the user data" grep -q own-script "$FERRY_RUNTIME_DIR/.machines/branch/seed.iso"
     check "and keeps the image" [ "$(find "$work"/images/images/*/users -name 'branch-*' | wc -l)" = 1 ]
     ferry kill origin branch >/dev/null 2>&1
     ferry rm origin branch >/dev/null
