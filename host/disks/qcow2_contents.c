@@ -10,6 +10,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
@@ -184,15 +185,21 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     int r = backing_record_check_disk(disk, BACKING_UPDATE, err);
     if (r)
         return r;
+    const struct file_stamp before = file_stamp_read(disk->path);
     r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path);
     if (r)
         return error_set_errno(err, -r, "copying '%s' to '%s'", disk->path, path);
+    const struct file_stamp after = file_stamp_read(disk->path);
+    if (!file_stamp_equal(&before, &after))
+        return error_set(err, EBUSY, "cannot copy '%s': it's being modified. Try again",
+                         disk->path);
     // Damaged metadata may be the very reason for a restore, so the copy must not inherit it.
     if (strcmp(path, disk->path) != 0 && qcow2_helper_repair(&file, err) != 0)
         return error_prefix(err,
                             "cannot reuse '%s' (if it's damaged, replace it using qemu-img create)",
                             disk->path);
     r = qcow2_chain_open(&chain, &file, false, err);
+    size -= size % SECTOR; // as a guest sees it
     return r || chain.size == size ? r : qcow2_helper_resize(&file, size, true, err);
 }
 
@@ -243,10 +250,8 @@ int qcow2_contents_write(const struct disk_config *disk, const char *path,
     file.path = (char *)path;
     file.read_only = false;
     file.sector_size = 0;
-    int r = before ? qcow2_contents_prepare(disk, path, size, err)
+    int r = before ? qcow2_helper_connect(&file, &w.server, err)
                    : error_set(err, ENOMEM, "out of memory");
-    if (!r)
-        r = qcow2_helper_connect(&file, &w.server, err);
     if (r)
         return r;
     r = block_reader_visit(contents, 0, size, qcow2_write_differences, &w);

@@ -342,7 +342,9 @@ static uint64_t incoming_files_sum_disks(const struct incoming_files *incoming,
             image.st_blocks = 0;
         if (incoming->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
             image.st_blocks = 0;
-        for (unsigned k = 0; k < DISK_BACKING_LIMIT && disk->backing[k]; k++) {
+        // Unless the source may compare contents, it also sends what the backing files have.
+        for (int k = 0; incoming->may_use_images && k < DISK_BACKING_LIMIT && disk->backing[k];
+             k++) {
             struct stat backing;
             image.st_blocks += stat(disk->backing[k], &backing) == 0 ? backing.st_blocks : 0;
         }

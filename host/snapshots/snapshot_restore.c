@@ -21,6 +21,7 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/qcow2_contents.h"
+#include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
@@ -484,15 +485,47 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     return r ? r : machine_config_set_text(&disk->base, base, err);
 }
 
-// The staged copy of a qcow2 disk begins as a copy of its file, which a running machine still
-// changes. So this only checks, and restore_stage_qcow2_files() does the rest.
-static int restore_plan_qcow2(struct snapshot_restore *restore,
-                              const struct snapshot_source *source, const struct restore_plan *plan,
-                              unsigned index, struct error *err)
+static int restore_call_machine(const struct snapshot_home *home, const char *method,
+                                json_t **result)
 {
-    const struct disk_config *disk = &plan->config.disks[index];
+    struct runtime_dir dir;
+    struct error ignored = {0};
+    int r = runtime_dir_open(&dir, home->runtime_dir, &ignored);
+    if (r)
+        return r;
+    r = machine_client_call(&dir, home->machine, method, result, &ignored);
+    runtime_dir_close(&dir);
+    return r;
+}
+
+static int restore_resume(const void *home)
+{
+    return restore_call_machine(home, "resume", NULL);
+}
+
+// Pauses the guest so that the copy's tables are consistent. If the pause fails, or another command
+// resumes the guest, qcow2_contents_prepare() detects any writes.
+static int restore_copy_qcow2(const struct snapshot_home *home, const struct disk_config *disk,
+                              const char *copy, uint64_t size, struct error *err)
+{
+    json_auto_t *summary = NULL;
+    if (!home->is_running || restore_call_machine(home, "query", &summary) != 0 ||
+        strcmp(json_field_text(summary, "state"), "running") != 0)
+        return qcow2_contents_prepare(disk, copy, size, err);
+    int janitor = janitor_start(restore_resume, home);
+    restore_call_machine(home, "pause", NULL);
+    const int r = qcow2_contents_prepare(disk, copy, size, err);
+    restore_resume(home);
+    janitor_dismiss(&janitor);
+    return r;
+}
+
+static int restore_stage_qcow2(struct snapshot_restore *restore,
+                               const struct snapshot_source *source, const struct disk_config *then,
+                               const struct disk_config *disk, struct error *err)
+{
+    struct block_reader contents = {0};
     char copy[PATH_MAX];
-    const char *base;
     int r = qcow2_contents_check(disk, err);
     if (r == -ESTALE) // the message already explains what to do
         return r;
@@ -503,43 +536,14 @@ static int restore_plan_qcow2(struct snapshot_restore *restore,
                             disk->number, restore->home.machine, disk->number);
     r = restore_add_file(restore, disk->path, restore_is_made_by_ferry(&restore->home, disk->path),
                          copy, err);
-    restore->qcow2_files[index] =
-        (unsigned)json_array_size(json_object_get(restore->record, "files"));
-    return r ? r : snapshot_source_copy_disk(source, plan->from[index], NULL, NULL, &base, err);
-}
-
-static int restore_stage_qcow2(const struct snapshot_restore *restore, unsigned index,
-                               struct error *err)
-{
-    auto_config struct machine_config next = {0};
-    auto_source struct snapshot_source source;
-    struct block_reader contents = {0};
-    char copy[PATH_MAX];
-    int r = snapshot_source_open(&source, &restore->home,
-                                 json_field_text(restore->record, "snapshot"), err);
     if (!r)
-        r = machine_config_read(&next, json_object_get(restore->record, "description"), ORIGIN_HOST,
-                                err);
-    if (r)
-        return r;
-    const struct disk_config *disk = &next.disks[index];
-    snapshot_restore_file_at(restore, restore->qcow2_files[index] - 1, copy);
-    r = snapshot_source_open_disk(&source, machine_config_find_disk(&source.then, disk->number),
-                                  false, &contents, err);
+        r = snapshot_source_open_disk(source, then, true, &contents, err);
+    if (!r)
+        r = restore_copy_qcow2(&restore->home, disk, copy, contents.size, err);
     if (!r)
         r = qcow2_contents_write(disk, copy, &contents, err);
     block_reader_close(&contents);
     return r ? r : restore_copy_access(&restore->home, disk->path, copy, err);
-}
-
-// The machine's files are locked.
-static int restore_stage_qcow2_files(const struct snapshot_restore *restore, struct error *err)
-{
-    int r = 0;
-    for (unsigned i = 0; i < MACHINE_DISKS_LIMIT && !r; i++)
-        if (restore->qcow2_files[i])
-            r = restore_stage_qcow2(restore, i, err) ?: restore_check_space(restore, err);
-    return r;
 }
 
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
@@ -550,7 +554,7 @@ static int restore_stage(struct snapshot_restore *restore, const struct snapshot
     int r = 0;
     for (unsigned i = 0; i < plan->config.disk_count && !r; i++)
         if (plan->from[i] && plan->config.disks[i].is_qcow2)
-            r = restore_plan_qcow2(restore, source, plan, i, err);
+            r = restore_stage_qcow2(restore, source, plan->from[i], &plan->config.disks[i], err);
         else if (plan->from[i])
             r = restore_stage_disk(restore, source, plan->from[i], &plan->config.disks[i], err);
     if (r || !variables || !snapshot_source_has_variables(source))
@@ -722,8 +726,6 @@ static int restore_apply(struct snapshot_restore *restore, struct error *err)
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err)
 {
     int r = restore->claims ? 0 : snapshot_restore_claim(restore, err);
-    if (!r)
-        r = restore_stage_qcow2_files(restore, err);
     if (!r)
         r = restore_check_unchanged(restore, err);
     return r ? r : restore_apply(restore, err);

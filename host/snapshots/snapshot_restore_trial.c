@@ -59,13 +59,12 @@ static int restore_link_overlay(const struct snapshot_restore *restore, const ch
     return 0;
 }
 
-// Writes the path of the staged image to `staged`. A qcow2 file is tried as it is now, because its
-// copy is made at the commit.
+// Writes the path of the staged image to `staged`.
 static int restore_offer_disk(const struct snapshot_restore *restore, struct machine_trial *trial,
                               unsigned index, char staged[PATH_MAX], struct error *err)
 {
     const struct disk_config *disk = &trial->config->disks[index];
-    if (disk->is_qcow2 || !restore_find_copy(restore, disk->path, staged))
+    if (!restore_find_copy(restore, disk->path, staged))
         return 0;
     if (restore->home.config && disk->base) { // a pool has no links
         trial->replaced_disks |= 1u << index;

@@ -121,16 +121,13 @@ struct snapshot_restore {
     bool has_memory;              // the machine continues from saved memory
     bool is_committed;
     int janitor;
-    // For each disk of the next description: 1 + the index of its qcow2 file in "files", or 0.
-    unsigned qcow2_files[MACHINE_DISKS_LIMIT];
 };
 
 // Runs the checks of snapshot_restore_begin(), and writes nothing. Returns 0 or -errno with a
 // message.
 int snapshot_restore_check(const struct snapshot_home *home, const char *name, struct error *err);
-// Plans the restore, and copies the files of the snapshot beside those of
-// the machine, which can still run. Only qcow2 files are staged at the commit. Returns 0 or -errno
-// with a message.
+// Plans the restore, and stages the snapshot's files next to the machine's. The machine keeps
+// running, except while a qcow2 file is being copied. Returns 0 or -errno with a message.
 int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapshot_home *home,
                            const char *name, struct error *err);
 // Runs a trial start (host/machines/machine_trial.h) with the staged files, after

@@ -1,7 +1,8 @@
 #!/bin/sh
 # test: check kvm namespaces
 # A machine with a qcow2 disk pauses while the file system is full, and then continues without losing data.
-. tests/lib/machine.sh
+# Restores and migrations that don't fit leave the machine running.
+. tests/lib/migration.sh
 
 small=$work/small
 mkdir "$small"
@@ -26,4 +27,36 @@ for cache in writeback writethrough; do
     invariant "and has all the data" passed reader
     ferry rm reader $cache >/dev/null && rm "$small"/* && await resize 1M
 done
+
+# After a commit, the disk's file is much smaller than the data that a restore has to write to it.
+head -c 4M /dev/urandom >"$work/base" && cp "$work/base" "$work/original"
+qemu-img create -q -f qcow2 -F raw -b "$work/base" "$small/disk.qcow2"
+require "a machine with a backing file starts" at a run web idle --disk "$small/disk.qcow2,backing=$work/base"
+require "a snapshot" at a ferry snapshot web one
+at a ferry kill web >/dev/null && await is_at a web ended
+qemu-io -c 'write -z 0 4M' "$small/disk.qcow2" >/dev/null && qemu-img commit -q "$small/disk.qcow2"
+require "the machine starts after a commit" at a ferry start web
+says "a restore runs out of space" 1 "*No space left*" at a ferry restore web one --yes
+check "but the machine is still running" is_at a web running
+check "and no copy is left" test -z "$(find "$small" -name '*.restored*')"
+at a ferry pause web >/dev/null
+says "the same happens to a paused machine" 1 "*No space left*" at a ferry restore web one --yes
+check "which remains paused" is_at a web paused
+resize 8M
+check "the restore succeeds with enough space" at a ferry restore web one --yes
+check "and the disk has the snapshot's data" qemu-img compare -U -F raw "$small/disk.qcow2" "$work/original"
+
+at a ferry kill web >/dev/null && await is_at a web ended
+qemu-img commit -q "$small/disk.qcow2" && at a ferry start web >/dev/null
+move() { # FROM TO [RECEIVER OPTION]...
+    local from="$1" to="$2"
+    shift 2
+    receive "$to" --token secret --detach "$@"
+    at "$from" ferry migrate web "$place" --token secret --downtime 10s --disks copy && await is_at "$from" web ended
+}
+require "the machine migrates away" move a b
+await resize 3M
+says "its return needs space for the backing file's data" 1 "*the machine's disks need*" move b a
+kill "$receiver" 2>/dev/null
+check "unless the source may compare the contents" move b a --allow-images
 finish
