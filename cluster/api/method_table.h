@@ -613,7 +613,7 @@ const struct api_method_entry api_methods[] = {
     {"operation.cancel", METHOD(api_operation_cancel), API_OPERATOR, .for_tenants = "",
      .verb = "DELETE", .path = "/v1/operations/{id}",
      .summary = "Cancels a migration or a drain, or stops a machine whose start hasn't succeeded "
-                "yet. Fails with `wrong-state` if the operation has ended or can't be cancelled.",
+                "yet. Fails with `wrong-state` if the operation is over or can't be cancelled.",
      PARAMS(OPERATION_ID)},
     {"usage.show", METHOD(api_usage_show), API_VIEWER,
      .for_tenants = "month until_ms machines more last name uuid tenant machine_hours vcpu_hours "

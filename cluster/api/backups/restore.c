@@ -164,10 +164,11 @@ static int restore_decide_known(struct restoring *restoring)
     if (restore_may_replace(&call->view, entry)) {
         const struct machine_lineage lineage = restore_lineage_of(entry);
         if (backup_shows_successor(restoring->newest, &lineage) && !restore_is_declared_dead(call))
-            return api_refuse(call, EBUSY,
-                              "'%s' was restored elsewhere, and has made backups there: restore a "
-                              "copy with --name, or if that machine is gone, say --declare-dead",
-                              name);
+            return api_refuse(
+                call, EBUSY,
+                "cannot restore '%s': it was already restored and backed up elsewhere. Pass --name "
+                "to restore a copy, or --declare-dead if that machine no longer exists",
+                name);
         restoring->kind = RESTORE_REPLACES;
         return 0;
     }
@@ -831,7 +832,7 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
         return error_prefix(&call->err, "the backup's settings");
     if (machine_config_card_count(restoring->asked) > restoring->hardware.card_count)
         return api_refuse(call, EINVAL,
-                          "--net: the machine in the backup has only %u network cards",
+                          "cannot restore with more --net options than the backup has NICs (%u)",
                           restoring->hardware.card_count);
     json_auto_t *placement = restore_take_placement(restoring);
     auto_config struct machine_config guest = {0};

@@ -361,7 +361,7 @@ int api_operation_cancel(struct api_call *call)
         return r;
     const struct operation_record *operation = &record.value.operation;
     if (status.state != OPERATION_RUNNING)
-        r = api_refuse(call, EBUSY, "the operation has ended: it is %s",
+        r = api_refuse(call, EBUSY, "cannot cancel the operation: its state is already '%s'",
                        operation_state_name(status.state));
     else if (opposite_of(operation->method))
         r = call_opposite(call, operation);
