@@ -40,22 +40,6 @@ static bool take_scope(char *host, uint32_t *scope)
     return true;
 }
 
-// Removes the end of a range of ports such as "HOST:7100-7163". *last is 0 if there is no range.
-// False if its end is no port.
-static bool take_last_port(char *endpoint, uint16_t *last)
-{
-    char *colon = strrchr(endpoint, ':'), *dash = colon ? strchr(colon, '-') : NULL;
-    uint64_t number = 0;
-    *last = 0;
-    if (!dash)
-        return true;
-    *dash = 0;
-    if (units_parse_number(dash + 1, UINT16_MAX, &number) != 0 || number == 0)
-        return false;
-    *last = (uint16_t)number;
-    return true;
-}
-
 static int channel_parse(const char *text, bool for_listening, enum resolve_flags flags,
                          struct channel_address *address, struct error *err)
 {
@@ -70,8 +54,10 @@ static int channel_parse(const char *text, bool for_listening, enum resolve_flag
     char all[sizeof(address->text) + 1];
     snprintf(all, sizeof(all), "%s%s", for_listening && text[SCHEME_LENGTH] == ':' ? "*" : "",
              text + SCHEME_LENGTH);
-    uint16_t last = 0;
-    if ((for_listening && !take_last_port(all, &last)) || !host_port_parse(all, &endpoint))
+    // A listener can have a range of ports, as in "HOST:7100-7163".
+    const char *colon = strrchr(all, ':'),
+               *dash = colon && for_listening ? strchr(colon, '-') : NULL;
+    if (!host_port_parse_part(all, dash ? (size_t)(dash - all) : strlen(all), false, &endpoint))
         return error_set(
             err, EINVAL,
             "address '%s': write %.6sHOST:PORT, with a port from 0 to 65535 and an IPv6 "
@@ -88,14 +74,10 @@ static int channel_parse(const char *text, bool for_listening, enum resolve_flag
     snprintf(address->text, sizeof(address->text), "%s", text);
     if (scope && address->address.ss_family == AF_INET6)
         ((struct sockaddr_in6 *)&address->address)->sin6_scope_id = scope;
-    if (!last)
-        return 0;
-    address->first_port = channel_address_port(address);
-    address->last_port = last;
-    return address->first_port && address->first_port <= last
-               ? 0
-               : error_set(err, EINVAL,
-                           "address '%s': the first port of the range is above the last", text);
+    if (dash && !host_port_parse_range(colon + 1, 0, &address->first_port, &address->last_port))
+        return error_set(err, EINVAL,
+                         "address '%s': specify an ascending range of ports from 1 to 65535", text);
+    return 0;
 }
 
 int channel_address_parse(const char *text, bool for_listening, struct channel_address *address,

@@ -1,6 +1,7 @@
 #include "base/net/host_port.h"
 
-#include <stdint.h>
+#include <ctype.h>
+#include <stdlib.h>
 #include <string.h>
 
 #include "base/units.h"
@@ -38,4 +39,16 @@ bool host_port_parse_part(const char *text, size_t length, bool port_is_optional
 bool host_port_parse(const char *text, struct host_port *out)
 {
     return host_port_parse_part(text, strlen(text), false, out);
+}
+
+bool host_port_parse_range(const char *text, char delimiter, uint16_t *first, uint16_t *last)
+{
+    char *end;
+    unsigned long from = strtoul(text, &end, 10), to = from;
+    if (*end == '-' && isdigit((unsigned char)end[1]))
+        to = strtoul(end + 1, &end, 10);
+    *first = (uint16_t)from;
+    *last = (uint16_t)to;
+    return isdigit((unsigned char)*text) && (!*end || *end == delimiter) && from >= 1 &&
+           from <= to && to <= UINT16_MAX;
 }

@@ -4,6 +4,7 @@
 
 #include <stdbool.h>
 #include <stddef.h>
+#include <stdint.h>
 
 enum { HOST_SIZE = 256, PORT_SIZE = 6 };
 
@@ -17,3 +18,6 @@ struct host_port {
 bool host_port_parse_part(const char *text, size_t length, bool port_is_optional,
                           struct host_port *out);
 bool host_port_parse(const char *text, struct host_port *out);
+// Parses "PORT" or "FIRST-LAST", which must be followed by `delimiter` or the end of `text`.
+// Returns false unless the ports are between 1 and 65535, and in ascending order.
+bool host_port_parse_range(const char *text, char delimiter, uint16_t *first, uint16_t *last);

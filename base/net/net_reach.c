@@ -6,6 +6,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/net/host_port.h"
 #include "base/units.h"
 
 // NEVER: no rule allows it. SPECIAL: only a range of the rule does. TRANSLATED: a router may send
@@ -219,7 +220,8 @@ bool net_reach_allows_port(const struct net_reach *reach, const json_t *closed,
         const char *key = json_object_iter_key(at);
         uint16_t first, last;
         if (strncmp(key, protocol, strlen(protocol)) == 0 &&
-            sscanf(key, NET_CLOSED_RANGE, &first, &last) == 2 && port >= first && port <= last)
+            host_port_parse_range(key + strnlen(key, strlen("tcp ")), 0, &first, &last) &&
+            port >= first && port <= last)
             return false;
     }
     return true;

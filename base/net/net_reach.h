@@ -54,7 +54,6 @@ bool net_address_translate(const uint8_t address[NET_ADDRESS_SIZE],
 // Guests have their host's address, so they could crowd out its connections to other hosts. This
 // file in the data directory lists the ports to close: {"10.0.0.2": {"tcp 7100-7163": true}}.
 #define NET_CLOSED_PORTS_FILE "closed-ports-v1.json"
-#define NET_CLOSED_RANGE      "%*s %5hu-%5hu" // for sscanf()
 // Rejects the ports in `closed` (that file, or NULL), unless `reach` lists the exact address.
 bool net_reach_allows_port(const struct net_reach *reach, const json_t *closed,
                            const uint8_t address[NET_ADDRESS_SIZE], const char *protocol,

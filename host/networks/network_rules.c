@@ -9,6 +9,7 @@
 #include "base/files/data_dir.h"
 #include "base/files/file_stamp.h"
 #include "base/json_fields.h"
+#include "base/net/host_port.h"
 #include "base/net/net_reach.h"
 #include "base/text/text_list.h"
 #include "host/networks/host_filter.h"
@@ -496,7 +497,8 @@ static void rules_close_cluster_ports(FILE *out, const struct network *network, 
     fputs("chain cluster {\nct state established return\n", out);
     json_object_foreach (closed, address, entries)
         json_object_foreach (entries, text, value)
-            if (subnet_parse_address(address) && sscanf(text, NET_CLOSED_RANGE, &first, &last) == 2)
+            if (subnet_parse_address(address) &&
+                host_port_parse_range(text + strnlen(text, strlen("tcp ")), 0, &first, &last))
                 fprintf(out, "ip daddr %s meta l4proto %s th dport >= %u th dport <= %u drop\n",
                         address, *text == 'u' ? "udp" : "tcp", first, last);
     fputs("}\n", out);

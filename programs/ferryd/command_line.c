@@ -126,13 +126,9 @@ static int command_line_set_cpus(void *values, const char *text, struct error *e
 static int set_migration_ports(void *values, const char *text, struct error *err)
 {
     struct command_line *line = values;
-    char first[PORT_SIZE] = "";
-    size_t length = strcspn(text, "-");
-    uint64_t from = 0, to = 0;
-    memcpy(first, text, length < sizeof(first) ? length : 0);
+    uint16_t first, last;
     if (strcmp(text, "0") != 0 &&
-        (units_parse_number(first, UINT16_MAX, &from) != 0 || !from || !text[length] ||
-         units_parse_number(text + length + 1, UINT16_MAX, &to) != 0 || to < from))
+        !(strchr(text, '-') && host_port_parse_range(text, 0, &first, &last)))
         return error_set(err, EINVAL, "'%s' is neither a range such as 7100-7163, nor 0", text);
     line->host.migration_ports = text;
     return 0;

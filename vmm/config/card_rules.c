@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/net/host_port.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 
@@ -54,18 +55,12 @@ static bool card_parse_source(char *text, struct open_ports *ports)
 static bool card_parse_ports(const char *text, struct open_ports *ports)
 {
     char copy[48], *source = copy;
-    uint64_t first, last;
     *ports = (struct open_ports){.is_udp = strncmp(text, "udp:", 4) == 0};
     if ((!ports->is_udp && strncmp(text, "tcp:", 4) != 0) || strlen(text) >= sizeof(copy))
         return false;
     strcpy(copy, text + 4);
-    char *end = strsep(&source, "@"), *begin = strsep(&end, "-");
-    if (units_parse_number(begin, UINT16_MAX, &first) != 0 ||
-        units_parse_number(end ? end : begin, UINT16_MAX, &last) != 0 || !first || last < first)
-        return false;
-    ports->first = (uint16_t)first;
-    ports->last = (uint16_t)last;
-    return !source || card_parse_source(source, ports);
+    return host_port_parse_range(strsep(&source, "@"), 0, &ports->first, &ports->last) &&
+           (!source || card_parse_source(source, ports));
 }
 
 static json_t *card_format_ports(const struct open_ports *ports)

@@ -1,7 +1,6 @@
 #include "vmm/helpers/port_forward.h"
 
 #include <arpa/inet.h>
-#include <ctype.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <limits.h>
@@ -13,31 +12,8 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/net/host_port.h"
 #include "base/text/text_list.h"
-
-// Parses PORT[-PORT] and advances *text. Returns false if the text is no valid port or range.
-static bool port_forward_read_range(const char **text, uint16_t *first, uint16_t *last)
-{
-    unsigned long numbers[2] = {0};
-    for (int i = 0; i < 2; i++) {
-        char *end;
-        if (!isdigit((unsigned char)**text))
-            return false;
-        numbers[i] = strtoul(*text, &end, 10);
-        *text = end;
-        if (numbers[i] < 1 || numbers[i] > UINT16_MAX)
-            return false;
-        if (i == 0 && *end != '-') {
-            numbers[1] = numbers[0];
-            break;
-        }
-        if (i == 0)
-            ++*text;
-    }
-    *first = (uint16_t)numbers[0];
-    *last = (uint16_t)numbers[1];
-    return *first <= *last;
-}
 
 int port_forward_parse(const char *text, struct port_forward *forward, struct error *err)
 {
@@ -64,14 +40,12 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
         return 0;
     bool excludes = *at == '~';
     uint16_t first, last, guest_first = 0, guest_last;
-    at += excludes;
-    bool fits = port_forward_read_range(&at, &first, &last);
-    if (fits && *at == ':' && !excludes) {
-        at++;
-        fits = port_forward_read_range(&at, &guest_first, &guest_last) &&
+    const char *colon = strchr(at, ':');
+    bool fits = host_port_parse_range(at + excludes, ':', &first, &last);
+    if (fits && colon)
+        fits = !excludes && host_port_parse_range(colon + 1, 0, &guest_first, &guest_last) &&
                guest_last - guest_first == last - first;
-    }
-    if (!fits || *at)
+    if (!fits)
         return error_set(
             err, EINVAL,
             "'%s' is not a valid port to forward: [ADDRESS/]HOSTPORT[:GUESTPORT], each port from 1 "

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/net/host_port.h"
 #include "base/tls/tls_stream.h"
 #include "base/units.h"
 #include "cluster/api/methods.h"
@@ -379,11 +380,12 @@ int api_inbound_withdraw(struct api_call *call, struct change *change)
 
 const char *api_inbound_port(const char *address, const char *ports)
 {
-    const char *colon = strrchr(address, ':'), *dash = strchr(ports, '-');
+    const char *colon = strrchr(address, ':');
+    uint16_t first, last;
     uint64_t port;
     if (!colon || units_parse_number(colon + 1, UINT16_MAX, &port) != 0)
         return NULL;
-    if (dash && (port < strtoul(ports, NULL, 10) || port > strtoul(dash + 1, NULL, 10)))
+    if (host_port_parse_range(ports, 0, &first, &last) && (port < first || port > last))
         return NULL;
     return colon + 1;
 }
