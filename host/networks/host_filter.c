@@ -44,7 +44,7 @@ static void host_filter_visit_rules(const struct filter_chain *chain, netlink_vi
         .type = NFNL_SUBSYS_NFTABLES << 8 | NFT_MSG_GETRULE,
         .head = &head,
         .head_size = sizeof(head),
-        .attributes = {{NFTA_RULE_TABLE, chain->table}, {NFTA_RULE_CHAIN, chain->name}}};
+        .attributes = {{NFTA_RULE_TABLE, chain->table, 0}, {NFTA_RULE_CHAIN, chain->name, 0}}};
     netlink_dump(&query, visit, opaque);
 }
 

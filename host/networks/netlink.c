@@ -7,9 +7,9 @@
 
 #include "base/cleanup.h"
 
-enum { REQUEST_SIZE = 1024, ANSWER_SIZE = 32768, NAME_SIZE = 256 };
+enum { REQUEST_SIZE = 1024, ANSWER_SIZE = 32768, ATTRIBUTE_SIZE = 256 };
 
-static int netlink_send(int fd, const struct netlink_query *query)
+int netlink_send(int fd, const struct netlink_query *query, uint16_t flags)
 {
     union {
         struct nlmsghdr header;
@@ -17,18 +17,18 @@ static int netlink_send(int fd, const struct netlink_query *query)
     } request = {.bytes = {0}};
     size_t used = NLMSG_SPACE(query->head_size);
     memcpy(request.bytes + NLMSG_HDRLEN, query->head, query->head_size);
-    for (size_t i = 0; i < 2 && query->attributes[i].text; i++) {
-        const size_t size = strlen(query->attributes[i].text) + 1;
+    for (size_t i = 0; i < 2 && query->attributes[i].data; i++) {
+        const size_t size = query->attributes[i].size ?: strlen(query->attributes[i].data) + 1;
         const struct nlattr attribute = {(uint16_t)(NLA_HDRLEN + size), query->attributes[i].type};
-        if (size > NAME_SIZE)
+        if (size > ATTRIBUTE_SIZE)
             return -ENAMETOOLONG;
         memcpy(request.bytes + used, &attribute, sizeof(attribute));
-        memcpy(request.bytes + used + NLA_HDRLEN, query->attributes[i].text, size);
+        memcpy(request.bytes + used + NLA_HDRLEN, query->attributes[i].data, size);
         used += NLA_ALIGN(attribute.nla_len);
     }
     request.header = (struct nlmsghdr){.nlmsg_len = (uint32_t)used,
                                        .nlmsg_type = query->type,
-                                       .nlmsg_flags = NLM_F_REQUEST | NLM_F_DUMP};
+                                       .nlmsg_flags = NLM_F_REQUEST | flags};
     return send(fd, request.bytes, used, 0) < 0 ? -errno : 0;
 }
 
@@ -37,7 +37,7 @@ int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void
     const size_t start = NLMSG_SPACE(query->head_size);
     auto_free struct nlmsghdr *answer = malloc(ANSWER_SIZE);
     auto_close int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, query->protocol);
-    int r = fd < 0 || !answer ? -errno : netlink_send(fd, query);
+    int r = fd < 0 || !answer ? -errno : netlink_send(fd, query, NLM_F_DUMP);
     while (!r) {
         ssize_t left = recv(fd, answer, ANSWER_SIZE, 0);
         if (left < 0 && errno != EINTR)
@@ -56,23 +56,6 @@ int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void
         }
     }
     return r;
-}
-
-int netlink_command(const struct netlink_query *query, uint16_t type, struct netlink_bytes nested)
-{
-    uint8_t request[REQUEST_SIZE] = {0};
-    const size_t start = NLMSG_SPACE(query->head_size), size = start + NLA_HDRLEN + nested.size;
-    const struct nlmsghdr header = {
-        .nlmsg_len = (uint32_t)size, .nlmsg_type = query->type, .nlmsg_flags = NLM_F_REQUEST};
-    const struct nlattr attribute = {(uint16_t)(NLA_HDRLEN + nested.size), type | NLA_F_NESTED};
-    if (!nested.size || size > sizeof(request))
-        return -EINVAL;
-    memcpy(request, &header, sizeof(header));
-    memcpy(request + NLMSG_HDRLEN, query->head, query->head_size);
-    memcpy(request + start, &attribute, sizeof(attribute));
-    memcpy(request + start + NLA_HDRLEN, nested.data, nested.size);
-    auto_close int fd = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, query->protocol);
-    return fd < 0 || send(fd, request, size, 0) < 0 ? -errno : 0;
 }
 
 int netlink_subscribe(int protocol, unsigned group)

@@ -20,7 +20,8 @@ struct netlink_query {
     size_t head_size;
     struct {
         uint16_t type;
-        const char *text; // NULL: none
+        const void *data; // NULL: none
+        size_t size;      // 0: `data` is a string
     } attributes[2];
 };
 
@@ -28,9 +29,9 @@ struct netlink_query {
 typedef bool netlink_visitor(const void *head, struct netlink_bytes attributes, void *opaque);
 // Returns 0 or -errno.
 int netlink_dump(const struct netlink_query *query, netlink_visitor *visit, void *opaque);
-// Sends a command with one nested attribute instead of the query's attributes. The kernel has
-// carried it out when this returns. Returns 0 or -errno, which says nothing about the result.
-int netlink_command(const struct netlink_query *query, uint16_t type, struct netlink_bytes nested);
+// Sends a request with additional NLM_F_* flags on a netlink socket. The kernel executes a command
+// before this returns. Returns 0 or -errno, which doesn't reflect the command's result.
+int netlink_send(int fd, const struct netlink_query *query, uint16_t flags);
 // Returns a new descriptor that becomes readable at each event of a group, such as RTNLGRP_LINK, or
 // -errno.
 int netlink_subscribe(int protocol, unsigned group);

@@ -219,19 +219,24 @@ struct publish_end {
 };
 
 struct publish_sweep {
+    bool (*is_stale)(const struct publish_sweep *sweep, struct netlink_bytes entry);
+    struct subnet guests; // a whole network, or one NIC's address
     const struct host_links *host;
     const char *forwards;
-    uint32_t address; // of the NIC
+    enum outgoing_connections which;
+    int socket; // for deletions, because the dump occupies its own socket
 };
 
 static const struct nfgenmsg publish_ipv4 = {.nfgen_family = AF_INET};
 
-static struct netlink_query publish_make_query(uint16_t message)
+static struct netlink_query publish_make_query(uint16_t message, struct netlink_bytes tuple)
 {
-    return (struct netlink_query){.protocol = NETLINK_NETFILTER,
-                                  .type = NFNL_SUBSYS_CTNETLINK << 8 | message,
-                                  .head = &publish_ipv4,
-                                  .head_size = sizeof(publish_ipv4)};
+    return (struct netlink_query){
+        .protocol = NETLINK_NETFILTER,
+        .type = NFNL_SUBSYS_CTNETLINK << 8 | message,
+        .head = &publish_ipv4,
+        .head_size = sizeof(publish_ipv4),
+        .attributes = {{CTA_TUPLE_ORIG | NLA_F_NESTED, tuple.data, tuple.size}}};
 }
 
 static struct publish_end publish_read_end(struct netlink_bytes tuple, uint16_t address_type,
@@ -248,10 +253,23 @@ static bool publish_has_status(struct netlink_bytes entry, uint32_t bits)
     return ntohl(netlink_find_u32(entry, CTA_STATUS)) & bits;
 }
 
-static void publish_forget(struct netlink_bytes original)
+static bool publish_sweep_entry(const void *head, struct netlink_bytes entry, void *opaque)
 {
-    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE);
-    netlink_command(&query, CTA_TUPLE_ORIG, original);
+    const struct publish_sweep *sweep = opaque;
+    const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
+    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_DELETE, original);
+    if (original.size && sweep->is_stale(sweep, entry)) // no tuple would mean all entries
+        netlink_send(sweep->socket, &query, 0);
+    return true;
+}
+
+static void publish_forget(struct publish_sweep sweep)
+{
+    const struct netlink_query query =
+        publish_make_query(IPCTNL_MSG_CT_GET, (struct netlink_bytes){0});
+    sweep.socket = socket(AF_NETLINK, SOCK_RAW | SOCK_CLOEXEC, NETLINK_NETFILTER);
+    netlink_dump(&query, publish_sweep_entry, &sweep);
+    cleanup_close(&sweep.socket);
 }
 
 static bool publish_is_local(const struct host_links *host, uint32_t address)
@@ -278,61 +296,48 @@ static unsigned publish_find_target(const struct publish_sweep *sweep, bool is_t
     return 0;
 }
 
-static bool publish_sweep_connection(const void *head, struct netlink_bytes entry, void *opaque)
+static bool publish_is_misdirected(const struct publish_sweep *sweep, struct netlink_bytes entry)
 {
-    const struct publish_sweep *sweep = opaque;
     const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
     const struct netlink_bytes protocol =
         netlink_find(netlink_find(original, CTA_TUPLE_PROTO), CTA_PROTO_NUM);
     if (protocol.size != 1 || (*protocol.data != IPPROTO_TCP && *protocol.data != IPPROTO_UDP))
-        return true;
+        return false;
     const bool is_tcp = *protocol.data == IPPROTO_TCP;
     const struct publish_end asked = publish_read_end(original, CTA_IP_V4_DST, CTA_PROTO_DST_PORT);
     const struct publish_end reached =
         publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
     const unsigned target = publish_find_target(sweep, is_tcp, asked);
-    const bool reaches_card = reached.address == sweep->address && asked.address != sweep->address;
+    const bool reaches_card =
+        reached.address == sweep->guests.address && asked.address != reached.address;
     // A TCP client notices a dead connection, and makes a new one, unless it still has no answer.
     const bool keeps_trying = !is_tcp || !publish_has_status(entry, IPS_SEEN_REPLY);
-    const bool is_stale = reaches_card ? reached.port != target : target && keeps_trying;
-    if (is_stale)
-        publish_forget(original);
-    return true;
+    return reaches_card ? reached.port != target : target && keeps_trying;
 }
 
 void network_publish_forget_stale(const json_t *port)
 {
-    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
     auto_host_links struct host_links host = {0};
-    struct publish_sweep sweep = {&host, json_field_text(port, "forward"),
-                                  subnet_parse_address(json_field_text(port, "ip"))};
-    if (sweep.address && (!*sweep.forwards || host_links_read(&host, NULL) == 0))
-        netlink_dump(&query, publish_sweep_connection, &sweep);
+    const struct subnet nic = {subnet_parse_address(json_field_text(port, "ip")), 32};
+    const char *forwards = json_field_text(port, "forward");
+    if (nic.address && (!*forwards || host_links_read(&host, NULL) == 0))
+        publish_forget(
+            (struct publish_sweep){publish_is_misdirected, nic, &host, .forwards = forwards});
 }
 
-struct publish_outgoing_sweep {
-    const struct subnet *subnet;
-    enum outgoing_connections which;
-};
-
-static bool publish_sweep_outgoing(const void *head, struct netlink_bytes entry, void *opaque)
+static bool publish_is_outgoing(const struct publish_sweep *sweep, struct netlink_bytes entry)
 {
-    const struct publish_outgoing_sweep *sweep = opaque;
     const struct netlink_bytes original = netlink_find(entry, CTA_TUPLE_ORIG);
     const uint32_t sender = publish_read_end(original, CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT).address;
     const bool matches = sweep->which == OUTGOING_TRANSLATED
                              ? publish_has_status(entry, IPS_NAT_MASK)
                              : !publish_has_status(entry, IPS_SEEN_REPLY | IPS_NAT_MASK);
-    if (matches && subnet_overlaps(sweep->subnet, &(struct subnet){sender, 32}))
-        publish_forget(original);
-    return true;
+    return matches && subnet_overlaps(&sweep->guests, &(struct subnet){sender, 32});
 }
 
 void network_publish_forget_outgoing(const struct network *network, enum outgoing_connections which)
 {
-    const struct netlink_query query = publish_make_query(IPCTNL_MSG_CT_GET);
-    netlink_dump(&query, publish_sweep_outgoing,
-                 &(struct publish_outgoing_sweep){&network->subnet, which});
+    publish_forget((struct publish_sweep){publish_is_outgoing, network->subnet, .which = which});
 }
 
 // ---- the setting of version 0.3.0 ----

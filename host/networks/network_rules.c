@@ -37,25 +37,22 @@
 #define CLEAR_BIT "meta mark set meta mark & 0xffffefff"
 
 #define TABLE_PREFIX "ferry-"
+#define FLOWS_PREFIX "ferry_flows-"
 #define SEAL_CHAIN   "complete"
 
-enum { TABLE_NAME_SIZE = sizeof(TABLE_PREFIX) + NETWORK_NAME_LIMIT };
+enum { TABLE_NAME_SIZE = sizeof(FLOWS_PREFIX) + NETWORK_NAME_LIMIT };
 
-// Returns the chain with the seal of one of the network's tables. The result points to `table`.
-static struct filter_chain rules_find_seal(const struct network *network, uint8_t family,
-                                           char table[TABLE_NAME_SIZE])
+static const char *rules_name_table(const char *prefix, const struct network *network, char *table)
 {
-    snprintf(table, TABLE_NAME_SIZE, TABLE_PREFIX "%s", network->name);
-    return (struct filter_chain){family, table, SEAL_CHAIN};
+    snprintf(table, TABLE_NAME_SIZE, "%s%s", prefix, network->name);
+    return table;
 }
 
-static void rules_write_seal(FILE *out, const struct network *network, uint8_t family,
-                             const char *comment)
-{
-    char table[TABLE_NAME_SIZE];
-    const struct filter_chain seal = rules_find_seal(network, family, table);
-    host_filter_write_seal(out, &seal, comment);
-}
+// A chain in one of a network's tables. The pointer is valid until the end of the block.
+#define CHAIN_OF(network, family, prefix, chain)                                                   \
+    (&(struct filter_chain){family, rules_name_table(prefix, network, (char[TABLE_NAME_SIZE]){0}), \
+                            chain})
+#define SEAL_OF(network, family) CHAIN_OF(network, family, TABLE_PREFIX, SEAL_CHAIN)
 
 static void rules_begin_hook(FILE *out, const char *name, const char *type, const char *hook,
                              const char *priority)
@@ -64,10 +61,9 @@ static void rules_begin_hook(FILE *out, const char *name, const char *type, cons
 }
 
 // The first nft command creates the table if it is missing, so that the deletion can't fail.
-static void rules_delete_table(FILE *out, const char *family, const struct network *network)
+static void rules_delete_table(FILE *out, const char *prefix, const struct network *network)
 {
-    fprintf(out, "table %s ferry-%s\ndelete table %s ferry-%s\n", family, network->name, family,
-            network->name);
+    fprintf(out, "table %s%s\ndelete table %s%s\n", prefix, network->name, prefix, network->name);
 }
 
 // Writes a list of addresses as a set.
@@ -315,7 +311,7 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
     char router[SUBNET_ADDRESS_SIZE];
     const json_t *port;
     size_t i;
-    rules_delete_table(out, "bridge", network);
+    rules_delete_table(out, "bridge " TABLE_PREFIX, network);
     fprintf(out,
             "table bridge ferry-%s {\nset taps { type ifname; }\n"
             "map senders { type ifname : verdict; }\n"
@@ -341,7 +337,7 @@ static void rules_write_bridge(FILE *out, const struct network *network, const j
     if (rules_share_bridge(network))
         rules_mark_guests(out, network);
     fputs("}\n", out);
-    rules_write_seal(out, network, NFPROTO_BRIDGE, "ports");
+    host_filter_write_seal(out, SEAL_OF(network, NFPROTO_BRIDGE), "ports");
     json_array_foreach (ports, i, port)
         rules_write_port(out, network, ports, port);
 }
@@ -427,7 +423,7 @@ static void rules_check_errors(FILE *out, const struct network *network)
             network->bridge, subnet, subnet);
 }
 
-#define FLOWS_TABLE "ip ferry_flows-%s"
+#define FLOWS_TABLE "ip " FLOWS_PREFIX "%s"
 
 // A full conntrack table would cut off the host itself, so a tenant's network may only use 65,536
 // entries. They're spread over many lists, because the kernel walks a whole list to add an entry.
@@ -442,12 +438,6 @@ static void rules_limit_connections(FILE *out, const struct network *network)
             "iifname \"%s\" ct status & confirmed == 0 "
             "add @flows { numgen inc mod 1024 ct count over 64 } counter drop\n}\n}\n",
             network->bridge);
-}
-
-static void rules_delete_flows(FILE *out, const struct network *network)
-{
-    fprintf(out, "table " FLOWS_TABLE "\ndelete table " FLOWS_TABLE "\n", network->name,
-            network->name);
 }
 
 // These chains come after those of all firewalls (network_probe.h).
@@ -484,8 +474,8 @@ static void rules_exclude_user_nets(FILE *out, const struct network *network)
 
 static void rules_write_range(void *out, const struct net_range *range, bool is_allowed)
 {
-    char address[INET_ADDRSTRLEN];
-    inet_ntop(AF_INET, range->address + 12, address, sizeof(address));
+    char address[INET6_ADDRSTRLEN];
+    net_address_format(range->address, address);
     fprintf(out, "ip daddr %s/%d %s\n", address, range->bits - 96, is_allowed ? "accept" : "drop");
 }
 
@@ -619,7 +609,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
         return error_set(err, EIO, "cannot read '%s': start ferryd to recreate it",
                          surroundings.closed_ports);
     subnet_format_address(address, router);
-    rules_delete_table(out, "ip", network);
+    rules_delete_table(out, "ip " TABLE_PREFIX, network);
     fprintf(out, "table ip ferry-%s {\n", network->name);
     rules_write_set(out, "hosts", cluster->id ? json_object_get(plan, "hosts") : peers);
     if (network->vxlan || (cluster->id && !cluster->uplink[0] && !cluster->is_encrypted))
@@ -646,7 +636,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     fputs("}\n", out);
     if (network->dhcp && cluster->is_isolated)
         rules_limit_connections(out, network);
-    rules_write_seal(out, network, NFPROTO_IPV4, surroundings.comment);
+    host_filter_write_seal(out, SEAL_OF(network, NFPROTO_IPV4), surroundings.comment);
     return 0;
 }
 
@@ -681,11 +671,11 @@ static int rules_write_removal(FILE *out, const void *opaque, struct error *err)
 {
     const struct network *network = opaque;
     if (rules_have_ip_table(network))
-        rules_delete_table(out, "ip", network);
+        rules_delete_table(out, "ip " TABLE_PREFIX, network);
     if (network->filters)
-        rules_delete_table(out, "bridge", network);
+        rules_delete_table(out, "bridge " TABLE_PREFIX, network);
     if (network->cluster.is_isolated)
-        rules_delete_flows(out, network);
+        rules_delete_table(out, "ip " FLOWS_PREFIX, network);
     return 0;
 }
 
@@ -710,37 +700,28 @@ int network_rules_remove(const struct network *network, struct error *err)
 }
 
 // An emptied table has lost the rules of its seal, too.
-static bool rules_exist(const struct network *network, uint8_t family)
-{
-    char table[TABLE_NAME_SIZE];
-    const struct filter_chain seal = rules_find_seal(network, family, table);
-    return host_filter_has_rule(&seal, NULL, NULL);
-}
-
-static bool rules_are_sealed(const struct network *network, uint8_t family, const char *comment)
-{
-    char table[TABLE_NAME_SIZE];
-    const struct filter_chain seal = rules_find_seal(network, family, table);
-    return host_filter_is_sealed(&seal, comment);
-}
-
 bool network_rules_are_lost(const struct network *network)
 {
-    return (network->filters && !rules_exist(network, NFPROTO_BRIDGE)) ||
-           (rules_have_ip_table(network) && !rules_exist(network, NFPROTO_IPV4));
+    return (network->filters &&
+            !host_filter_has_rule(SEAL_OF(network, NFPROTO_BRIDGE), NULL, NULL)) ||
+           (rules_have_ip_table(network) &&
+            !host_filter_has_rule(SEAL_OF(network, NFPROTO_IPV4), NULL, NULL));
 }
 
 bool network_rules_are_current(const struct network *network, const struct host_links *host)
 {
-    if (network->filters && !rules_are_sealed(network, NFPROTO_BRIDGE, NULL))
+    if (network->filters && !host_filter_is_sealed(SEAL_OF(network, NFPROTO_BRIDGE), NULL))
         return false;
-    char table[TABLE_NAME_SIZE];
-    struct filter_chain published = rules_find_seal(network, NFPROTO_IPV4, table);
-    published.name = "published";
-    if (network_may_route(network) && !host_filter_has_rule(&published, NULL, NULL))
+    const struct filter_chain *flows = CHAIN_OF(network, NFPROTO_IPV4, FLOWS_PREFIX, NULL);
+    if (network->dhcp && network->cluster.is_isolated && !host_filter_has_rule(flows, NULL, NULL))
+        return false;
+    const struct filter_chain *published =
+        CHAIN_OF(network, NFPROTO_IPV4, TABLE_PREFIX, "published");
+    if (network_may_route(network) && !host_filter_has_rule(published, NULL, NULL))
         return false;
     return !rules_have_ip_table(network) ||
-           rules_are_sealed(network, NFPROTO_IPV4, rules_read_surroundings(network, host).comment);
+           host_filter_is_sealed(SEAL_OF(network, NFPROTO_IPV4),
+                                 rules_read_surroundings(network, host).comment);
 }
 
 static int rules_write_revived_removal(FILE *out, const void *opaque, struct error *err)
@@ -758,12 +739,12 @@ static int rules_write_revived_removal(FILE *out, const void *opaque, struct err
             continue;
         snprintf(revived.name, sizeof(revived.name), "%s", table + strlen(TABLE_PREFIX));
         // A network that exists may be up, and the rule set may have been loaded just now.
-        if (rules_are_sealed(&revived, NFPROTO_IPV4, NULL) ||
+        if (host_filter_is_sealed(SEAL_OF(&revived, NFPROTO_IPV4), NULL) ||
             network_read(&(struct network){0}, revived.name, NULL) != -ENOENT)
             continue;
-        rules_delete_table(out, "ip", &revived);
-        rules_delete_table(out, "bridge", &revived);
-        rules_delete_flows(out, &revived);
+        rules_delete_table(out, "ip " TABLE_PREFIX, &revived);
+        rules_delete_table(out, "bridge " TABLE_PREFIX, &revived);
+        rules_delete_table(out, "ip " FLOWS_PREFIX, &revived);
     }
     return 0;
 }

@@ -148,6 +148,8 @@ before=$(table_handle)
 require "the tenant starts another machine" net_guest second acme "ip=dhcp mode=echo" --tenant acme --host h1
 check "which replaces the network's rules" await eval '[ "$(table_handle)" != "$before" ]'
 says "but keeps the count" 0 "*0x000003ff ct count*" inside 1 nft list set ip ferry_flows-acme flows
+inside 1 nft delete table ip ferry_flows-acme
+check "the limit is restored if its table is deleted" await quiet inside 1 nft list chain ip ferry_flows-acme new_flows
 says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
