@@ -12,6 +12,7 @@
 #include "base/net/host_port.h"
 #include "base/net/net_reach.h"
 #include "base/net/resolve.h"
+#include "base/text/text_list.h"
 #include "cluster/records/networks.h"
 #include "cluster/store/client/store_admin.h"
 
@@ -61,18 +62,23 @@ static void closed_ports_merge(json_t *hosts, const struct sockaddr *address, js
 
 void closed_ports_add_facts(const struct agent_driver *driver, json_t *facts)
 {
-    json_t *own = json_object();
+    json_auto_t *everywhere = json_object();
+    json_t *own = json_object(), *ports;
     struct ifaddrs *interfaces = NULL;
-    closed_ports_add(own, driver->options->about.address, driver->local.ports);
+    const char *name;
     for (size_t i = 0; i < sizeof(driver->listeners) / sizeof(driver->listeners[0]); i++)
         closed_ports_add(own, driver->listeners[i], i ? driver->local.ports : NULL);
-    if (json_object_get(own, "0.0.0.0") || json_object_get(own, "::"))
+    // Other hosts may be unable to resolve a listener's name, so treat it like a wildcard.
+    json_object_foreach (own, name, ports)
+        if (text_list_has("0.0.0.0 ::", ' ', name) ||
+            !resolve_host(name, NULL, RESOLVE_NUMERIC, &(struct resolved){0}))
+            json_object_update(everywhere, ports);
+    if (json_object_size(everywhere))
         getifaddrs(&interfaces);
-    for (const struct ifaddrs *each = interfaces; each; each = each->ifa_next) {
-        closed_ports_merge(own, each->ifa_addr, json_object_get(own, "0.0.0.0"));
-        closed_ports_merge(own, each->ifa_addr, json_object_get(own, "::"));
-    }
+    for (const struct ifaddrs *each = interfaces; each; each = each->ifa_next)
+        closed_ports_merge(own, each->ifa_addr, everywhere);
     freeifaddrs(interfaces);
+    closed_ports_add(own, driver->options->about.address, driver->local.ports);
     json_object_set_new(facts, "ports", own);
 }
 
@@ -125,6 +131,9 @@ static bool closed_ports_collect(struct agent_driver *driver, json_t *reports, j
     size_t i;
     json_object_foreach (copy, name, entry)
         json_object_update_recursive(plan, entry);
+    pthread_rwlock_rdlock(&driver->shared->lock); // this host's own member may be cut off
+    record_client_learn(records, &driver->shared->view, &(struct error){0});
+    pthread_rwlock_unlock(&driver->shared->lock);
     if (record_client_revision(records, &(uint64_t){0}, &(struct error){0})) // connects
         return false;
     store_admin_ask(records->client, REQUEST_MEMBERS, &list, &(struct error){0});
@@ -202,7 +211,7 @@ static void closed_ports_save(struct agent_driver *driver, json_t *plan, bool is
 void *closed_ports_main(void *opaque)
 {
     struct agent_driver *driver = opaque;
-    json_auto_t *reports = NULL, *plan = json_object();
+    json_auto_t *reports = NULL, *plan = NULL;
     uint64_t revision = 0, due_at = 0;
     bool is_complete = false, needs_lookup = false;
     // Right after a restart, the member may not list etcd's endpoints yet.
@@ -213,16 +222,16 @@ void *closed_ports_main(void *opaque)
         const bool is_due =
             closed_ports_follow(driver->shared, &reports, &revision) || now >= due_at;
         if (is_due) {
-            json_object_clear(plan);
+            json_decref(plan); // the DNS thread may still be reading it
+            plan = json_object();
             is_complete = closed_ports_collect(driver, reports, plan) && now >= settled_at;
             due_at = now + REFRESH_NS + json_object_size(plan) * REFRESH_PER_HOST_NS;
             needs_lookup = true;
         }
         if (needs_lookup && !atomic_exchange(&dns.is_busy, true)) {
-            json_t *copy = json_deep_copy(plan);
             needs_lookup = false;
-            if (background_start_thread(closed_ports_resolve, copy, DNS_STACK_BYTES))
-                closed_ports_resolve(copy);
+            if (background_start_thread(closed_ports_resolve, json_incref(plan), DNS_STACK_BYTES))
+                closed_ports_resolve(plan);
         }
         if (atomic_exchange(&dns.has_results, false) || is_due)
             closed_ports_save(driver, plan, is_complete);

@@ -26,6 +26,17 @@ witness_is() { # STATE ASKED
 }
 check "the list of hosts has it" witness_is alive 3
 
+knows_leader() (store_host=2 && host_store put probe 1 --timeout 2s)
+require "the second host's member knows its leader" await knows_leader
+closes_witness() { grep -qsF "\"$subnet.3\"" "$work/ferry2/closed-ports-v1.json"; }
+ip netns exec "$net-2" nft 'add rule inet cut in tcp dport 7000 drop; add rule inet cut in tcp sport 7000 drop'
+require "a member loses its leader" await not knows_leader
+rm -f "$work/ferry2/closed-ports-v1.json"
+check "a host whose member is cut off still closes the witness's ports to guests" await closes_witness
+ip netns exec "$net-2" nft flush chain inet cut in
+check "the member reconnects" await status_says "any one may fail" 2
+check "and both hosts are alive" await eval '[ "$(on 2 cluster hosts --format json | jq "map(select(.state == \"alive\")) | length")" = 3 ]'
+
 on 1 vm create web --kernel "$guest" --append test=idle --cpus 1 --memory 16M --restart always --wait >/dev/null
 runs_on() { # HOST ASKED
     [ "$(machine_field web state "$2") $(machine_field web host "$2")" = "running $1" ]

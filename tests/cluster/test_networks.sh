@@ -47,9 +47,12 @@ require "a guest on the default network is already running" await test -s "$work
 network_add 2
 inside 2 ip address add 10.77.0.102/24 dev eth0
 inside 2 ip address add 198.51.100.2/32 dev eth0
-facts 2 --migration-ports 7200-7210 --listen-client 0.0.0.0:7005 --metrics 10.77.0.2:7002
+facts 2 --migration-ports 7200-7210 --listen-client 0.0.0.0:7005 --listen-client only-on-h2:7006 --metrics 10.77.0.2:7002
 members=2
-host_boot 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
+echo 1 >"$work/boot2" && host_processes 2
+echo "10.77.0.102 only-on-h2" | cat /etc/hosts - >"$work/names"
+nsenter --target "$(cat "$work/init2")" --pid --mount mount --bind "$work/names" /etc/hosts
+ferryd_start 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
 require "a client host joins" await hosts_alive 2
 obstacle_on() { on "$1" cluster api vm.check_restart name=shop_db here=true --format json | jq -r '"[\(.obstacle)]"'; }
 says "a machine could restart there, although that host has no part of its network yet" 0 "\[\]" obstacle_on 2
@@ -71,6 +74,7 @@ check "the new host's migration ports are closed to that guest" await has_learne
 says "as are its other cluster ports, but no others" 0 "7000 7001 7001/udp 7210" \
     as_guest closed 10.77.0.2 7000 7001 7001/udp 7002 7210 7211 8080 8443
 says "a wildcard listener is closed on every private address" 0 7005 as_guest closed 10.77.0.102 7001 7005
+says "so is one whose name only its own host can resolve" 0 7006 as_guest closed 10.77.0.102 7006
 check "but a client host can't close other public addresses" jq -e 'has("198.51.100.2") | not' "$work/ferry1/closed-ports-v1.json"
 require "a machine sends to its host's heartbeat port" net_guest mover user,allow=private,allow=host \
     "mode=rtt peer=10.77.0.1 port=7001 seconds=3600 interval_us=100000" --host h1 --wait
