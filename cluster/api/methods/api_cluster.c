@@ -4,6 +4,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/text/hex.h"
@@ -246,16 +247,16 @@ static void add_witnesses(json_t *list, const struct record_view *view, const js
 
 int api_cluster_hosts(struct api_call *call)
 {
-    json_t *members = api_store_json(call, REQUEST_MEMBERS), *list;
+    json_auto_t *members = api_store_json(call, REQUEST_MEMBERS);
     if (!members)
         return -call->err.code;
     call->view.marks_unreadable = true;
     int r = api_read(call);
-    struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
+    auto_free struct host_sums *sums = r ? NULL : api_host_sums(&call->view);
     if (!r && !sums)
         r = error_set(&call->err, ENOMEM, "out of memory");
     json_auto_t *roles = roles_json(members);
-    list = json_array();
+    json_t *list = json_array();
     call->view.time_ms = record_client_time_ms(&call->records);
     for (size_t i = 0; !r && i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
@@ -264,8 +265,6 @@ int api_cluster_hosts(struct api_call *call)
     }
     if (!r && !call->caller->tenant[0])
         add_witnesses(list, &call->view, members);
-    free(sums);
-    json_decref(members);
     call->result = json_pack("{s:o}", "hosts", list);
     return r;
 }

@@ -148,7 +148,7 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         error_set(
             &trial->obstacle, EBUSY,
             "its start can't be tried on host '%s' (%.200s). Run the command on that host, or "
-            "say --no-trial",
+            "pass --no-trial",
             trial->host, call->err.message);
     else if (r)
         snprintf(trial->untried, sizeof(trial->untried),
@@ -163,6 +163,7 @@ static void restart_try_on_host(struct api_call *call, const struct machine_entr
         restart_try_here(call, entry, trial);
     else
         restart_ask_host(call, entry, trial);
+    call->err = (struct error){0}; // a failed trial is reported in `trial`
 }
 
 // Only the host that runs the machine can tell whether the files at its disks' paths are still
@@ -184,8 +185,8 @@ static bool restart_has_guest(const struct record_view *view, const struct machi
            (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0);
 }
 
-static int restart_find_obstacle(struct api_call *call, const struct machine_entry *entry,
-                                 struct restart_trial *trial)
+int api_restart_try(struct api_call *call, const struct machine_entry *entry,
+                    struct restart_trial *trial)
 {
     const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
     // A machine that still runs on a drained host usually fits nowhere else.
@@ -208,16 +209,6 @@ static int restart_find_obstacle(struct api_call *call, const struct machine_ent
     restart_try_on_host(call, entry, trial);
     if (chooses_host && !trial->obstacle.code && strcmp(trial->host, entry->owner.host) != 0)
         restart_check_open_disks(call, entry, &trial->obstacle);
-    return 0;
-}
-
-int api_restart_try(struct api_call *call, const struct machine_entry *entry,
-                    struct restart_trial *trial)
-{
-    const int r = restart_find_obstacle(call, entry, trial);
-    if (r)
-        return r;
-    call->err = (struct error){0};
     return 0;
 }
 

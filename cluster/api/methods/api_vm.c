@@ -202,8 +202,6 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     const struct verdict verdict = waits_judge(waits, entry);
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
-    else
-        strcpy(text, waits->text);
     row_add_field(rows, wide ? entry->uuid : "", ' ');
     row_add_field(rows, deleted ? entry->tombstone.tenant : machine->tenant, ' ');
     row_add_field(rows, deleted ? entry->tombstone.name : machine->name, ' ');
@@ -212,7 +210,8 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     row_add_field(rows, deleted || entry->owner.offline ? "" : entry->owner.host, ' ');
     int length = sprintf(sizes, "%u %" PRIu64 " ", machine->cpus, machine->memory);
     byte_writer_bytes(rows, sizes, (size_t)length);
-    const char *reason = text[0] ? text : machine_reason(entry, state);
+    const char *wait = deleted ? text : waits->text;
+    const char *reason = wait[0] ? wait : machine_reason(entry, state);
     if (verdict_is_bad(verdict.kind)) {
         row_add_field(rows, verdict_name(verdict.kind), ':');
         byte_writer_u8(rows, ' ');
