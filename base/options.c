@@ -522,8 +522,7 @@ static struct kept_text {
     char text[];
 } *kept_texts;
 
-// Adds the concatenation of three strings to `kept_texts`. Returns it, or NULL if out of memory.
-static char *options_keep(const char *a, const char *b, const char *c)
+char *options_keep(const char *a, const char *b, const char *c)
 {
     const size_t size = strlen(a) + strlen(b) + strlen(c) + 1;
     struct kept_text *kept = malloc(sizeof(*kept) + size);

@@ -200,6 +200,8 @@ int options_check_form(const struct subcommand *command, const bool *given, cons
 // Sets the value of one option. `text` must exist as long as `values`.
 int options_set(void *values, const struct option_spec *option, const char *text,
                 struct error *err);
+// Joins three strings into a copy that lasts as long as the process. Returns NULL if out of memory.
+char *options_keep(const char *a, const char *b, const char *c);
 // A `call` function that points the `const char *` at `value` to the first line of the file `path`.
 // The text lasts as long as the process. Returns 0, or -errno if the file is unreadable or empty.
 int options_read_secret(void *value, const char *path, struct error *err);

@@ -332,7 +332,6 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     }
     const int status = exec_run_command(command, o, arguments, err);
     run_files_close(&o->files);
-    command_options_free(&o->command);
     return status;
 }
 

@@ -729,7 +729,6 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     else if (status == OPTIONS_GO)
         status = o.command.arguments ? run_with_command(&o) : run_machine(&o);
     run_files_close(&o.command.files);
-    command_options_free(&o.command.options);
     machine_config_free(&o.config);
     return status;
 }

@@ -79,18 +79,17 @@ int command_option_add_variables(void *options, const char *path, struct error *
     struct command_options *o = options;
     auto_close int fd = named_file_open(path, err);
     struct stat st = {0};
-    char *text = NULL;
-    size_t length;
+    auto_free char *contents = NULL;
     if (fd < 0)
         return fd;
     if (o->variable_file_count == COMMAND_FILES_LIMIT)
         return error_set(err, EINVAL, "more than %d files", COMMAND_FILES_LIMIT);
-    int r = fstat(fd, &st) != 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &text, &length);
-    if (r)
-        return error_set_errno(err, -r, "'%s'", path);
+    int r = fstat(fd, &st) != 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &contents, NULL);
+    char *text = r ? NULL : options_keep(contents, "", ""); // `environment` will point into it
+    if (!text)
+        return error_set_errno(err, r ? -r : ENOMEM, "'%s'", path);
     o->variable_paths[o->variable_file_count] = path;
-    o->variable_inodes[o->variable_file_count] = st.st_ino;
-    o->variable_files[o->variable_file_count++] = text;
+    o->variable_inodes[o->variable_file_count++] = st.st_ino;
     if (strncmp(text, BYTE_ORDER_MARK, strlen(BYTE_ORDER_MARK)) == 0)
         text += strlen(BYTE_ORDER_MARK);
     for (char *rest = text, *line; !r && (line = strsep(&rest, "\n"));) {
@@ -113,12 +112,6 @@ int command_options_check(const struct command_options *options, struct error *e
     return error_set(err, EINVAL,
                      "the input is not a terminal, and the guest's terminal would damage it: leave "
                      "out -t");
-}
-
-void command_options_free(struct command_options *options)
-{
-    while (options->variable_file_count)
-        free(options->variable_files[--options->variable_file_count]);
 }
 
 // ---- waiting ----

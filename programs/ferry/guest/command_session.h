@@ -12,7 +12,6 @@ enum command_measure { MEASURE_OFF, MEASURE_WITHOUT_OUTPUT, MEASURE_WITH_OUTPUT 
 
 struct command_options {
     const char *environment[COMMAND_VARIABLES_LIMIT + 1]; // NAME=VALUE; ends with NULL
-    char *variable_files[COMMAND_FILES_LIMIT]; // the contents, into which `environment` points
     const char *variable_paths[COMMAND_FILES_LIMIT];
     ino_t variable_inodes[COMMAND_FILES_LIMIT];   // of the files that were read
     bool variable_file_asks[COMMAND_FILES_LIMIT]; // it has a name without a value
@@ -55,7 +54,6 @@ int command_option_add_variable(void *options, const char *text, struct error *e
 int command_option_add_variables(void *options, const char *path, struct error *err);
 // Returns 0, or -EINVAL with a message if the options don't fit this process's standard input.
 int command_options_check(const struct command_options *options, struct error *err);
-void command_options_free(struct command_options *options);
 
 // Returns when the command has ended: 0 with *end, or -errno with a message. A request to stop
 // (stop_signals.h) goes to the command as a signal. The result is -EINTR if the command doesn't end
