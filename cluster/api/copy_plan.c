@@ -7,17 +7,21 @@
 #include "host/clones/clone_identity.h"
 #include "host/pools/pools.h"
 
+// A 0.4.0 worker's seed would repeat the user data, so it's wrapped in an object, which that
+// version ignores. The key must remain "user_data", the only one that its `vm show` hides.
 static json_t *copy_plan_take_login(const json_t *seed)
 {
     const char *user = json_field_text(seed, "user");
+    const json_t *data = json_object_get(seed, "user_data");
     json_t *keys = json_array(), *key;
     size_t i;
     json_array_foreach (json_object_get(seed, "keys"), i, key) {
         if (json_is_string(key))
             json_array_append(keys, key);
     }
-    return json_pack("{s:s, s:o, s:s*}", "user", seed_user_is_valid(user) ? user : "root", "keys",
-                     keys, "user_data", json_string_value(json_object_get(seed, "user_data")));
+    return json_pack("{s:s, s:o, s:{s:s*}}", "user", seed_user_is_valid(user) ? user : "root",
+                     "keys", keys, "user_data", "inherited",
+                     json_string_value(json_object_get(data, "inherited") ?: data));
 }
 
 int copy_plan_describe_original(struct machine_descriptions *descriptions,
@@ -102,7 +106,8 @@ int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config
     if (r || !seed)
         return r;
     if (!*json_field_text(plan->image, "name"))
-        json_array_append_new(notes, json_string("user data from outside a cluster isn't copied"));
+        json_array_append_new(notes, json_string("the original was created outside a cluster, so "
+                                                 "any user data it had isn't copied"));
     if (!json_object_get(plan->image, "seed"))
         json_object_set_new(plan->image, "seed", copy_plan_take_login(NULL));
     json_object_set_new(json_object_get(plan->image, "seed"), "name", json_string(name));

@@ -107,7 +107,8 @@ static const char **list_keys(const json_t *keys)
 static int cluster_disk_write_seed(struct preparation *p, const char *path, struct error *err)
 {
     const json_t *object = json_object_get(p->image, "seed");
-    const char *encoded = json_string_value(json_object_get(object, "user_data"));
+    const json_t *value = json_object_get(object, "user_data");
+    const char *encoded = json_string_value(json_object_get(value, "inherited") ?: value);
     struct seed_network networks[MACHINE_NETS_LIMIT];
     struct seed seed = {
         .name = json_string_value(json_object_get(object, "name")),

@@ -8,7 +8,8 @@
 //   "disks"   the system disk first, and its seed as seed.iso beside it (host/images/seed.h)
 //   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
 //             user_data}}: the exact version of the image, the size of the disk if the user has
-//             chosen it, and what the seed will say. `user_data` is in Base64.
+//             chosen it, and what the seed will say. `user_data` is in Base64. A copy has
+//             {inherited: BASE64} there.
 //             ferryd adds `near`: hosts that had the image then, which placement prefers.
 //             Clones and restored machines have `copy` instead of a version (cluster_copy.h).
 //

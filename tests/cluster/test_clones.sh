@@ -58,6 +58,9 @@ says "an operator names the machine with its tenant" 0 "*acme/box-1*" on 2 clone
 check "the clone has the original's data" cmp "$(disk_of acme/box)" "$(disk_of acme/box-1)"
 check "and a seed of its own" grep -aq "$(machine_field acme/box-1 uuid)" "$(disk_of acme/box-1 1)"
 check "which has the original's user data" grep -q own-script "$(disk_of acme/box-1 1)"
+stored_record() { host_store get "ferry/machines/$(machine_field "$1" uuid)" | tr -d '\\ '; }
+says "in a form that a 0.4.0 worker ignores" 0 '*"user_data":{"inherited":*' stored_record acme/box-1
+says "and that vm.show hides" 1 0 eval 'on 1 cluster api vm.show name=acme/box-1 | grep -c user_data'
 clients=
 for i in 1 2 3 4 5 6; do
     on $((i % 2 + 1)) clone acme/box >"$work/race$i" 2>&1 &
