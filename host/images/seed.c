@@ -227,12 +227,16 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     auto_free uint8_t *image = NULL;
     size_t length, program_length;
     const void *program = seed_program(&program_length);
+    // User data that disables the vendor data's boot hook would run again in a copy.
+    const bool has_data = seed->user_data && !(seed->inherits_user_data &&
+                                               memmem(seed->user_data, seed->user_data_length,
+                                                      "vendor_data", strlen("vendor_data")));
     if (metadata && network && vendor_data) {
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},
             {"network-config", network, strlen(network)},
-            {"user-data", seed->user_data ? seed->user_data : SEED_NO_USER_DATA,
-             seed->user_data ? seed->user_data_length : strlen(SEED_NO_USER_DATA)},
+            {"user-data", has_data ? seed->user_data : SEED_NO_USER_DATA,
+             has_data ? seed->user_data_length : strlen(SEED_NO_USER_DATA)},
             {"vendor-data", vendor_data, strlen(vendor_data)},
             {"vendor-identity", seed_identity_script, strlen(seed_identity_script)},
             {"vendor-program", program, program_length},

@@ -365,7 +365,7 @@ static int login_write_seed(struct machine_config *config, const struct login_fi
                               .inherits_user_data = options->original_seed != NULL,
                               .user_data_length = length,
                               .has_program = config->guest_program};
-    if (options->original_seed) // a backup restores the original's seed at this path
+    if (options->original_seed && strcmp(options->original_seed, path) == 0) // from a backup
         path_remove(path);
     r = seed_write(&seed, path, err);
     return r ? r : login_add_credentials(config, &seed, files->directory, err);
@@ -402,7 +402,7 @@ int login_create(struct machine_config *config, const char *directory,
         r = machine_option_add_seed(config, seed, err);
     if (!r)
         r = login_set_host_key(config, directory, host_key.public_line,
-                               !options->user_data && !options->original_seed, err);
+                               !options->user_data && !options->is_of_clone, err);
     if (!r)
         r = login_write_user(&files, login_find_user(options), err);
     return r;

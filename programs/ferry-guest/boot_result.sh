@@ -92,6 +92,8 @@ will_stop() {
 
 # The log has no details about a schema error, which may also be in the image's own configuration.
 print_warnings() {
+    [ ! -e /run/ferry-user-data-ignored ] ||
+        echo "the user data wasn't applied. Check whether the image disables cloud-init or sets manual_cache_clean"
     # Without user data, warnings are the image's own, and would only clutter each run.
     grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
     schema='Invalid cloud-config provided|failed schema validation'

@@ -13,6 +13,8 @@
 # It's also the seed's file vendor-identity, for copies that boot. Its argument then names the function to call.
 set -eu
 key=/etc/ssh/ssh_host_ed25519_key
+other_key=/etc/ssh/ferry_host_key # for other key types; cloud-init deletes ssh_host_*
+cloud=/var/lib/cloud
 applied=/var/lib/ferry-guest # has the instance-id and network-config that this disk is configured for
 
 has() { command -v "$1" >/dev/null; }
@@ -45,9 +47,10 @@ set_machine_id() {
 
 # Otherwise the next boot would take the new seed for a new machine, and run the user data again.
 rename_cloud_instance() {
-    cloud=/var/lib/cloud
+    # Between its stages, cloud-init needs the instance that it chose, which is the original's with manual_cache_clean.
+    [ ! -e /run/cloud-init/status.json ] || [ -e /run/cloud-init/result.json ] || return 0
     [ -f $cloud/data/instance-id ] && read -r old <$cloud/data/instance-id && [ "$old" != "$UUID" ] || return 0
-    mv "$cloud/instances/$old" "$cloud/instances/$UUID"
+    [ ! -d "$cloud/instances/$old" ] || mv "$cloud/instances/$old" "$cloud/instances/$UUID"
     ln -sfn "$cloud/instances/$UUID" $cloud/instance
     echo "$UUID" >$cloud/data/instance-id
     echo "$NAME" >$cloud/data/previous-hostname
@@ -71,9 +74,9 @@ other_key_type() {
 # Keeps sshd from using the original's keys. They must still exist, because `sshd -T` fails without a key.
 select_host_key() {
     selected=$key options=$(other_key_type)
+    rm -f $other_key $other_key.pub
     if [ -n "$options" ]; then
-        selected=/etc/ssh/ferry_host_key # cloud-init deletes ssh_host_*
-        rm -f $selected $selected.pub
+        selected=$other_key
         # shellcheck disable=SC2086 # a list
         ssh-keygen -q $options -N '' -f $selected
         grep -q '^HostKey ' /etc/ssh/sshd_config || sed -i "1i HostKey $selected" /etc/ssh/sshd_config
@@ -107,13 +110,16 @@ find_authorized_keys() { # USER HOME: sets `keys` to the file that contains the 
     done
 }
 
+# cloud-init also installs the key for root, usually with options that must be kept.
 set_login_key() {
+    [ -n "$LOGIN_KEY" ] || return 0
     while IFS=: read -r user _ _ _ _ home _; do
-        [ "$user" = "$FERRY_LOGIN_USER" ] || continue
+        [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] || continue
         find_authorized_keys "$user" "$home"
         [ -f "$keys" ] && [ ! -L "$keys" ] || continue
-        others=$(sed '/^ssh-ed25519 [^ ]* ferry$/d' "$keys")
-        printf '%s\n' "$others" "$LOGIN_KEY" >"$keys"
+        lines=$(sed "s|ssh-ed25519 [^ ]* ferry\$|$LOGIN_KEY|" "$keys")
+        printf '%s\n' "$lines" >"$keys"
+        [ "$user" != "$FERRY_LOGIN_USER" ] || grep -qF "$LOGIN_KEY" "$keys" || echo "$LOGIN_KEY" >>"$keys"
     done </etc/passwd
 }
 
@@ -175,9 +181,10 @@ set_identity() {
     set_machine_id
     set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
     rename_cloud_instance
-    [ -z "$LOGIN_KEY" ] || set_login_key
-    [ ! -d $applied ] || echo "$UUID" >$applied/instance-id
+    set_login_key
     renew_cards
+    # This comes last, so that the next boot retries an interrupted change.
+    [ ! -d $applied ] || echo "$UUID" >$applied/instance-id
     # The new identity must also survive a reset.
     sync -f /etc /var
 }
@@ -188,23 +195,37 @@ seed=${0%/*}
 values_of() { sed -n "s/^ *\"$1\": \"\([^\"]*\)\".*/\1/p" "$2"; } # KEY FILE
 # The configuration is JSON within a JSON string, so it's escaped twice.
 vendor_setting() { printf %b "$(sed -n 's/\\\\n/\\n/g; s/.*"'"$1"'\\":\\"\([^"]*\)\\".*/\1/p' "$seed/vendor-data")"; }
+seed_login_key() { sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/meta-data" | tail -n 1; }
 
-# For a boot in which cloud-init applies the seed.
+# For boot hooks, to which cloud-init passes INSTANCE_ID. With manual_cache_clean, it ignores the seed and runs the original's hooks.
 record_seed() {
     UUID=$(values_of instance-id "$seed/meta-data")
-    ! grep -qsx "$UUID" $applied/instance-id || return 0
+    [ "${INSTANCE_ID:-$UUID}" = "$UUID" ] && ! grep -qsx "$UUID" $applied/instance-id || return 0
     mkdir -p $applied
     cat "$seed/network-config" >$applied/network-config
     echo "$UUID" >$applied/instance-id
 }
 
-# For a boot without cloud-init.
+# For a copy's boot hook, because cloud-init would add the new login key without removing the original's.
+replace_login() { # LOGIN_USER
+    FERRY_LOGIN_USER=$1 LOGIN_KEY=$(seed_login_key)
+    record_seed
+    set_login_key
+}
+
+# Runs at every boot, and acts if cloud-init didn't apply the seed because it's disabled, failed or used its cache.
 apply_seed() { # LOGIN_USER
     FERRY_LOGIN_USER=$1 UUID=$(values_of instance-id "$seed/meta-data")
     read -r old <$applied/instance-id && [ "$old" != "$UUID" ] || return 0
+    if ! grep -q 'prepare_login [^ ]* [0-9a-f]* inherited' "$seed/vendor-data"; then
+        ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" || touch /run/ferry-user-data-ignored # for boot_result.sh
+    elif [ -d "$cloud/instances/$UUID/sem" ]; then
+        # cloud-init failed before the boot hooks, and its later stages would apply their defaults over the original's settings.
+        cp "$cloud/instances/$old"/sem/* "$cloud/instances/$UUID/sem" || :
+    fi
     NAME=$(values_of local-hostname "$seed/meta-data") MACHINE_ID=$(echo "$UUID" | tr -d -)
     HOST_KEY=$(vendor_setting ed25519_private) PUBLIC_HOST_KEY=$(vendor_setting ed25519_public)
-    LOGIN_KEY=$(sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/meta-data")
+    LOGIN_KEY=$(seed_login_key)
     CARDS=$(values_of macaddress "$seed/network-config" | for old in $(values_of macaddress $applied/network-config); do
         ! read -r new || echo "$old=$new"
     done)

@@ -142,43 +142,72 @@ with open(path, "w") as file:
 END
 }
 
-# Prepares sshd for the key that cloud-init is about to install.
-select_host_key() {
+instance=/var/lib/cloud/instance
+
+# Calls a function in identity.sh.
+call_identity() { # FUNCTION [ARGUMENT]
     mkdir -p /run/ferry-seed && mount -t iso9660 -o ro LABEL=CIDATA /run/ferry-seed || return
-    sh /run/ferry-seed/vendor-identity select_host_key
+    sh /run/ferry-seed/vendor-identity "$@"
     umount /run/ferry-seed
 }
 
+# Prepares sshd for the key that cloud-init is about to install.
+select_host_key() {
+    # Only a disk that has booted has the original's host keys. The second test covers `cloud-init clean` and new user data.
+    [ -e $accounts_done ] || grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
+    drop_settings ssh_genkeytypes
+    call_identity select_host_key
+}
+
+# cloud-init only replaces the keys in /etc/ssh/ssh_host_*.
+has_other_host_key() {
+    [ -e /etc/ssh/ferry_host_key ] ||
+        grep -EihRs '^[[:space:]]*HostKey[[:space:]=]' /etc/ssh/sshd_config /etc/ssh/sshd_config.d | grep -qv /etc/ssh/ssh_host_
+}
+
+# cloud-init skips a module if the instance has its marker.
+copy_markers() { # MARKER...
+    for marker; do
+        case ${marker##*/} in
+        config_ssh | config_set?hostname) ;; # these provide the new identity
+        config_runcmd) ;;                    # only writes the script that scripts_user runs
+        *) cp "$marker" $instance/sem ;;
+        esac
+    done
+}
+
+# cloud-init has just written user-data.txt, but users often delete or redact it later because it contains secrets.
+record_user_data() { (umask 077 && sha256sum <$instance/user-data.txt >$instance/ferry-digest); }
+
+# Repeating user data can destroy files, so an instance without a valid digest (from 0.4.0, for example) also counts. The exception
+# is an instance that ferry didn't boot, such as the one in which the image was built.
+had_this_user_data() { # INSTANCE_DIRECTORY
+    if digest=$(grep -Esx '[0-9a-f]{64}  -' "$1/ferry-digest"); then
+        [ "$digest" = "$(sha256sum <$instance/user-data.txt)" ]
+    else
+        grep -qs '^prepare_login ' "$1"/boothooks/*
+    fi
+}
+
 # cloud-init treats a copy as a new instance, and would repeat the original's user data. So the copy takes over the markers of the
-# modules that already ran with this user data. A disk that has never booted has no markers, and is configured in full.
+# modules that already ran with this user data. A disk that has never booted, or was cleaned, has none and is configured in full.
 resume_user_data() {
-    instance=/var/lib/cloud/instance
     # The copy has its own name and host key.
     drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys
     [ ! -e $instance/sem/config_ssh ] || return 0
-    digest=$(sha256sum <$instance/user-data.txt) # minimal images have no cmp
     for earlier in /var/lib/cloud/instances/*; do
-        [ "$earlier" != "$(readlink $instance)" ] && [ "$(sha256sum <"$earlier/user-data.txt")" = "$digest" ] || continue
-        for marker in "$earlier"/sem/*; do
-            case ${marker##*/} in
-            config_ssh | config_set?hostname | config_scripts?per?instance) ;; # these provide the new identity
-            config_runcmd) ;;                                                  # only writes the script that scripts_user runs
-            *) cp "$marker" $instance/sem ;;
-            esac
-        done
+        [ "$earlier" != "$(readlink $instance)" ] && had_this_user_data "$earlier" || continue
+        copy_markers "$earlier"/sem/*
         # A key that was revoked in the original must not return.
         [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
     done
-    # Only a disk that has booted has the original's host keys. The second test covers `cloud-init clean`.
-    [ -e $accounts_done ] || grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
-    drop_settings ssh_genkeytypes
     select_host_key
 }
 
 # Without user data, cloud-init would apply its defaults over the original's settings.
 adopt_original() { # USER
     [ ! -e $accounts_done ] || return 0
-    select_host_key
+    call_identity select_host_key
     # The defaults would lock the account's password and grant it sudo.
     if grep -q "^$1:" /etc/passwd && ls /var/lib/cloud/instances/*/sem/config_users_groups >/dev/null 2>&1; then
         touch $accounts_done
@@ -190,20 +219,29 @@ adopt_original() { # USER
 skip_finished_modules() {
     finished=/var/lib/cloud/ferry-finished
     [ -d $finished ] || return 0
-    rm -f $finished/config_ssh $finished/config_set_hostname $finished/config_disk_setup $finished/config_mounts
-    cp $finished/config_* /var/lib/cloud/instance/sem && rm -r $finished
+    rm -f $finished/config_disk_setup $finished/config_mounts
+    copy_markers $finished/config_* && rm -r $finished
+}
+
+prepare_copy() { # USER MACHINE_ID [inherited]
+    if ! has_user_data; then
+        adopt_original "$1"
+    elif [ "${3:-}" = inherited ]; then
+        resume_user_data
+    elif [ ! -e $instance/sem/config_ssh ] && has_other_host_key; then
+        select_host_key
+    fi
+    skip_finished_modules
+    [ ! -e $instance/sem/config_ssh ] || return 0
+    set_machine_id "$2"
+    call_identity replace_login "$1"
+    # This overrides the original's /etc/cloud for the copy's first boot only.
+    [ "${3:-}" != inherited ] || printf '\npreserve_hostname: false\nssh_deletekeys: true\n' >>/run/cloud-init/cloud.cfg
 }
 
 prepare_login() { # USER [MACHINE_ID_OF_A_COPY [inherited]]
-    if [ -n "${2:-}" ]; then
-        set_machine_id "$2"
-        if ! has_user_data; then
-            adopt_original "$1"
-        elif [ "${3:-}" = inherited ]; then
-            resume_user_data
-        fi
-        skip_finished_modules
-    fi
+    record_user_data
+    [ -z "${2:-}" ] || prepare_copy "$@"
     reserve_ids "$1"
     keep_account_settings "$1"
     keep_account_unlocked "$1"

@@ -47,7 +47,7 @@ void request_protect_from_oom_killer(bool protect)
     (void)!write(fd, score, strlen(score)); // a container may lack the right
 }
 
-// The directory alone proves nothing: it also exists if cloud-init is switched off.
+// The directory and its file "enabled" also exist if cloud-init's services are disabled.
 static bool request_cloud_init_is_busy(void)
 {
     static const char status[] = "/run/cloud-init/status.json";
@@ -56,8 +56,8 @@ static bool request_cloud_init_is_busy(void)
     // `cloud-init clean` deletes the status and the result, and leaves the links to them.
     if (!has_status && lstat(status, &link) == 0)
         return access(status, F_OK) == 0; // it may have been created meanwhile
-    const bool is_enabled = has_status || access("/run/cloud-init/enabled", F_OK) == 0;
-    return is_enabled && access("/run/cloud-init/result.json", F_OK) != 0;
+    const bool has_started = has_status || access("/run/cloud-init/.instance-id", F_OK) == 0;
+    return has_started && access("/run/cloud-init/result.json", F_OK) != 0;
 }
 
 static int request_await_boot(const struct guest_channel *channel, struct error *err)

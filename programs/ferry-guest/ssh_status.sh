@@ -50,9 +50,12 @@ authorized_keys() {
 }
 
 print_host_key() { # UUID
-    # A new clone still has the original's key until identity.sh renames the instance.
-    [ -d "/var/lib/cloud/instances/$1" ] || [ ! -e /var/lib/cloud/instance ] || [ ! -e /run/cloud-init/status.json ] || return 0
-    ! grep -qsvx "$1" /var/lib/ferry-guest/instance-id || return 0
+    # A new clone still has the original's key until identity.sh records its UUID or, in a guest from 0.4.0, renames the instance.
+    if [ -e /var/lib/ferry-guest/instance-id ]; then
+        grep -qx "$1" /var/lib/ferry-guest/instance-id || return 0
+    else
+        [ -d "/var/lib/cloud/instances/$1" ] || [ ! -e /var/lib/cloud/instance ] || [ ! -e /run/cloud-init/status.json ] || return 0
+    fi
     files=$(sshd_setting hostkey | grep .) || files=$(ls /etc/ssh/ssh_host_*_key)
     for file in $(echo "$files" | grep ed25519) $files; do
         key=$(ssh-keygen -y -P '' -f "$file") && sshd_allows hostkeyalgorithms "${key%% *}" || continue

@@ -38,15 +38,13 @@ TasksMax=infinity"
     ln -sf $unit ${unit%/*}/multi-user.target.wants
 }
 
-# If cloud-init is disabled later, this unit applies the identity in a copy's seed.
+# This unit applies the identity in a copy's seed if cloud-init didn't.
 install_identity_unit() { # LOGIN_USER
     file=${unit%/*}/ferry-identity.service seed=/run/ferry-seed
     text="[Unit]
 Description=Identity of a copied ferry machine
-ConditionPathExists=!/run/cloud-init/enabled
-ConditionPathExists=!/run/cloud-init/status.json
-After=network.target cloud-init-local.service
-Before=ferry-guest.service ssh.service sshd.service
+After=network.target cloud-init-local.service cloud-init.service cloud-init-network.service
+Before=ferry-guest.service ssh.service sshd.service cloud-config.service cloud-final.service
 [Service]
 Type=oneshot
 TimeoutStartSec=5min

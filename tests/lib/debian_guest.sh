@@ -35,10 +35,14 @@ start_debian_guests() {
     start_guest_programs "$FERRY_RUNTIME_DIR"
 }
 
-# Stops a machine and boots a clone of it. The container's files aren't on the machine's disk, so they have to be copied separately.
+# Stops a machine and boots a clone of it.
 boot_clone() { # ORIGINAL CLONE
+    ferry kill "$1" && ferry clone "$1" --name "$2" --no-start && boot_with_files_of "$1" "$2"
+}
+
+# The container's files aren't on the machine's disk, so they have to be copied separately.
+boot_with_files_of() { # STOPPED_MACHINE NEW_MACHINE
     local copy
-    ferry kill "$1" && ferry clone "$1" --name "$2" --no-start || return
     copy=$work/guests/$(ferry inspect "$2" | jq -r .uuid)
     mkdir "$copy" && flock "$work/guests/$1/../lock" cp -a "$work/guests/$1/" "$copy/upper" &&
         ferry start "$2" && ferry wait --ready "$2"

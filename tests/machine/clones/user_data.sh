@@ -6,6 +6,10 @@
 start_debian_guests
 cd "$work" || exit
 pinned_key() { cut -d ' ' -f 2,3 "$FERRY_RUNTIME_DIR/.machines/$1/known_hosts"; }
+has_only_own_key() {
+    [ "$(ferry exec "$1" grep -ho 'ssh-ed25519 .* ferry$' /root/.ssh/authorized_keys /home/anna/.ssh/authorized_keys | uniq | cut -d ' ' -f 2)" = \
+        "$(ssh-keygen -yf "$FERRY_RUNTIME_DIR/.machines/$1/ssh_key" | cut -d ' ' -f 2)" ]
+}
 state='echo $(uname -n) runs=$(wc -l </etc/runs) boots=$(wc -l </etc/boots); ! sudo -n true 2>/dev/null'
 
 ssh-keygen -q -t ed25519 -N '' -C revoked -f key
@@ -15,6 +19,7 @@ hostname: original
 users: [{name: anna, sudo: null}]
 bootcmd: ["echo >>/etc/boots"]
 runcmd: ["echo >>/etc/runs"]
+write_files: [{path: /var/lib/cloud/scripts/per-instance/own, permissions: "0755", content: "#!/bin/sh\necho ran >>/etc/instances"}]
 apt: {proxy: "http://proxy.test"}
 ssh_authorized_keys: [$(cat key.pub)]
 ssh_keys: {ed25519_private: $(jq -Rs . key), ed25519_public: $(cat key.pub)}
@@ -27,8 +32,11 @@ check "except for the host key" not grep -F "$(pinned_key first)" key.pub
 
 ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen -qt ecdsa -N "" -f /etc/ssh/ssh_host_ecdsa_key
     echo HostKeyAlgorithms ecdsa-sha2-nistp256 >/etc/ssh/sshd_config.d/own.conf'
+ferry exec first sh -c 'shred /var/lib/cloud/instance/user-data.txt*; echo preserve_hostname: true >/etc/cloud/cloud.cfg.d/own.cfg'
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
+says "not even per-instance scripts" 0 ran ferry exec second cat /etc/instances
+check "it only accepts its own login key" has_only_own_key second
 says "its host key has a type that sshd allows" 0 "ecdsa-*" pinned_key second
 check "it keeps the apt proxy" ferry exec second grep -r proxy.test /etc/apt/apt.conf.d
 says "a revoked key doesn't return" 1 0 ferry exec second grep -c revoked /home/anna/.ssh/authorized_keys
@@ -37,6 +45,7 @@ mac_of() { ferry inspect "$1" | jq -r '.nets[0].mac'; }
 ferry exec second sh -c "touch /etc/cloud/cloud-init.disabled; echo $(mac_of second) >/etc/systemd/network/mac"
 require "a clone boots with cloud-init disabled" boot_clone second third
 says "it has its name and login key" 0 "*third runs=1 boots=2" ferry ssh third "$state"
+check "which replaces root's, too" has_only_own_key third
 check "a new host key" test "$(pinned_key third)" != "$(pinned_key second)"
 check "the key from its seed" grep -F "$(ferry exec third ssh-keygen -yf /etc/ssh/ssh_host_ed25519_key || echo no valid key)" guests/third/host/seed/vendor-data
 says "and its MAC address in the network configuration" 0 "$(mac_of third)" ferry exec third cat /etc/systemd/network/mac
@@ -45,4 +54,37 @@ ferry exec third rm /etc/cloud/cloud-init.disabled
 ferry kill third >/dev/null && ferry start third >/dev/null 2>&1
 require "it restarts with cloud-init" ferry wait --ready third
 says "which keeps that identity" 0 "*third runs=1 boots=3" ferry ssh third "$state"
+
+ferry exec third sh -c 'rm /var/lib/cloud/instances/*/ferry-digest /etc/ssh/sshd_config.d/own.conf'
+require "a clone boots from a disk without digests, as 0.4.0 left them" boot_clone third fourth
+says "and doesn't repeat the user data" 0 "*fourth runs=1 boots=4" ferry ssh fourth "$state"
+check "it deletes the original's ECDSA key" ferry exec fourth test ! -e /etc/ssh/ferry_host_key
+
+ferry exec fourth sh -c 'echo manual_cache_clean: true >/etc/cloud/cloud.cfg.d/own.cfg'
+require "a clone boots while cloud-init trusts its cache" boot_clone fourth cached
+says "and has its own identity" 0 "*cached runs=1 boots=5" ferry ssh cached "$state"
+
+ferry exec cached sh -c 'rm /etc/cloud/cloud.cfg.d/own.cfg; cloud-init clean'
+require "a clone boots after cloud-init clean" boot_clone cached cleaned
+says "and repeats the user data, as its original would" 0 "*cleaned runs=2 boots=6" ferry ssh cleaned "$state"
+
+ferry exec cleaned sh -c 'systemctl -q disable cloud-init-local cloud-init cloud-config cloud-final; rm -r /var/lib/cloud/instances/*'
+require "a clone boots without cloud-init's services and instances" boot_clone cleaned bare
+says "and has its own identity, too" 0 "*bare runs=2 boots=6" ferry ssh bare "$state"
+
+# These machines stand in for imports of the disks above.
+printf '#!/bin/sh\necho >>/etc/runs\n' >new-data
+for name in imported ignored; do ferry create $debian_image --user anna --user-data new-data --name $name >/dev/null; done
+require "a disk boots with new user data" boot_with_files_of third imported
+says "which runs" 0 2 ferry exec imported grep -c '' /etc/runs
+check "and the original's host key is deleted" ferry exec imported test ! -e /etc/ssh/ferry_host_key
+says "without cloud-init, new user data causes a warning" 0 "*user data wasn't applied*" boot_with_files_of second ignored
+ferry create $debian_image --user anna --name plain >/dev/null
+require "a disk that needs an ECDSA key boots without user data" boot_with_files_of first plain
+check "and ferry accepts that key" ferry ssh plain true
+
+echo 'vendor_data: {enabled: false}' >>user-data
+require "user data disables ferry's boot hook" ferry create $debian_image --user-data user-data --name hookless
+require "that machine is cloned" ferry clone hookless --name safe --no-start
+says "without the user data" 0 "#cloud-config?{}" bsdtar -xOf "$FERRY_RUNTIME_DIR/.machines/safe/seed.iso" user-data
 finish
