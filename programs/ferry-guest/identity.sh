@@ -129,7 +129,7 @@ find_card() { # MAC: sets `card` to its directory
     done 2>/dev/null
     return 1
 }
-has_lease() { find_card "$1" && ip -4 address show dev "${card##*/}" 2>/dev/null | grep -q 'inet .* dynamic'; }
+has_lease() (find_card "$1" && ip -4 address show dev "${card##*/}" 2>/dev/null | grep -q 'inet .* dynamic') # a subshell preserves `card`
 
 # Network managers match the permanent MAC address, which only a new probe of the card changes.
 renew_cards() {
