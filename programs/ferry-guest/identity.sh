@@ -19,6 +19,7 @@ applied=/var/lib/ferry-guest # has the instance-id and network-config that this 
 
 has() { command -v "$1" >/dev/null; }
 has_systemd() { [ -d /run/systemd/system ]; }
+sshd_settings() { mkdir -p /run/sshd && sshd -T 2>/dev/null; } # the directory is missing until sshd starts
 
 set_name() {
     read -r old </proc/sys/kernel/hostname || old=$(uname -n)
@@ -61,8 +62,7 @@ rename_cloud_instance() {
 # Prints ssh-keygen's options for a key that sshd accepts, unless it accepts Ed25519.
 other_key_type() {
     grep -iqRs '^[[:space:]]*HostKeyAlgorithms' /etc/ssh/sshd_config* /etc/crypto-policies/back-ends/opensshserver.config || return 0
-    mkdir -p /run/sshd
-    case ,$(sshd -T 2>/dev/null | sed -n 's/^hostkeyalgorithms //p'), in
+    case ,$(sshd_settings | sed -n 's/^hostkeyalgorithms //p'), in
     ,, | *,ssh-ed25519,*) ;;
     *,ecdsa-sha2-nistp256,*) echo -t ecdsa -b 256 ;;
     *,ecdsa-sha2-nistp384,*) echo -t ecdsa -b 384 ;;
@@ -103,8 +103,9 @@ set_host_key() {
 
 find_authorized_keys() { # USER HOME: sets `keys` to the file that contains the original's login key
     keys=$2/.ssh/authorized_keys
-    ! grep -qs ' ferry$' "$keys" || return 0
-    for file in $(sshd -T 2>/dev/null | sed -n "s|%h|$2|g; s|%u|$1|g; s/^authorizedkeysfile //p"); do
+    # cloud-init may have written the default file even though sshd reads another one.
+    ! grep -qs ' ferry$' "$keys" || grep -iqRs '^[[:space:]]*AuthorizedKeysFile' /etc/ssh/sshd_config* || return 0
+    for file in $(sshd_settings | sed -n "s|%h|$2|g; s|%u|$1|g; s/^authorizedkeysfile //p"); do
         case $file in /*) ;; *) file=$2/$file ;; esac
         ! grep -qs ' ferry$' "$file" || keys=$file
     done

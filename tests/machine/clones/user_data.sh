@@ -56,6 +56,9 @@ require "it restarts with cloud-init" ferry wait --ready third
 says "which keeps that identity" 0 "*third runs=1 boots=3" ferry ssh third "$state"
 
 ferry exec third sh -c 'rm /var/lib/cloud/instances/*/ferry-digest /etc/ssh/sshd_config.d/own.conf'
+# The remaining clones must also find the login key in a custom location.
+ferry exec third sh -c 'install -Dm 644 ~anna/.ssh/authorized_keys /etc/ssh/keys/anna; rm ~anna/.ssh/authorized_keys
+    echo AuthorizedKeysFile /etc/ssh/keys/%u >/etc/ssh/sshd_config.d/keys.conf'
 require "a clone boots from a disk without digests, as 0.4.0 left them" boot_clone third fourth
 says "and doesn't repeat the user data" 0 "*fourth runs=1 boots=4" ferry ssh fourth "$state"
 check "it deletes the original's ECDSA key" ferry exec fourth test ! -e /etc/ssh/ferry_host_key
