@@ -612,8 +612,9 @@ const struct api_method_entry api_methods[] = {
      PARAMS(OPERATION_ID), RESULT(OPERATION_FIELDS)},
     {"operation.cancel", METHOD(api_operation_cancel), API_OPERATOR, .for_tenants = "",
      .verb = "DELETE", .path = "/v1/operations/{id}",
-     .summary = "Cancels a migration or a drain, or stops a machine whose start hasn't succeeded "
-                "yet. Fails with `wrong-state` if the operation is over or can't be cancelled.",
+     .summary =
+         "Cancels a migration or a drain, or stops a machine whose start hasn't succeeded "
+         "yet. Fails with `wrong-state` if the operation already finished or can't be canceled.",
      PARAMS(OPERATION_ID)},
     {"usage.show", METHOD(api_usage_show), API_VIEWER,
      .for_tenants = "month until_ms machines more last name uuid tenant machine_hours vcpu_hours "

@@ -342,7 +342,7 @@ static uint64_t incoming_files_sum_disks(const struct incoming_files *incoming,
             image.st_blocks = 0;
         if (incoming->disks.ways[i] == INCOMING_IN_PLACE && stat(disk->path, &image) != 0)
             image.st_blocks = 0;
-        // Unless the source may compare contents, it also sends what the backing files have.
+        // Without --allow-images, the source also sends the backing files' data.
         for (int k = 0; incoming->may_use_images && k < DISK_BACKING_LIMIT && disk->backing[k];
              k++) {
             struct stat backing;

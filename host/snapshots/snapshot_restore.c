@@ -514,8 +514,10 @@ static int restore_copy_qcow2(const struct snapshot_home *home, const struct dis
         return qcow2_contents_prepare(disk, copy, size, err);
     int janitor = janitor_start(restore_resume, home);
     restore_call_machine(home, "pause", NULL);
-    const int r = qcow2_contents_prepare(disk, copy, size, err);
-    restore_resume(home);
+    int r = qcow2_contents_prepare(disk, copy, size, err);
+    if (restore_resume(home) != 0)
+        r = error_set(err, EBUSY, "cannot resume '%s' after copying its disk. Run: ferry resume %s",
+                      home->machine, home->machine);
     janitor_dismiss(&janitor);
     return r;
 }

@@ -35,7 +35,7 @@ rm -f "$work/ferry2/closed-ports-v1.json"
 check "a host whose member is cut off still closes the witness's ports to guests" await closes_witness
 ip netns exec "$net-2" nft flush chain inet cut in
 check "the member reconnects" await status_says "any one may fail" 2
-check "and both hosts are alive" await eval '[ "$(on 2 cluster hosts --format json | jq "map(select(.state == \"alive\")) | length")" = 3 ]'
+check "and all three are alive" await eval '[ "$(on 2 cluster hosts --format json | jq "map(select(.state == \"alive\")) | length")" = 3 ]'
 
 on 1 vm create web --kernel "$guest" --append test=idle --cpus 1 --memory 16M --restart always --wait >/dev/null
 runs_on() { # HOST ASKED

@@ -71,7 +71,7 @@ void user_frame_clear_urgent(const struct user_frame *f, uint8_t *frame);
 size_t user_frame_write_datagram(const struct user_ends *ends, const void *payload, size_t length,
                                  uint8_t *out);
 // A copy of libslirp's DHCP response that also offers USER_MTU, which makes the network several
-// times faster. It keeps its destination. `out` is as for a datagram of USER_DHCP_LIMIT bytes.
+// times faster. It keeps its destination. `out` must hold USER_FRAME_HEADERS + USER_DHCP_LIMIT.
 enum { USER_DHCP_LIMIT = 1476 };
 size_t user_frame_add_dhcp_mtu(const struct user_frame *f, const uint8_t *frame, uint8_t *out);
 // The reply to a ping. `message` is an ICMP echo request or reply. `out` is as for a datagram.

@@ -4,6 +4,7 @@
 #include <stdbool.h>
 #include <stdlib.h>
 #include <sys/mman.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/clock.h"
@@ -11,7 +12,7 @@
 // Engines outlive upgrades, so this layout is fixed.
 static volatile struct user_usage {
     int64_t updated_ms; // CLOCK_MONOTONIC, or 0 if neither this entry nor a later one was ever used
-    int32_t amounts[USER_RESOURCES];
+    uint32_t amounts[USER_RESOURCES];
 } *entries, *own;
 
 enum { ENTRIES = USER_USAGE_SIZE / sizeof(*entries), EXPIRY_MS = 30000 };
@@ -33,13 +34,13 @@ void user_usage_attach(int fd)
 
 int user_usage_exchange(enum user_resource resource, int amount)
 {
-    unsigned others = 0;
+    uint64_t others = 0;
     if (!own)
         return 0;
-    own->amounts[resource] = amount;
+    own->amounts[resource] = (uint32_t)amount;
     own->updated_ms = (int64_t)(clock_monotonic_ns() / NSEC_PER_MSEC);
     for (int i = 0; i < ENTRIES && entries[i].updated_ms; i++)
         if (&entries[i] != own && labs(own->updated_ms - entries[i].updated_ms) < EXPIRY_MS)
-            others += (unsigned)entries[i].amounts[resource];
-    return (int)others;
+            others += entries[i].amounts[resource];
+    return (int)MIN(others, INT32_MAX / 4); // the machine's process can write to the file
 }

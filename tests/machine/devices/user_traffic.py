@@ -382,11 +382,12 @@ def limit_of_machine():
             for client, _ in stalled:
                 client.sendall(data)
                 client.shutdown(socket.SHUT_WR)
-            eventually(lambda: not any(count_unacknowledged(client) for client, _ in stalled))
+            expect("the engine accepts the uploads", eventually(lambda: not any(count_unacknowledged(client) for client, _ in stalled)))
             first.process.stdin.close()
             first.process.wait()
             with Guest(host, nic) as restarted:
-                kept = use_up(restarted)
+                kept = []  # the second NIC's engine may still be releasing its slots
+                eventually(lambda: kept.extend(use_up(restarted)) or len(kept) >= 25)
                 expect("stalled connections still count after a restart", len(kept), 25)
                 expect("their data is delivered", all(served.makefile("rb").read() == data for _, served in stalled))
                 expect("which frees their slots", eventually(lambda: not failure_of(restarted.connect, PUBLIC, 7)))
