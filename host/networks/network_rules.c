@@ -434,8 +434,10 @@ static void rules_limit_connections(FILE *out, const struct network *network)
             network->name, network->name, network->name);
     fputs("set flows { type mark; flags dynamic; size 4096; }\n", out);
     rules_begin_hook(out, "new_flows", "filter", "prerouting", "filter");
+    // The lists omit closed TCP connections, which remain for two minutes, so limit their rate.
     fprintf(out,
-            "iifname \"%s\" ct status & confirmed == 0 "
+            "iifname != \"%s\" accept\nct status confirmed accept\n"
+            "ip protocol tcp limit rate over 500/second burst 16384 packets counter drop\n"
             "add @flows { numgen inc mod 1024 ct count over 64 } counter drop\n}\n}\n",
             network->bridge);
 }
@@ -553,12 +555,17 @@ static void rules_write_forward(FILE *out, const struct network *network, bool r
 }
 
 // A guest sees a client's own address, if its answers to that address go through the host.
-static void rules_write_nat(FILE *out, const struct network *network)
+static void rules_write_nat(FILE *out, const struct network *network, bool is_tenant)
 {
     char subnet[SUBNET_TEXT_SIZE];
     const char *bridge = network->bridge;
     subnet_format(&network->subnet, subnet);
     rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
+    if (network->nat && is_tenant) // leave the ephemeral ports to the host
+        fprintf(out,
+                "ip saddr %s oifname != \"%s\" %smeta l4proto { tcp, udp } th sport >= 1024 "
+                "masquerade to :1024-32767\n",
+                subnet, bridge, rules_match_guests(network));
     if (network->nat)
         fprintf(out, "ip saddr %s oifname != \"%s\" %smasquerade\nip saddr != %s accept\n", subnet,
                 bridge, rules_match_guests(network), subnet);
@@ -629,7 +636,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     if (network_may_route(network)) {
         rules_close_cluster_ports(out, network, closed);
         rules_write_way_out(out, network, plan, &surroundings);
-        rules_write_nat(out, network);
+        rules_write_nat(out, network, cluster->is_isolated);
     }
     if (network->own_bridge || network->nat)
         rules_write_forward(out, network, surroundings.routes_others);

@@ -141,9 +141,18 @@ says "as an operator's could" 0 "arp mtu" lies shop_db shop
 sends_as() { inside 1 setpriv --reuid "$1" bash -c "echo >/dev/udp/$(address_of acme/app)/9"; }
 check "the host reaches the tenant's guest" sends_as 0
 check "the relay of other guests doesn't" not sends_as nobody
-inside 1 sh -c 'echo 600 >/proc/sys/net/netfilter/nf_conntrack_udp_timeout'
-python3 tests/lib/forge_frames.py flood "$(card_of acme/app)" \
-    "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1"
+inside 1 sh -c 'cd /proc/sys/net/netfilter; echo 600 >nf_conntrack_udp_timeout; echo 0 >nf_conntrack_checksum'
+floods() { # PROTOCOL
+    python3 tests/lib/forge_frames.py flood "$(card_of acme/app)" \
+        "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1" "$1"
+}
+inside 1 nft 'add chain ip seen translated { type filter hook postrouting priority 200; }
+    add rule ip seen translated ip daddr 203.0.113.1 udp sport >= 32768 counter'
+floods tcp
+check "a tenant's new TCP connections are rate-limited" eval \
+    'inside 1 nft list chain ip ferry_flows-acme new_flows | grep "limit rate.*counter packets [1-9]"'
+floods udp
+says "its flows don't use the host's ephemeral ports" 0 "*packets 0 *" inside 1 nft list chain ip seen translated
 count_tracked() { inside 1 cat /proc/sys/net/netfilter/nf_conntrack_count; }
 tracked=$(count_tracked)
 check "a tenant's guest can't fill its host's conntrack table" test "$tracked" -gt 10000 -a "$tracked" -lt 69000

@@ -5,7 +5,7 @@ SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one card. Prints the 
 receiver's tap. `routed` sends to the gateway, whose MAC address is that of RECEIVER, and watches all interfaces in the
 network namespace of that PID. An honest frame comes last, so its arrival shows that the others were dropped.
 `lies` asks ARP for the host's address, sends an ICMP error about its connection to ADDRESS, and prints what has worked.
-`flood` starts 70,000 UDP flows through the gateway.
+`flood` starts 70,000 flows through the gateway. Its last argument is `tcp` or `udp`.
 
 forge_frames.py sent|received SENDER RECEIVER [RULE]...: generates frames, and prints those for which the filter and a model
 of it disagree. For `sent`, the rule `any-address` says that the network has no DHCP. For `received`, the rules are those of `open=`."""
@@ -256,8 +256,10 @@ def compare(cases):
 
 def flood():
     tap = tap_of(me.pid)
-    for port, source_port in itertools.product(range(1, 71), range(2000, 3000)):
-        os.write(tap, bytes(12) + ether(0x800, udp(port, source_port=source_port, target=socket.inet_aton("203.0.113.1"))))
+    target = socket.inet_aton("203.0.113.1")
+    for port, source_port in itertools.product(range(1, 71), range(40000, 41000)):
+        syn = ip(6, struct.pack("!HHIIBBHI", source_port, port, 1, 0, 0x50, 2, 1000, 0), target=target)
+        os.write(tap, bytes(12) + ether(0x800, syn if sys.argv[4] == "tcp" else udp(port, source_port=source_port, target=target)))
 
 
 def main():
