@@ -111,7 +111,7 @@ static int relay_prepare(void *options, struct error *err)
     static const struct sandbox_readable places[] = {{"/", READ}, {0}};
     static const struct sandbox_readable few[] = {
         {RESOLVER_CONFIGURATION, LANDLOCK_ACCESS_FS_READ_FILE},
-        {"/proc/sys/net/ipv4", READ},
+        {"/proc/sys/net", READ},
         {"/run", READ},
         {"/usr/lib", READ},
         {"/usr/lib64", READ},

@@ -360,9 +360,11 @@ static void user_engine_forget(struct user_engine *e, int fd)
 }
 
 // The guest can't free an orphan's slot, so a peer that doesn't read must not keep it forever.
+// After the machine stops, new clients may be waiting for its next run's engine.
 static void user_engine_set_orphan_timeout(const struct user_engine *e, int fd)
 {
-    const bool is_crowded = e->connections[fd].is_client && e->has_clients &&
+    const bool is_crowded = e->connections[fd].is_client &&
+                            (e->has_clients || e->relay.is_broken) &&
                             e->count >= user_engine_limit_for_clients(e);
     const int timeout_ms = is_crowded ? CROWDED_TIMEOUT_MS : USER_ENGINE_DELIVERY_MS;
     setsockopt(fd, IPPROTO_TCP, TCP_USER_TIMEOUT, &timeout_ms, sizeof(timeout_ms));
@@ -504,7 +506,9 @@ static void user_engine_probe_guest(struct user_engine *e)
     uint8_t probe[USER_FRAME_SMALL];
     for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
         user_engine_reset_if_broken(e, c);
-        if (c->is_silent && c->has_sent_fin != c->has_guest_fin)
+        // At the limit, also look for established connections that the guest lost in a reset.
+        const bool may_be_lost = e->reached & USER_LIMIT_CONNECTIONS && c->sent_acknowledged;
+        if (c->is_silent && (may_be_lost || c->has_sent_fin != c->has_guest_fin))
             user_engine_put(e, probe,
                             user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
                                                    c->guest_acknowledged, false, probe));
@@ -770,8 +774,10 @@ static void user_engine_deliver_all(struct user_engine *e, int idle)
     }
     while (e->count && user_engine_now_ms() < end_ms) {
         for (int fd = 0; fd <= e->highest; fd++)
-            if (e->connections[fd].is_open)
+            if (e->connections[fd].is_open) {
+                user_engine_set_orphan_timeout(e, fd);
                 user_engine_deliver(e, fd);
+            }
         user_usage_exchange(USER_CONNECTIONS, (int)e->count);
         epoll_wait(idle, &(struct epoll_event){0}, 1, e->count ? DELIVERY_POLL_MS : 0);
     }

@@ -9,7 +9,10 @@
 #include "base/files/bounded_read.h"
 #include "devices/net/user/user_relay_internal.h"
 
-enum { ATTEMPTS = 64 }; // for one socket; 99.9% find a port even if 90% of the share is in use
+enum {
+    ATTEMPTS = 64,       // for one socket; 99.9% find a port even if 90% of the share is in use
+    THROTTLED_RATE = 32, // sockets per second, while the conntrack table is nearly full
+};
 
 // The text of the host's sysctls, which also apply to IPv6.
 struct user_port_settings {
@@ -81,12 +84,31 @@ static bool user_host_has_source_address(const union user_address *to)
     return probe != -EADDRNOTAVAIL;
 }
 
+// A full conntrack table would cut off the host itself. Entries outlive their sockets, so only the
+// kernel can count them. A host without connection tracking has neither file.
+static bool user_host_conntrack_is_nearly_full(void)
+{
+    char count[16], max[16];
+    bounded_read_file(count, sizeof(count), "/proc/sys/net/netfilter/nf_conntrack_count");
+    bounded_read_file(max, sizeof(max), "/proc/sys/net/netfilter/nf_conntrack_max");
+    const unsigned long limit = strtoul(max, NULL, 10) / 4 * 3;
+    return limit && strtoul(count, NULL, 10) > limit;
+}
+
 int user_port_share_connect(struct user_relay *r, const union user_address *to, int protocol)
 {
     struct user_port_share *share = &r->port_share;
     if (r->now >= share->check_at) {
         user_port_share_update(share, r->options->port_seed);
+        share->allowance = user_host_conntrack_is_nearly_full() ? THROTTLED_RATE : INT32_MAX;
         share->check_at = r->now + 1;
+    }
+    if (share->allowance-- <= 0) {
+        user_relay_report_limit(
+            r, &share->report_at,
+            "the host's conntrack table is nearly full, so some of the guest's new connections are "
+            "being refused; raise net.netfilter.nf_conntrack_max");
+        return -ECONNREFUSED;
     }
     for (unsigned i = 0; i < ATTEMPTS && share->count; i++) {
         const int fd = user_socket_connect(to, protocol, user_port_share_pick(share));

@@ -15,6 +15,7 @@
 struct user_port_share {
     uint32_t settings_checksum;   // of the sysctls from which `ports` was computed
     uint32_t check_at, report_at; // in seconds of CLOCK_MONOTONIC
+    int allowance;                // the sockets that the guest may still open before `check_at`
     unsigned count, next;
     uint16_t ports[(UINT16_MAX + 1) / 8 * 3]; // a ring, least recently used first from `next`
 };
@@ -22,5 +23,5 @@ struct user_port_share {
 struct user_relay;
 
 // Like user_socket_connect(), but from an unpredictable port of the guest's share. If it finds no
-// free port, it reports that in the machine's log and returns -ECONNREFUSED.
+// free port, or has to protect the host's conntrack table, it logs that and returns -ECONNREFUSED.
 int user_port_share_connect(struct user_relay *relay, const union user_address *to, int protocol);

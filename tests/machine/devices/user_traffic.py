@@ -363,6 +363,21 @@ def limit_in_every_state():
         expect("and then free their slots", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
 
 
+def forgotten_connections():
+    with Guest(host, ["prlimit", "--nofile=132", *WIRE]) as guest, lan.listen(PUBLIC, 100) as server:
+        login = guest.connect(PUBLIC, 7)
+        pairs = [(guest.connect(PUBLIC, 100), server.accept()[0]) for _ in range(99)]
+        guest.shell(f"ip route add blackhole {PUBLIC}")  # the connections vanish silently, as they do in a reset
+        for client, _ in pairs:
+            client.setsockopt(*ABORT)
+            client.close()
+        guest.shell(f"ip route del blackhole {PUBLIC}")
+        expect("at the limit, connections from before a reset are freed", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
+        expect("but idle ones are kept", talk(login), b"hello")
+        for _, served in pairs:
+            served.close()
+
+
 def limit_of_machine():
     def use_up(guest):
         pairs = []
@@ -504,6 +519,26 @@ def clients_that_never_read():
             client.close()
 
 
+def clients_of_an_earlier_run():
+    with tempfile.TemporaryDirectory() as machine:
+        nic = ["env", f"MACHINE_PATH={machine}", "prlimit", "--nofile=132", *WIRE]
+        with Guest(host, nic, "tcp=8081:80", mtu=1500) as guest, guest.listen("0.0.0.0", 80) as server:
+            clients = [lan.bound(socket.SOCK_STREAM) for _ in range(90)]
+            for client in clients:
+                client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+                client.connect((HOST4, 8081))
+                with server.accept()[0] as served:
+                    served.sendall(bytes(20000))
+                    eventually(lambda: not count_unacknowledged(served))
+            guest.process.stdin.close()
+            with Guest(host, nic, "tcp=8082:80") as restarted:
+                restarted.serve("0.0.0.0", 80, echo)
+                later = [lan.connect(HOST4, 8082) for _ in range(50)]
+                expect("an earlier run's stalled clients make way for new ones", {talk(client) for client in later}, {b"hello"})
+            for client in clients:
+                client.close()
+
+
 def peer_that_never_reads():
     with Guest(host, WIRE, mtu=1500) as guest, lan.listen(PUBLIC, 97) as server:
         server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
@@ -587,6 +622,32 @@ def limit_of_ports():
             held = [small.connect(PUBLIC, 85) for _ in range(8)]
             expect("a guest can share ports with the host's connections to other servers",
                    eventually(lambda: len(set(use_up(guest, PUBLIC, 82)) & set(range(45000, 45008))) > 0))
+
+
+def limit_of_conntrack():
+    def burst(guest):
+        """Starts 200 connections at the same time, and returns how many are refused."""
+        clients = [guest.bound(socket.SOCK_STREAM) for _ in range(200)]
+        for client in clients:
+            client.setblocking(False)
+        refused = {client for client in clients if client.connect_ex((PUBLIC, 80)) == errno.ECONNREFUSED}
+        for client in set(clients) - refused:
+            client.settimeout(WAIT_SECONDS)
+            if failure_of(client.recv, 1) == ConnectionRefusedError:
+                refused.add(client)
+        return len(refused)
+
+    busy, outside = make_host_and_lan()
+    outside.serve(PUBLIC, 80, lambda connection: None)
+    table = "/proc/sys/net/netfilter"  # a network namespace can't resize the real table
+    busy.shell(f"mount -t tmpfs none {table}; cd {table}; umask 022; echo 1000 >nf_conntrack_max; echo 750 >nf_conntrack_count")
+    with Guest(busy, WIRE) as guest:
+        expect("three quarters of the conntrack table are available", burst(guest), 0)
+        busy.shell(f"echo 751 >{table}/nf_conntrack_count")
+        expect("beyond that, a busy guest is throttled", eventually(lambda: burst(guest) > 0))
+        expect("which is logged", eventually(lambda: b"nf_conntrack_max" in read_log(guest)))
+        expect("but it can still connect", eventually(lambda: not failure_of(guest.connect, PUBLIC, 80)))
+    busy.shell(f"umount {table}")
 
 
 def query(name, kind=1, flags=0x0100):
@@ -679,7 +740,7 @@ def long_pause():
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
          odd_addresses, transfers, limit_of_connections, limit_in_every_state, limit_of_machine, socket_buffers, window_updates,
-         limit_of_ports, names, confinement)
+         limit_of_ports, limit_of_conntrack, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()

@@ -1,8 +1,8 @@
 #!/bin/sh
 # test: quick network
-# test[limit]: check network -- clients_that_stay chatty_connections
+# test[limit]: check network -- clients_that_stay chatty_connections forgotten_connections
 # test[budget]: soak network -- stalled_downloads
-# test[orphan]: soak network -- clients_that_never_read peer_that_never_reads
+# test[orphan]: soak network -- clients_that_never_read clients_of_an_earlier_run peer_that_never_reads
 # test[pause]: soak network -- long_pause
 # Real TCP, UDP and DNS through `--net user`, and what its processes may do. This computer's kernel is the guest.
 . tests/lib/test.sh
