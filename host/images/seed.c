@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
+#include "base/log.h"
 #include "base/text/base64.h"
 #include "base/text/hex.h"
 #include "devices/net/net_mac.h"
@@ -231,6 +232,8 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     const bool has_data = seed->user_data && !(seed->inherits_user_data &&
                                                memmem(seed->user_data, seed->user_data_length,
                                                       "vendor_data", strlen("vendor_data")));
+    if (seed->user_data && !has_data)
+        log_warning("'%s' doesn't inherit the user data, which mentions vendor_data", seed->name);
     if (metadata && network && vendor_data) {
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},

@@ -118,9 +118,8 @@ set_login_key() {
         [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] || continue
         find_authorized_keys "$user" "$home"
         [ -f "$keys" ] && [ ! -L "$keys" ] || continue
-        lines=$(sed "s|ssh-ed25519 [^ ]* ferry\$|$LOGIN_KEY|" "$keys")
-        printf '%s\n' "$lines" >"$keys"
-        [ "$user" != "$FERRY_LOGIN_USER" ] || grep -qF "$LOGIN_KEY" "$keys" || echo "$LOGIN_KEY" >>"$keys"
+        ! grep -q ' ferry$' "$keys" || sed -i "s|ssh-ed25519 [^ ]* ferry\$|$LOGIN_KEY|" "$keys"
+        [ "$user" != "$FERRY_LOGIN_USER" ] || grep -qF "$LOGIN_KEY" "$keys" || printf '\n%s\n' "$LOGIN_KEY" >>"$keys"
     done </etc/passwd
 }
 
@@ -184,7 +183,7 @@ set_identity() {
     rename_cloud_instance
     set_login_key
     renew_cards
-    # This comes last, so that the next boot retries an interrupted change.
+    # This comes last, so that a boot without cloud-init retries an interrupted change.
     [ ! -d $applied ] || echo "$UUID" >$applied/instance-id
     # The new identity must also survive a reset.
     sync -f /etc /var
@@ -201,7 +200,9 @@ seed_login_key() { sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/met
 # For boot hooks, to which cloud-init passes INSTANCE_ID. With manual_cache_clean, it ignores the seed and runs the original's hooks.
 record_seed() {
     UUID=$(values_of instance-id "$seed/meta-data")
-    [ "${INSTANCE_ID:-$UUID}" = "$UUID" ] && ! grep -qsx "$UUID" $applied/instance-id || return 0
+    [ "${INSTANCE_ID:-$UUID}" = "$UUID" ] || return 0
+    : >/run/ferry-seed-applied # so that this boot skips ferry-identity.service
+    ! grep -qsx "$UUID" $applied/instance-id || return 0
     mkdir -p $applied
     cat "$seed/network-config" >$applied/network-config
     echo "$UUID" >$applied/instance-id
@@ -214,12 +215,13 @@ replace_login() { # LOGIN_USER
     set_login_key
 }
 
-# Runs at every boot, and acts if cloud-init didn't apply the seed because it's disabled, failed or used its cache.
+# For boots in which cloud-init didn't apply the seed because it's disabled, failed or used its cache.
 apply_seed() { # LOGIN_USER
     FERRY_LOGIN_USER=$1 UUID=$(values_of instance-id "$seed/meta-data")
     read -r old <$applied/instance-id && [ "$old" != "$UUID" ] || return 0
     if ! grep -q 'prepare_login [^ ]* [0-9a-f]* inherited' "$seed/vendor-data"; then
-        ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" || touch /run/ferry-user-data-ignored # for boot_result.sh
+        [ -e "$cloud/instances/$UUID/sem/consume_data" ] || ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" ||
+            touch /run/ferry-user-data-ignored # for boot_result.sh
     elif [ -d "$cloud/instances/$UUID/sem" ]; then
         # cloud-init failed before the boot hooks, and its later stages would apply their defaults over the original's settings.
         cp "$cloud/instances/$old"/sem/* "$cloud/instances/$UUID/sem" || :

@@ -41,8 +41,9 @@ add_primary_group() { # USER
 # ---- accounts in the user data ----
 
 # cloud-init has already unpacked, rendered and merged the user data into this file.
-user_config=/var/lib/cloud/instance/cloud-config.txt
-accounts_done=/var/lib/cloud/instance/sem/config_users_groups
+instance=/var/lib/cloud/instance
+user_config=$instance/cloud-config.txt
+accounts_done=$instance/sem/config_users_groups
 
 # Runs the script on standard input with cloud-init's interpreter, which has a YAML parser.
 run_python() { # ARGUMENT...
@@ -128,7 +129,7 @@ set_machine_id() { # ID
     systemctl --no-block try-restart systemd-journald 2>/dev/null
 }
 
-has_user_data() { grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt; }
+has_user_data() { grep -qvx -e '#cloud-config' -e '{}' $instance/user-data.txt; }
 
 drop_settings() { # KEY...
     grep -Eqs "^($(echo "$*" | tr ' ' '|')):" $user_config || return 0
@@ -142,8 +143,6 @@ with open(path, "w") as file:
 END
 }
 
-instance=/var/lib/cloud/instance
-
 # Calls a function in identity.sh.
 call_identity() { # FUNCTION [ARGUMENT]
     mkdir -p /run/ferry-seed && mount -t iso9660 -o ro LABEL=CIDATA /run/ferry-seed || return
@@ -152,7 +151,7 @@ call_identity() { # FUNCTION [ARGUMENT]
 }
 
 # Prepares sshd for the key that cloud-init is about to install.
-select_host_key() {
+replace_inherited_host_key() {
     # Only a disk that has booted has the original's host keys. The second test covers `cloud-init clean` and new user data.
     [ -e $accounts_done ] || grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
     drop_settings ssh_genkeytypes
@@ -201,7 +200,7 @@ resume_user_data() {
         # A key that was revoked in the original must not return.
         [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
     done
-    select_host_key
+    replace_inherited_host_key
 }
 
 # Without user data, cloud-init would apply its defaults over the original's settings.
@@ -229,7 +228,7 @@ prepare_copy() { # USER MACHINE_ID [inherited]
     elif [ "${3:-}" = inherited ]; then
         resume_user_data
     elif [ ! -e $instance/sem/config_ssh ] && has_other_host_key; then
-        select_host_key
+        replace_inherited_host_key
     fi
     skip_finished_modules
     [ ! -e $instance/sem/config_ssh ] || return 0

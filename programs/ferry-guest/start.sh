@@ -43,6 +43,7 @@ install_identity_unit() { # LOGIN_USER
     file=${unit%/*}/ferry-identity.service seed=/run/ferry-seed
     text="[Unit]
 Description=Identity of a copied ferry machine
+ConditionPathExists=!/run/ferry-seed-applied
 After=network.target cloud-init-local.service cloud-init.service cloud-init-network.service
 Before=ferry-guest.service ssh.service sshd.service cloud-config.service cloud-final.service
 [Service]

@@ -35,7 +35,7 @@ ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen
 ferry exec first sh -c 'shred /var/lib/cloud/instance/user-data.txt*; echo preserve_hostname: true >/etc/cloud/cloud.cfg.d/own.cfg'
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
-says "not even per-instance scripts" 0 ran ferry exec second cat /etc/instances
+says "and skips per-instance scripts" 0 ran ferry exec second cat /etc/instances
 check "it only accepts its own login key" has_only_own_key second
 says "its host key has a type that sshd allows" 0 "ecdsa-*" pinned_key second
 check "it keeps the apt proxy" ferry exec second grep -r proxy.test /etc/apt/apt.conf.d
