@@ -561,9 +561,9 @@ static void rules_write_nat(FILE *out, const struct network *network, bool is_te
     const char *bridge = network->bridge;
     subnet_format(&network->subnet, subnet);
     rules_begin_hook(out, "nat", "nat", "postrouting", "srcnat");
-    if (network->nat && is_tenant) // leave the ephemeral ports to the host
+    if (network->nat && is_tenant) // leave the privileged and ephemeral ports to the host
         fprintf(out,
-                "ip saddr %s oifname != \"%s\" %smeta l4proto { tcp, udp } th sport >= 1024 "
+                "ip saddr %s oifname != \"%s\" %smeta l4proto { tcp, udp } "
                 "masquerade to :1024-32767\n",
                 subnet, bridge, rules_match_guests(network));
     if (network->nat)

@@ -147,12 +147,13 @@ floods() { # PROTOCOL
         "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1" "$1"
 }
 inside 1 nft 'add chain ip seen translated { type filter hook postrouting priority 200; }
-    add rule ip seen translated ip daddr 203.0.113.1 udp sport >= 32768 counter'
+    add rule ip seen translated ip daddr 203.0.113.1 udp sport != 1024-32767 counter
+    add rule ip seen translated ip daddr 203.0.113.1 udp sport 1024-32767 counter'
 floods tcp
 check "a tenant's new TCP connections are rate-limited" eval \
     'inside 1 nft list chain ip ferry_flows-acme new_flows | grep "limit rate.*counter packets [1-9]"'
 floods udp
-says "its flows don't use the host's ephemeral ports" 0 "*packets 0 *" inside 1 nft list chain ip seen translated
+says "its flows don't use the host's privileged or ephemeral ports" 0 "*packets 0 *packets [1-9]*" inside 1 nft list chain ip seen translated
 count_tracked() { inside 1 cat /proc/sys/net/netfilter/nf_conntrack_count; }
 tracked=$(count_tracked)
 check "a tenant's guest can't fill its host's conntrack table" test "$tracked" -gt 10000 -a "$tracked" -lt 69000

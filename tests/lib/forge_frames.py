@@ -257,7 +257,7 @@ def compare(cases):
 def flood():
     tap = tap_of(me.pid)
     target = socket.inet_aton("203.0.113.1")
-    for port, source_port in itertools.product(range(1, 71), range(40000, 41000)):
+    for port, source_port in itertools.product(range(1, 71), [700, *range(40001, 41000)]):
         syn = ip(6, struct.pack("!HHIIBBHI", source_port, port, 1, 0, 0x50, 2, 1000, 0), target=target)
         os.write(tap, bytes(12) + ether(0x800, syn if sys.argv[4] == "tcp" else udp(port, source_port=source_port, target=target)))
 

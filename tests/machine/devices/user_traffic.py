@@ -531,6 +531,7 @@ def clients_of_an_earlier_run():
                     served.sendall(bytes(20000))
                     eventually(lambda: not count_unacknowledged(served))
             guest.process.stdin.close()
+            guest.process.wait()
             with Guest(host, nic, "tcp=8082:80") as restarted:
                 restarted.serve("0.0.0.0", 80, echo)
                 later = [lan.connect(HOST4, 8082) for _ in range(50)]
