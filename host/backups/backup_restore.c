@@ -713,7 +713,7 @@ static int restoring_stage_qcow2(const struct disk_config *disk, const char *sta
                              staged, err);
     disk_files_delete_staged(staged);
     if (!r)
-        r = qcow2_contents_prepare(disk, staged, contents.size, err);
+        r = qcow2_contents_prepare(disk, staged, contents.size, false, err);
     if (!r)
         r = qcow2_contents_write(disk, staged, &contents, err);
     block_reader_close(&contents);

@@ -14,6 +14,7 @@
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
+#include "base/log.h"
 #include "devices/block/block_nbd.h"
 #include "host/disks/disk_files.h"
 #include "host/images/sparse.h"
@@ -160,7 +161,7 @@ int qcow2_contents_check(const struct disk_config *disk, struct error *err)
     return error_set_errno(err, ENOSPC, "copying '%s' in its directory", disk->path);
 }
 
-static int qcow2_contents_copy_file(const char *path, const char *copy)
+static int qcow2_contents_copy_file(const char *path, const char *copy, bool is_in_use)
 {
     auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
     auto_close int to =
@@ -169,13 +170,19 @@ static int qcow2_contents_copy_file(const char *path, const char *copy)
         return -errno;
     int r = sparse_copy(from,
                         &(struct sparse_writer){.fd = to, .limit = UINT64_MAX, .will_sync = true});
-    if (!r && fsync(to) != 0)
+    if (!r && is_in_use) // the current bitmaps exist only in the server's memory
+        r = qcow2_header_drop_bitmaps(to);
+    if (r > 0)
+        log_warning("the restored '%s' won't have its dirty bitmaps, because the machine is "
+                    "running. Tools that use them will need a full backup",
+                    path);
+    if (r >= 0 && fsync(to) != 0)
         r = -errno;
-    return r ? r : sync_directory_of(copy);
+    return r < 0 ? r : sync_directory_of(copy);
 }
 
 int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uint64_t size,
-                           struct error *err)
+                           bool is_in_use, struct error *err)
 {
     auto_chain struct qcow2_chain chain = {0};
     struct disk_config file = *disk; // shares its strings
@@ -186,7 +193,7 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     if (r)
         return r;
     const struct file_stamp before = file_stamp_read(disk->path);
-    r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path);
+    r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path, is_in_use);
     if (r)
         return error_set_errno(err, -r, "copying '%s' to '%s'", disk->path, path);
     const struct file_stamp after = file_stamp_read(disk->path);

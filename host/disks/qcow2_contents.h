@@ -20,9 +20,9 @@ int qcow2_contents_open_file(struct block_reader *reader, const struct disk_conf
 int qcow2_contents_check(const struct disk_config *disk, struct error *err);
 // Prepares a file for new contents of `size` bytes. That is the disk's own file if `path` is its
 // path. Otherwise it is a new copy in the same directory, which the caller deletes after a failure.
-// Fails with -EBUSY if the disk is modified during the copy.
+// If a running machine uses the disk, pass `is_in_use`. A write during the copy causes -EBUSY.
 int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uint64_t size,
-                           struct error *err);
+                           bool is_in_use, struct error *err);
 // Durably writes the blocks of `contents` that differ to the prepared file.
 int qcow2_contents_write(const struct disk_config *disk, const char *path,
                          struct block_reader *contents, struct error *err);

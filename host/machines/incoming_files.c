@@ -771,7 +771,8 @@ static int incoming_files_create_qcow2(const struct incoming_files *incoming,
                                        const char *path, struct error *err)
 {
     const struct disk_config *disk = &migration_target_config(target)->disks[index];
-    int r = qcow2_contents_prepare(disk, path, migration_target_disk(target, index)->size, err);
+    int r =
+        qcow2_contents_prepare(disk, path, migration_target_disk(target, index)->size, false, err);
     if (!r)
         r = incoming_files_keep_access(disk, path, err);
     const int fd =

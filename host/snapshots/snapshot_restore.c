@@ -21,10 +21,10 @@
 #include "host/disks/disk_files.h"
 #include "host/disks/managed_disks.h"
 #include "host/disks/qcow2_contents.h"
-#include "host/machines/machine_client.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_qcow2.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "vmm/disks/disk_epoch.h"
@@ -485,43 +485,6 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     return r ? r : machine_config_set_text(&disk->base, base, err);
 }
 
-static int restore_call_machine(const struct snapshot_home *home, const char *method,
-                                json_t **result)
-{
-    struct runtime_dir dir;
-    struct error ignored = {0};
-    int r = runtime_dir_open(&dir, home->runtime_dir, &ignored);
-    if (r)
-        return r;
-    r = machine_client_call(&dir, home->machine, method, result, &ignored);
-    runtime_dir_close(&dir);
-    return r;
-}
-
-static int restore_resume(const void *home)
-{
-    return restore_call_machine(home, "resume", NULL);
-}
-
-// Pauses the guest so that the copy's tables are consistent. If the pause fails, or another command
-// resumes the guest, qcow2_contents_prepare() detects any writes.
-static int restore_copy_qcow2(const struct snapshot_home *home, const struct disk_config *disk,
-                              const char *copy, uint64_t size, struct error *err)
-{
-    json_auto_t *summary = NULL;
-    if (!home->is_running || restore_call_machine(home, "query", &summary) != 0 ||
-        strcmp(json_field_text(summary, "state"), "running") != 0)
-        return qcow2_contents_prepare(disk, copy, size, err);
-    int janitor = janitor_start(restore_resume, home);
-    restore_call_machine(home, "pause", NULL);
-    int r = qcow2_contents_prepare(disk, copy, size, err);
-    if (restore_resume(home) != 0)
-        r = error_set(err, EBUSY, "cannot resume '%s' after copying its disk. Run: ferry resume %s",
-                      home->machine, home->machine);
-    janitor_dismiss(&janitor);
-    return r;
-}
-
 static int restore_stage_qcow2(struct snapshot_restore *restore,
                                const struct snapshot_source *source, const struct disk_config *then,
                                const struct disk_config *disk, struct error *err)
@@ -541,7 +504,7 @@ static int restore_stage_qcow2(struct snapshot_restore *restore,
     if (!r)
         r = snapshot_source_open_disk(source, then, true, &contents, err);
     if (!r)
-        r = restore_copy_qcow2(&restore->home, disk, copy, contents.size, err);
+        r = snapshot_qcow2_prepare(&restore->home, disk, copy, contents.size, err);
     if (!r)
         r = qcow2_contents_write(disk, copy, &contents, err);
     block_reader_close(&contents);

@@ -1,5 +1,6 @@
 #include "vmm/qcow2/qcow2_header.h"
 
+#include <errno.h>
 #include <string.h>
 
 #include "base/bytes.h"
@@ -17,6 +18,7 @@ enum {
     AT_L1_COUNT = 36,
     AT_L1 = 40,
     AT_FEATURES = 72,
+    AT_BITMAPS_FLAG = 95, // the lowest bit of the autoclear features
     AT_HEADER_LENGTH = 100,
     FIELDS_END = 104,
 };
@@ -109,4 +111,14 @@ bool qcow2_header_is_empty(int fd)
             return false;
     }
     return true;
+}
+
+int qcow2_header_drop_bitmaps(int fd)
+{
+    uint8_t bytes[FIELDS_END];
+    const int r = file_range_read_all(fd, bytes, sizeof(bytes), 0);
+    if (r || qcow2_number(bytes + AT_VERSION, 4) != 3 || !(bytes[AT_BITMAPS_FLAG] & 1))
+        return r;
+    bytes[AT_BITMAPS_FLAG] ^= 1;
+    return pwrite(fd, bytes + AT_BITMAPS_FLAG, 1, AT_BITMAPS_FLAG) == 1 ? 1 : -errno;
 }

@@ -24,3 +24,7 @@ int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err);
 // Whether the open qcow2 file maps no clusters, so that all data comes from its backing file.
 // Returns false if its tables are unreadable or implausibly large.
 bool qcow2_header_is_empty(int fd);
+// Makes QEMU discard the file's persistent dirty bitmaps, as the format specifies for programs that
+// don't maintain them. A repair then frees their clusters. Returns 1 if there were any, 0 or
+// -errno.
+int qcow2_header_drop_bitmaps(int fd);

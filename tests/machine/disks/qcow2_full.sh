@@ -35,6 +35,7 @@ require "a machine with a backing file starts" at a run web idle --disk "$small/
 require "a snapshot" at a ferry snapshot web one
 at a ferry kill web >/dev/null && await is_at a web ended
 qemu-io -c 'write -z 0 4M' "$small/disk.qcow2" >/dev/null && qemu-img commit -q "$small/disk.qcow2"
+qemu-img bitmap --add "$small/disk.qcow2" checkpoint
 require "the machine starts after a commit" at a ferry start web
 says "a restore runs out of space" 1 "*No space left*" at a ferry restore web one --yes
 check "but the machine is still running" is_at a web running
@@ -43,10 +44,11 @@ at a ferry pause web >/dev/null
 says "the same happens to a paused machine" 1 "*No space left*" at a ferry restore web one --yes
 check "which remains paused" is_at a web paused
 resize 8M
-check "the restore succeeds with enough space" at a ferry restore web one --yes
+says "the restore succeeds with enough space" 0 "*dirty bitmaps*" at a ferry restore web one --yes
 check "and the disk has the snapshot's data" qemu-img compare -U -F raw "$small/disk.qcow2" "$work/original"
 
 at a ferry kill web >/dev/null && await is_at a web ended
+check "no inconsistent bitmap is left" eval '! qemu-img info -U "$small/disk.qcow2" | grep in-use'
 qemu-img commit -q "$small/disk.qcow2" && at a ferry start web >/dev/null
 move() { # FROM TO [RECEIVER OPTION]...
     local from="$1" to="$2"
