@@ -233,7 +233,9 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
                                                memmem(seed->user_data, seed->user_data_length,
                                                       "vendor_data", strlen("vendor_data")));
     if (seed->user_data && !has_data)
-        log_warning("'%s' doesn't inherit the user data, which mentions vendor_data", seed->name);
+        log_warning("'%s' won't inherit the user data because it mentions vendor_data, which could "
+                    "cause cloud-init to run it again",
+                    seed->name);
     if (metadata && network && vendor_data) {
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},

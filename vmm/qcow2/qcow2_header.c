@@ -1,6 +1,5 @@
 #include "vmm/qcow2/qcow2_header.h"
 
-#include <errno.h>
 #include <string.h>
 
 #include "base/bytes.h"
@@ -120,5 +119,5 @@ int qcow2_header_drop_bitmaps(int fd)
     if (r || qcow2_number(bytes + AT_VERSION, 4) != 3 || !(bytes[AT_BITMAPS_FLAG] & 1))
         return r;
     bytes[AT_BITMAPS_FLAG] ^= 1;
-    return pwrite(fd, bytes + AT_BITMAPS_FLAG, 1, AT_BITMAPS_FLAG) == 1 ? 1 : -errno;
+    return file_range_write(fd, bytes + AT_BITMAPS_FLAG, 1, AT_BITMAPS_FLAG) ?: 1;
 }

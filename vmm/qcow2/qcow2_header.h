@@ -25,6 +25,6 @@ int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err);
 // Returns false if its tables are unreadable or implausibly large.
 bool qcow2_header_is_empty(int fd);
 // Makes QEMU discard the file's persistent dirty bitmaps, as the format specifies for programs that
-// don't maintain them. A repair then frees their clusters. Returns 1 if there were any, 0 or
-// -errno.
+// don't maintain them. A repair then frees their clusters.
+// Returns 1 if the file had bitmaps, 0 if it had none, or -errno.
 int qcow2_header_drop_bitmaps(int fd);

@@ -55,7 +55,7 @@ enum {
     HINTS = 1 << 13,
     PROBE_INTERVAL_MS = 5000,
     CROWDED_TIMEOUT_MS = 10000, // for an orphan, while new clients are waiting for its slot
-    DELIVERY_POLL_MS = 50,      // at least; no event reports that a peer has all the data
+    DELIVERY_POLL_MS = 50,      // no event reports that a peer has acknowledged everything
     OUTGOING_SHARE = 16,        // one in so many places stays free of clients
 };
 
@@ -779,6 +779,7 @@ static void user_engine_deliver_all(struct user_engine *e, int idle)
                 user_engine_deliver(e, fd);
             }
         user_usage_exchange(USER_CONNECTIONS, (int)e->count);
+        // Each pass checks every socket, so poll less often when there are many.
         epoll_wait(idle, &(struct epoll_event){0}, 1,
                    e->count ? DELIVERY_POLL_MS + (int)e->count / 4 : 0);
     }

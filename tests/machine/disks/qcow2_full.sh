@@ -49,6 +49,7 @@ check "and the disk has the snapshot's data" qemu-img compare -U -F raw "$small/
 
 at a ferry kill web >/dev/null && await is_at a web ended
 check "no inconsistent bitmap is left" eval '! qemu-img info -U "$small/disk.qcow2" | grep in-use'
+check "and no clusters are leaked" await qemu-img check -q "$small/disk.qcow2"
 qemu-img commit -q "$small/disk.qcow2" && at a ferry start web >/dev/null
 move() { # FROM TO [RECEIVER OPTION]...
     local from="$1" to="$2"
