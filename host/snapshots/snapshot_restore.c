@@ -508,7 +508,11 @@ static int restore_stage_qcow2(struct snapshot_restore *restore,
     if (!r)
         r = qcow2_contents_write(disk, copy, &contents, err);
     block_reader_close(&contents);
-    return r ? r : restore_copy_access(&restore->home, disk->path, copy, err);
+    if (!r)
+        return restore_copy_access(&restore->home, disk->path, copy, err);
+    const struct error why = *err;
+    return error_set(err, -r, "cannot restore '%s': %s. Nothing was changed", restore->home.machine,
+                     why.message);
 }
 
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,

@@ -44,10 +44,11 @@ exec 3>"$work/to_guest"
 echoes() { echo "$1" >&3 && await grep -q "$1" "$work/echoes"; }
 require "a client is connected" echoes first
 
-# The guest, dnsmasq and the machine's log go on writing.
+# The running machine keeps writing its logs, DHCP leases and network usage.
 describe_host() {
     pid_of web
-    find "$work/files" "$FERRY_DATA_DIR" "$FERRY_RUNTIME_DIR" ! -type d ! -name '*log' ! -name leases -printf '%p %i %s %T@ %u\n' | sort
+    find "$work/files" "$FERRY_DATA_DIR" "$FERRY_RUNTIME_DIR" ! -type d ! -name '*log' ! -name leases ! -name net-usage \
+        -printf '%p %i %s %T@ %u\n' | sort
     find "$FERRY_DATA_DIR" "$FERRY_RUNTIME_DIR" | sort
     nft --stateless --handle list ruleset
     ip -brief link
