@@ -11,7 +11,6 @@
 #include "base/cleanup.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
-#include "base/log.h"
 #include "base/text/base64.h"
 #include "base/text/hex.h"
 #include "devices/net/net_mac.h"
@@ -21,7 +20,8 @@
 FILE_SYMBOL("seed_login_script", "programs/ferry-guest/prepare_login.sh");
 FILE_SYMBOL("seed_shares_script", "programs/ferry-guest/mount_shares.sh");
 FILE_SYMBOL("seed_identity_script", "programs/ferry-guest/identity.sh");
-extern const char seed_login_script[], seed_shares_script[], seed_identity_script[];
+FILE_SYMBOL("seed_handler", "programs/ferry-guest/inherit_user_data.py");
+extern const char seed_login_script[], seed_shares_script[], seed_identity_script[], seed_handler[];
 
 enum { USER_LIMIT = 32 };
 
@@ -203,6 +203,16 @@ static char *format_json(const char *first_line, json_t *value)
     return text;
 }
 
+// Wraps inherited user data in inherit_user_data.py. Returns NULL if memory is exhausted.
+static char *make_part_handler(const struct seed *seed)
+{
+    json_t *values = json_pack("{s:s, s:o}", "script", seed_login_script, "original",
+                               base64_to_json(seed->user_data, seed->user_data_length));
+    auto_free char *head = format_json("#part-handler\nSEED = ", values);
+    char *text;
+    return head && asprintf(&text, "%s%s", head, seed_handler) >= 0 ? text : NULL;
+}
+
 static int seed_write_image(const char *path, const uint8_t *image, size_t length,
                             struct error *err)
 {
@@ -228,20 +238,16 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
     auto_free uint8_t *image = NULL;
     size_t length, program_length;
     const void *program = seed_program(&program_length);
-    // User data that disables the vendor data's boot hook would run again in a copy.
-    const bool has_data = seed->user_data && !(seed->inherits_user_data &&
-                                               memmem(seed->user_data, seed->user_data_length,
-                                                      "vendor_data", strlen("vendor_data")));
-    if (seed->user_data && !has_data)
-        log_warning("'%s' won't inherit the user data because it mentions vendor_data, which could "
-                    "cause cloud-init to run it again",
-                    seed->name);
-    if (metadata && network && vendor_data) {
+    const char *data = seed->user_data ?: SEED_NO_USER_DATA;
+    const size_t data_length = seed->user_data ? seed->user_data_length : strlen(data);
+    const bool wraps = seed->user_data && seed->inherits_user_data;
+    auto_free char *handler = wraps ? make_part_handler(seed) : NULL;
+    if (metadata && network && vendor_data && (handler || !wraps)) {
         const struct iso9660_file files[] = {
             {"meta-data", metadata, strlen(metadata)},
             {"network-config", network, strlen(network)},
-            {"user-data", has_data ? seed->user_data : SEED_NO_USER_DATA,
-             has_data ? seed->user_data_length : strlen(SEED_NO_USER_DATA)},
+            {SEED_ORIGINAL_DATA, data, data_length},
+            {"user-data", handler ?: data, handler ? strlen(handler) : data_length},
             {"vendor-data", vendor_data, strlen(vendor_data)},
             {"vendor-identity", seed_identity_script, strlen(seed_identity_script)},
             {"vendor-program", program, program_length},

@@ -14,6 +14,8 @@
 #include "base/ids.h"
 
 #define SEED_NO_USER_DATA "#cloud-config\n{}\n"
+// The file with the unmodified user data. In a copy's seed, "user-data" is a wrapper around it.
+#define SEED_ORIGINAL_DATA "original-data"
 enum {
     SEED_USER_DATA_LIMIT = 1 << 20, // bytes
     SEED_CREDENTIALS = 3,

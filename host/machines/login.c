@@ -330,7 +330,9 @@ static bool login_data_chooses_host_keys(const char *user_data)
 static int login_inherit_user_data(const char *seed, char **text, size_t *length, struct error *err)
 {
     auto_close int fd = path_open(seed, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
-    const int r = fd < 0 ? fd : iso9660_read(fd, "user-data", SEED_USER_DATA_LIMIT, text, length);
+    int r = fd < 0 ? fd : iso9660_read(fd, SEED_ORIGINAL_DATA, SEED_USER_DATA_LIMIT, text, length);
+    if (!r && !*text) // a seed from 0.4.0
+        r = iso9660_read(fd, "user-data", SEED_USER_DATA_LIMIT, text, length);
     return r ? error_set_errno(err, -r, "cannot read the original's user data in '%s'", seed) : 0;
 }
 

@@ -223,7 +223,7 @@ apply_seed() { # LOGIN_USER
         [ -e "$cloud/instances/$UUID/sem/consume_data" ] || ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" ||
             touch /run/ferry-user-data-ignored # for boot_result.sh
     elif [ -d "$cloud/instances/$UUID/sem" ]; then
-        # cloud-init failed before the boot hooks, and its later stages would apply their defaults over the original's settings.
+        # If cloud-init failed before the boot hooks, its later stages would apply their defaults over the original's settings.
         cp "$cloud/instances/$old"/sem/* "$cloud/instances/$UUID/sem" || :
     fi
     NAME=$(values_of local-hostname "$seed/meta-data") MACHINE_ID=$(echo "$UUID" | tr -d -)

@@ -1,5 +1,6 @@
 #!/bin/sh
 # cloud-init runs this early in each boot, before it creates users. The seed adds the call of prepare_login().
+# In a copy, inherit_user_data.py first calls resume_user_data() and drop_inherited_identity().
 
 # Whoever has the console also has the disk, so the console needs no password.
 log_in_at_console() { # USER
@@ -129,7 +130,8 @@ set_machine_id() { # ID
     systemctl --no-block try-restart systemd-journald 2>/dev/null
 }
 
-has_user_data() { grep -qvx -e '#cloud-config' -e '{}' $instance/user-data.txt; }
+# With `allow_userdata: false`, inherit_user_data.py doesn't run, so the file still contains that wrapper.
+has_user_data() { grep -qvx -e '#cloud-config' -e '{}' $instance/user-data.txt && ! grep -q text/x-ferry $instance/user-data.txt; }
 
 drop_settings() { # KEY...
     grep -Eqs "^($(echo "$*" | tr ' ' '|')):" $user_config || return 0
@@ -179,28 +181,39 @@ copy_markers() { # MARKER...
 record_user_data() { (umask 077 && sha256sum <$instance/user-data.txt >$instance/ferry-digest); }
 
 # Repeating user data can destroy files, so an instance without a valid digest (from 0.4.0, for example) also counts. The exception
-# is an instance that ferry didn't boot, such as the one in which the image was built.
+# is an instance that ferry didn't boot, such as the one in which the image was built. cloud-init stores vendor-data.txt even if
+# vendor data is disabled.
 had_this_user_data() { # INSTANCE_DIRECTORY
     if digest=$(grep -Esx '[0-9a-f]{64}  -' "$1/ferry-digest"); then
         [ "$digest" = "$(sha256sum <$instance/user-data.txt)" ]
     else
-        grep -qs '^prepare_login ' "$1"/boothooks/*
+        grep -qs '^prepare_login ' "$1"/boothooks/* || grep -qsF '\nprepare_login ' "$1/vendor-data.txt"
     fi
+}
+
+# Prints nothing after the copy's first boot.
+instances_to_resume() {
+    [ ! -e $instance/sem/config_ssh ] || return 0
+    for earlier in /var/lib/cloud/instances/*; do
+        [ "$earlier" = "$(readlink $instance)" ] || ! had_this_user_data "$earlier" || echo "$earlier"
+    done
 }
 
 # cloud-init treats a copy as a new instance, and would repeat the original's user data. So the copy takes over the markers of the
 # modules that already ran with this user data. A disk that has never booted, or was cleaned, has none and is configured in full.
 resume_user_data() {
-    # The copy has its own name and host key.
-    drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys
-    [ ! -e $instance/sem/config_ssh ] || return 0
-    for earlier in /var/lib/cloud/instances/*; do
-        [ "$earlier" != "$(readlink $instance)" ] && had_this_user_data "$earlier" || continue
+    record_user_data
+    for earlier in $(instances_to_resume); do
         copy_markers "$earlier"/sem/*
-        # A key that was revoked in the original must not return.
+    done
+}
+
+# The copy has its own name and host key, and a key that was revoked in the original must not return.
+drop_inherited_identity() {
+    drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys
+    for earlier in $(instances_to_resume); do
         [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
     done
-    replace_inherited_host_key
 }
 
 # Without user data, cloud-init would apply its defaults over the original's settings.
@@ -226,7 +239,7 @@ prepare_copy() { # USER MACHINE_ID [inherited]
     if ! has_user_data; then
         adopt_original "$1"
     elif [ "${3:-}" = inherited ]; then
-        resume_user_data
+        [ -e $instance/sem/config_ssh ] || replace_inherited_host_key
     elif [ ! -e $instance/sem/config_ssh ] && has_other_host_key; then
         replace_inherited_host_key
     fi

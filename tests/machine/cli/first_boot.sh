@@ -11,6 +11,7 @@ ferry image import -q "$work/blank" --name blank >/dev/null
 mkdir "$work/shared"
 
 # boot BEFORE AFTER [OPTION]...: runs these two scripts in the guest, around cloud-init. The options are those of `ferry run`.
+# If $as_clone is set, a clone of the machine boots instead.
 boot() {
     boot_dir=$(mktemp -d "$work/boot.XXXXXX")
     printf '%s\n' "$1" >"$boot_dir/before"
@@ -19,6 +20,9 @@ boot() {
     ferry run blank --name web --kernel "$GUEST" --append test=idle --memory 32M --disk-size 1M --net none --agent off \
         --detach --no-wait "$@" >/dev/null || return
     ferry kill web >/dev/null
+    if [ -n "${as_clone:-}" ]; then
+        { ferry clone web --name copy --no-start && ferry rm --yes web && ferry rename copy web; } >/dev/null 2>&1 || return
+    fi
     cp -a "$FERRY_RUNTIME_DIR/.machines/web" "$boot_dir/machine"
     ferry rm --yes web >/dev/null 2>&1
     mkdir "$boot_dir/seed"
@@ -39,4 +43,12 @@ says "the user of the user data" 0 deploy boot : "$works" --user-data "$work/dep
 says "a shared folder below the home directory" 0 "anna?-t virtiofs * /home/anna/src/ferry?anna?anna" boot : \
     "$works"' && timeout 60 sh -c "until [ -s mounts ]; do sleep 0.1; done" && cat mounts && stat -c %U /home/anna/.profile /home/anna/src' \
     --user anna --share "$work/shared:/home/anna/src/ferry"
+
+as_clone=yes
+printf '#cloud-config\nwrite_files: [{path: /etc/runs, content: "ü€"}]\n' | gzip >"$work/packed"
+says "a clone of an unbooted machine applies the user data" 0 "anna?ü€" boot : "$works && cat /etc/runs" --user anna --user-data "$work/packed"
+ran_without_vendor_data='old=/var/lib/cloud/instances/old; mkdir -p $old/sem; touch $old/sem/config_write_files
+    cp /var/lib/cloud/seed/nocloud/vendor-data $old/vendor-data.txt; echo "vendor_data: {enabled: false}" >/etc/cloud/cloud.cfg.d/own.cfg'
+check "but a clone doesn't repeat it, even without vendor data" boot "$ran_without_vendor_data" \
+    'grep write_files /var/lib/cloud/instance/cloud-config.txt && test ! -e /etc/runs' --user-data "$work/packed"
 finish

@@ -86,8 +86,38 @@ ferry create $debian_image --user anna --name plain >/dev/null
 require "a disk that needs an ECDSA key boots without user data" boot_with_files_of first plain
 check "and ferry accepts that key" ferry ssh plain true
 
-echo 'vendor_data: {enabled: false}' >>user-data
-require "user data disables ferry's boot hook" ferry create $debian_image --user-data user-data --name hookless
-require "that machine is cloned" ferry clone hookless --name safe --no-start
-says "without the user data" 0 "#cloud-config?{}" bsdtar -xOf "$FERRY_RUNTIME_DIR/.machines/safe/seed.iso" user-data
+ferry kill imported ignored plain bare >/dev/null
+gzip >packed <<'END'
+Content-Type: multipart/mixed; boundary=part
+MIME-Version: 1.0
+
+--part
+
+#cloud-boothook
+#!/bin/sh
+cloud-init-per instance own sh -c 'echo hook >>/etc/runs'
+--part
+
+## template: jinja
+#cloud-config
+hostname: original
+bootcmd: ["echo {{ v1.local_hostname }} >>/etc/boots"]
+write_files: [{path: /etc/runs, append: true, content: "file\n"}]
+--part
+
+#!/bin/sh
+echo script >>/etc/runs
+--part--
+END
+history='echo $(uname -n): $(cat /etc/runs /etc/boots)'
+require "a machine boots with compressed multipart user data" ferry run $debian_image --user anna --user-data packed --name packed -d
+require "its clone boots" boot_clone packed hooked
+says "and doesn't repeat a boot hook's per-instance command" 0 "*hooked: hook file script packed hooked" ferry ssh hooked "$history"
+
+# Leave the disk as if ferry's boot hooks had never run.
+ferry exec hooked sh -c 'echo "vendor_data: {enabled: false}" >/etc/cloud/cloud.cfg.d/own.cfg
+    rm /var/lib/cloud/instances/*/ferry-digest /var/lib/cloud/instances/*/boothooks/*'
+require "a clone boots with vendor data disabled" boot_clone hooked hookless
+says "and only repeats bootcmd" 0 "*hookless: hook file script packed hooked hookless" ferry ssh hookless "$history"
+check "a copy of a copy has the unmodified user data" cmp packed guests/hookless/var/lib/cloud/instances/"$(ferry inspect hookless | jq -r .uuid)"/user-data.txt
 finish

@@ -1,0 +1,44 @@
+"""The user data in a copy's seed: a cloud-init part handler that contains the original's user data.
+
+cloud-init only sees the original through this handler, so no setting can apply it without skipping the steps that already ran.
+The seed adds the #part-handler line and defines SEED, which holds the original and the text of prepare_login.sh.
+"""
+
+import base64
+import logging
+import subprocess
+
+SEED = globals()["SEED"]
+handler_version = 2
+frequency = "always"
+
+
+def list_types():
+    return ["text/x-ferry"]  # no part has this type, but a handler without types isn't called for __end__
+
+
+def call_shell(function):
+    subprocess.call(["sh", "-c", SEED["script"] + function])
+
+
+def append_parts(datasource, original):
+    """Extends the message that cloud-init is iterating over. Its own parser handles gzip, MIME and #include."""
+    message = datasource.get_userdata()
+    if len(message.get_payload()) > 1:  # cached from an earlier boot
+        return
+    try:
+        message.attach(datasource.ud_proc.process(original))
+    except Exception as error:  # cloud-init's own warning would omit the reason
+        logging.getLogger(__name__).error("cannot apply the inherited user data: %s", error)
+
+
+def handle_part(cloud, content_type, _filename, _payload, _frequency):
+    if content_type == "__begin__":
+        original = base64.b64decode(SEED["original"])
+        # The digest, `cloud-init query` and the user's scripts all read this file.
+        with open(cloud.get_ipath("userdata_raw"), "wb") as file:
+            file.write(original)
+        call_shell("resume_user_data")
+        append_parts(cloud.datasource, original)
+    elif content_type == "__end__":  # the built-in handler has already written cloud-config.txt
+        call_shell("drop_inherited_identity")
