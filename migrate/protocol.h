@@ -18,7 +18,7 @@
 //                               <-      PONG
 //   SNAPSHOTS...                <->                             if READY has offered that
 //   HELLO (data) each           ->                              no answer
-//   HELLO (network) each        ->                              for each card of a `user` network;
+//   HELLO (network) each        ->                              for each NIC of a `user` network;
 //                               <-      NETWORK_KEY             then the relays get the connection
 //   HELLO (commands)            ->                              with a port for ferry-guest;
 //                               <-      NETWORK_KEY             then the hubs get the connection
@@ -130,7 +130,7 @@ enum migrate_frame {
     MIGRATE_PONG = 32,
     MIGRATE_RESULT = 33,     // result.h
     MIGRATE_FETCH = 34,      // u8 which; the response is IMAGE frames, the last of which is empty
-    MIGRATE_NET_FRAMES = 40, // u32 card; each: u32 length, virtio header, Ethernet frame
+    MIGRATE_NET_FRAMES = 40, // u32 NIC; each: u32 length, virtio header, Ethernet frame
 };
 
 enum migrate_disk_state {
@@ -152,7 +152,7 @@ struct migrate_hello {
     uint16_t major, minor;
     uint8_t role; // enum migrate_role
     uint8_t id[MIGRATE_ID_SIZE];
-    uint16_t index;                 // of a data connection; or a card's number
+    uint16_t index;                 // of a data connection; or a NIC's number
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
 };
 

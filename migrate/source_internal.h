@@ -61,10 +61,10 @@ struct migration_source {
     uint8_t target_features; // enum migrate_feature, from READY
     uint64_t round_trip_ns;  // the shortest one so far
     struct channel data[MIGRATE_STREAMS_LIMIT];
-    struct channel network;                                   // until a relay has it
-    unsigned user_cards[MACHINE_NETS_LIMIT], user_card_count; // numbers of those with `user`
-    unsigned tap_cards[MACHINE_NETS_LIMIT], tap_card_count;   // and of those with a tap
-    atomic_uint broken_cards; // one bit for each of these whose connections break
+    struct channel network;                                 // until a relay has it
+    unsigned user_nics[MACHINE_NETS_LIMIT], user_nic_count; // numbers of those with `user`
+    unsigned tap_nics[MACHINE_NETS_LIMIT], tap_nic_count;   // and of those with a tap
+    atomic_uint broken_nics; // one bit for each of these whose connections break
     struct send_rate snapshot_rate;
     atomic_bool has_sent_snapshots;
     struct ram_sender *sender;
@@ -156,7 +156,7 @@ unsigned source_count_frozen_checks(const struct migration_source *s);
 // source_changes.c: brings the target's maps of changes up to date.
 int source_send_changes(struct migration_source *s, struct error *err);
 
-// source_networks.c: finds the cards of `user` networks. Main thread.
+// source_networks.c: finds the NICs of `user` networks. Main thread.
 void source_networks_list(struct migration_source *s);
 // Sends the frames that wait at the taps to the target, where the guest runs now. With `lingers`,
 // goes on until the network has learned that.

@@ -59,26 +59,26 @@ void source_close_link(struct migration_source *s)
     pthread_mutex_unlock(&s->lock);
 }
 
-// Opens a connection, and passes it to the card's relay, which begins a TLS session of its own.
-static int source_networks_connect(struct migration_source *s, unsigned card)
+// Opens a connection, and passes it to the NIC's relay, which begins a TLS session of its own.
+static int source_networks_connect(struct migration_source *s, unsigned nic)
 {
     const struct machine_config *config = machine_config(s->machine);
     struct user_request request = {
-        .kind = USER_REQUEST_TO_TARGET, .card = card, .uuid = config->uuid};
+        .kind = USER_REQUEST_TO_TARGET, .nic = nic, .uuid = config->uuid};
     if (s->arbiter.present)
         snprintf(request.name, sizeof(request.name), "%s", machine_lease_machine_name(s->machine));
     snprintf(request.text, sizeof(request.text), "%s", s->params.target.text);
-    int rc = source_open_link(s, MIGRATE_ROLE_NETWORK, card, request.key);
+    int rc = source_open_link(s, MIGRATE_ROLE_NETWORK, nic, request.key);
     if (rc == 0)
         rc = source_networks_request(s, &request, s->network.fd);
     source_close_link(s);
     return rc;
 }
 
-// Waits until the target's relay knows the card's connections.
-static int source_networks_await(struct migration_source *s, unsigned card, uint64_t deadline_ns)
+// Waits until the target's relay knows the NIC's connections.
+static int source_networks_await(struct migration_source *s, unsigned nic, uint64_t deadline_ns)
 {
-    const struct user_request request = {.kind = USER_REQUEST_AWAIT, .card = card};
+    const struct user_request request = {.kind = USER_REQUEST_AWAIT, .nic = nic};
     int ends[2];
     char byte;
     if (pipe2(ends, O_CLOEXEC) != 0)
@@ -96,26 +96,25 @@ void source_networks_list(struct migration_source *s)
     const struct machine_config *config = machine_config(s->machine);
     for (unsigned i = 0; i < config->net_count; i++) {
         if (config->nets[i].kind == NET_USER)
-            s->user_cards[s->user_card_count++] = config->nets[i].number;
+            s->user_nics[s->user_nic_count++] = config->nets[i].number;
         else if (net_has_tap(&config->nets[i]))
-            s->tap_cards[s->tap_card_count++] = config->nets[i].number;
+            s->tap_nics[s->tap_nic_count++] = config->nets[i].number;
     }
 }
 
 static void source_networks_give_up(struct migration_source *s, unsigned index, const char *reason)
 {
-    log_warning("migration: connections through net%u will break: %s", s->user_cards[index],
-                reason);
-    atomic_fetch_or(&s->broken_cards, 1u << index);
+    log_warning("migration: connections through net%u will break: %s", s->user_nics[index], reason);
+    atomic_fetch_or(&s->broken_nics, 1u << index);
 }
 
 void source_networks_link(struct migration_source *s)
 {
-    // All cards share the limit, because the target doesn't wait much longer for the source.
+    // All NICs share the limit, because the target doesn't wait much longer for the source.
     const uint64_t deadline = clock_monotonic_ns() + LINK_LIMIT;
-    for (unsigned i = 0; i < s->user_card_count; i++) {
-        if (clock_monotonic_ns() > deadline || source_networks_connect(s, s->user_cards[i]) != 0 ||
-            source_networks_await(s, s->user_cards[i], deadline) != 0)
+    for (unsigned i = 0; i < s->user_nic_count; i++) {
+        if (clock_monotonic_ns() > deadline || source_networks_connect(s, s->user_nics[i]) != 0 ||
+            source_networks_await(s, s->user_nics[i], deadline) != 0)
             source_networks_give_up(
                 s, i, "the card's network doesn't run on both hosts, or its relay doesn't answer");
     }
@@ -123,10 +122,10 @@ void source_networks_link(struct migration_source *s)
 
 void source_networks_settle(struct migration_source *s)
 {
-    for (unsigned i = 0; i < s->user_card_count; i++) {
-        const bool departs = s->result == 0 && !(atomic_load(&s->broken_cards) & 1u << i);
+    for (unsigned i = 0; i < s->user_nic_count; i++) {
+        const bool departs = s->result == 0 && !(atomic_load(&s->broken_nics) & 1u << i);
         const struct user_request request = {
-            .kind = departs ? USER_REQUEST_DEPART : USER_REQUEST_CANCEL, .card = s->user_cards[i]};
+            .kind = departs ? USER_REQUEST_DEPART : USER_REQUEST_CANCEL, .nic = s->user_nics[i]};
         if (machine_forwarding_request(s->machine, &request, -1) != 0 && departs)
             source_networks_give_up(s, i, "the card's helper process has ended");
     }
@@ -140,7 +139,7 @@ void source_networks_settle(struct migration_source *s)
 
 struct frames_call {
     struct machine *machine;
-    unsigned card;
+    unsigned nic;
     struct byte_writer message;
 };
 
@@ -148,16 +147,16 @@ static void source_networks_take_on_main(void *opaque)
 {
     enum { LAST_FRAME = sizeof(uint32_t) + NET_HEADER_SIZE + NET_FRAME_LIMIT };
     struct frames_call *call = opaque;
-    machine_forwarding_take_frames(call->machine, call->card, &call->message,
+    machine_forwarding_take_frames(call->machine, call->nic, &call->message,
                                    MIGRATE_NET_FRAMES_LIMIT - LAST_FRAME);
 }
 
 // Returns 1 if it has sent frames, 0 if none waits, or -errno.
-static int source_networks_send_frames(struct migration_source *s, unsigned card)
+static int source_networks_send_frames(struct migration_source *s, unsigned nic)
 {
-    struct frames_call call = {.machine = s->machine, .card = card};
+    struct frames_call call = {.machine = s->machine, .nic = nic};
     byte_writer_init(&call.message);
-    byte_writer_u32(&call.message, card);
+    byte_writer_u32(&call.message, nic);
     loop_call(s->main, source_networks_take_on_main, &call);
     const bool any = call.message.length > sizeof(uint32_t);
     const int rc = any ? channel_send_frame(&s->control, MIGRATE_NET_FRAMES, &call.message) : 0;
@@ -172,15 +171,15 @@ void source_networks_pass_frames(struct migration_source *s, bool lingers)
 {
     const uint64_t start = clock_monotonic_ns();
     uint64_t now = start, last_frame = start;
-    if (!s->tap_card_count)
+    if (!s->tap_nic_count)
         return;
     channel_set_limit(&s->control, NSEC_PER_SEC);
     while (now - last_frame < FRAMES_QUIET && now - start < FRAMES_LIMIT) {
         bool any = false;
-        for (unsigned i = 0; i < s->tap_card_count; i++) {
-            const int rc = source_networks_send_frames(s, s->tap_cards[i]);
+        for (unsigned i = 0; i < s->tap_nic_count; i++) {
+            const int rc = source_networks_send_frames(s, s->tap_nics[i]);
             if (rc < 0) {
-                s->tap_card_count = 0; // the connection is broken
+                s->tap_nic_count = 0; // the connection is broken
                 return;
             }
             any |= rc;

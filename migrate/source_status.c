@@ -10,11 +10,11 @@
 static json_t *broken_networks(const struct migration_source *s)
 {
     json_t *ids = json_array();
-    for (unsigned i = 0; i < s->user_card_count; i++) {
+    for (unsigned i = 0; i < s->user_nic_count; i++) {
         char id[16];
-        if (!(atomic_load(&s->broken_cards) & 1u << i))
+        if (!(atomic_load(&s->broken_nics) & 1u << i))
             continue;
-        snprintf(id, sizeof(id), "net%u", s->user_cards[i]);
+        snprintf(id, sizeof(id), "net%u", s->user_nics[i]);
         json_array_append_new(ids, json_string(id));
     }
     return ids;

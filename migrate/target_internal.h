@@ -98,7 +98,7 @@ int target_answer_of_disks(struct migration_target *t, uint32_t type,
 int target_receive_snapshots(struct migration_target *t, struct error *err);
 // The disks that are copied here, one bit for each.
 unsigned target_new_disks(const struct migration_target *t);
-// target_networks.c: passes a connection to the relay of a card or to the hub of ferry-guest, and
+// target_networks.c: passes a connection to the relay of a NIC or to the hub of ferry-guest, and
 // closes `channel`.
 void target_networks_link(struct migration_target *t, struct channel *channel,
                           const struct migrate_hello *hello);

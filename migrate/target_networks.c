@@ -33,12 +33,11 @@ static void target_commands_link_on_main(void *opaque)
 void target_networks_link(struct migration_target *t, struct channel *channel,
                           const struct migrate_hello *hello)
 {
-    struct link_call call = {t->machine,
-                             {.kind = USER_REQUEST_FROM_SOURCE,
-                              .card = hello->index,
-                              .uuid = t->description.config.uuid},
-                             channel->fd,
-                             channel->tls != NULL};
+    struct link_call call = {
+        t->machine,
+        {.kind = USER_REQUEST_FROM_SOURCE, .nic = hello->index, .uuid = t->description.config.uuid},
+        channel->fd,
+        channel->tls != NULL};
     struct byte_writer key;
     byte_writer_init_fixed(&key, call.request.key, sizeof(call.request.key));
     key.length = sizeof(call.request.key);
@@ -59,9 +58,9 @@ struct inject_call {
 static void target_networks_inject_on_main(void *opaque)
 {
     struct inject_call *call = opaque;
-    const uint32_t card = byte_reader_u32(&call->message);
+    const uint32_t nic = byte_reader_u32(&call->message);
     if (!call->message.failed)
-        machine_forwarding_inject_frames(call->machine, card, &call->message);
+        machine_forwarding_inject_frames(call->machine, nic, &call->message);
 }
 
 void target_networks_take_frames(struct migration_target *t, const struct byte_writer *message)

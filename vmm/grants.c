@@ -15,8 +15,8 @@
 #include "base/cleanup.h"
 #include "base/net/net_reach.h"
 #include "devices/block/block_nbd.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -55,7 +55,7 @@ int grants_add_disk(void *to, const char *text, struct error *err)
     return r;
 }
 
-// An option replaces a card of --config. The card keeps its allow rules if the option has none.
+// An option replaces a NIC of --config. The NIC keeps its allow rules if the option has none.
 int grants_add_net(void *to, const char *text, struct error *err)
 {
     struct machine_config *devices = &((struct grants *)to)->devices;
@@ -63,13 +63,13 @@ int grants_add_net(void *to, const char *text, struct error *err)
     unsigned number;
     if (!take_id(text, "net", &number, err))
         return -EINVAL;
-    struct net_config *card = machine_config_find_net(devices, number);
-    int r = card ? machine_config_set_text(&allow, card->allow, err) : 0;
+    struct net_config *nic = machine_config_find_net(devices, number);
+    int r = nic ? machine_config_set_text(&allow, nic->allow, err) : 0;
     if (r == 0)
         r = machine_config_set_net(devices, text, err);
-    card = r ? NULL : machine_config_find_net(devices, number);
-    if (card && card->kind == NET_USER && !card->allow)
-        r = machine_config_set_text(&card->allow, allow, err);
+    nic = r ? NULL : machine_config_find_net(devices, number);
+    if (nic && nic->kind == NET_USER && !nic->allow)
+        r = machine_config_set_text(&nic->allow, allow, err);
     return r;
 }
 
@@ -116,7 +116,7 @@ int grants_add_directory(void *to, const char *text, struct error *err)
     return 0;
 }
 
-// Returns the kind of card that a value of --allow-net is for, and the pattern for its interface.
+// Returns the kind of NIC that a value of --allow-net is for, and the pattern for its interface.
 static enum net_kind grants_split_net_pattern(const char *text, const char **pattern)
 {
     const bool is_tap = strncmp(text, "tap=", strlen("tap=")) == 0;
@@ -267,7 +267,7 @@ static void write_path(const char *path, char *out, size_t size)
     out[used] = 0;
 }
 
-static void write_user_net(const struct offered_card *net, char *out, size_t size)
+static void write_user_net(const struct offered_nic *net, char *out, size_t size)
 {
     int n = snprintf(out, size, "user%s%s", net->forwards.unchecked ? "," : "",
                      net->forwards.unchecked ? net->forwards.unchecked : "");
@@ -278,7 +278,7 @@ static void write_user_net(const struct offered_card *net, char *out, size_t siz
     }
 }
 
-static void write_net(const struct offered_card *net, char *out, size_t size)
+static void write_net(const struct offered_nic *net, char *out, size_t size)
 {
     if (net->kind == NET_TAP)
         snprintf(out, size, "tap=%s", net->interface.unchecked);
@@ -375,9 +375,9 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
     return r ? r : grants_apply_format(grants, granted, offered->is_qcow2, disk, err);
 }
 
-// Returns the "user" network for a card without an option: the recorded one, or one without ports.
+// Returns the "user" network for a NIC without an option: the recorded one, or one without ports.
 // Returns NULL if the machine would silently lose a port or a rule.
-static const struct net_config *grants_choose_user_net(const struct offered_card *offered,
+static const struct net_config *grants_choose_user_net(const struct offered_nic *offered,
                                                        const struct net_config *recorded)
 {
     static const struct net_config plain = {.kind = NET_USER, .queues = 1};
@@ -392,8 +392,8 @@ static const struct net_config *grants_choose_user_net(const struct offered_card
                : NULL;
 }
 
-// Gives an allowed card its recorded ports. Returns NULL if the machine would silently lose a port.
-static const struct net_config *grants_keep_ports(const struct offered_card *offered,
+// Gives an allowed NIC its recorded ports. Returns NULL if the machine would silently lose a port.
+static const struct net_config *grants_keep_ports(const struct offered_nic *offered,
                                                   const struct net_config *recorded,
                                                   struct net_config *allowed)
 {
@@ -402,7 +402,7 @@ static const struct net_config *grants_keep_ports(const struct offered_card *off
     return port_forwards_cover(allowed->forwards, offered->forwards.unchecked) ? allowed : NULL;
 }
 
-static bool net_is_allowed(const struct grants *grants, const struct offered_card *net)
+static bool net_is_allowed(const struct grants *grants, const struct offered_nic *net)
 {
     for (unsigned i = 0; i < grants->net_count; i++) {
         const char *pattern;
@@ -421,7 +421,7 @@ static int grants_connect_net(const struct net_config *granted, struct net_confi
         net->queues = 1;
     if (!machine_limits_are_none(&granted->limits))
         net->limits = granted->limits;
-    card_rules_override(&net->rules, &granted->rules);
+    nic_rules_override(&net->rules, &granted->rules);
     net->kind = granted->kind;
     net->listens = granted->listens;
     int r = machine_config_set_text(&net->interface, granted->interface, err);
@@ -430,7 +430,7 @@ static int grants_connect_net(const struct net_config *granted, struct net_confi
     return r ? r : machine_config_set_text(&net->allow, granted->allow, err);
 }
 
-static int apply_net(const struct grants *grants, const struct offered_card *offered,
+static int apply_net(const struct grants *grants, const struct offered_nic *offered,
                      const struct machine_config *record, struct net_config *net,
                      struct missing *missing, struct error *err)
 {
@@ -441,7 +441,7 @@ static int apply_net(const struct grants *grants, const struct offered_card *off
         .listens = offered->listens,
         .interface = offered->kind == NET_SOCKET ? path : offered->interface.unchecked};
     const struct net_config *granted = machine_config_find_net(&grants->devices, net->number);
-    // An option that only changes a card's ports must not let the guest reach more than before.
+    // An option that only changes a NIC's ports must not let the guest reach more than before.
     if (granted && !grants->config && granted->kind == NET_USER && !granted->allow &&
         offered->allow.unchecked && *offered->allow.unchecked)
         return error_set(err, EACCES,
@@ -557,8 +557,8 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
         if (!block_nbd_is_address(disk->path))
             disk->reconnect_delay = (struct reconnect_delay){0};
     }
-    for (unsigned i = 0; i < offer->hardware.card_count && r == 0; i++)
-        r = apply_net(grants, &offer->cards[i], record, &config->nets[i], &missing, err);
+    for (unsigned i = 0; i < offer->hardware.nic_count && r == 0; i++)
+        r = apply_net(grants, &offer->nics[i], record, &config->nets[i], &missing, err);
     if (offer->hardware.vsock_cid && r == 0)
         r = apply_vsock(grants, offer->vsock, &config->vsock, &missing, err);
     if (r)

@@ -71,7 +71,7 @@ struct machine_listener {
     void *opaque;
 };
 
-// What the sandbox hides from a machine about the network of a card.
+// What the sandbox hides from a machine about the network of a NIC.
 struct net_facts {
     uint16_t mtu; // of a tap; 0 when unknown
     struct net_addressing addressing;

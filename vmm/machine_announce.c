@@ -21,7 +21,7 @@ struct machine_announcer {
     unsigned repetition;
 };
 
-static void announce_cards(struct machine *m)
+static void announce_nics(struct machine *m)
 {
     for (struct device *d = m->devices; d; d = d->next)
         if (strcmp(d->ops->kind, "virtio-net") == 0)
@@ -31,7 +31,7 @@ static void announce_cards(struct machine *m)
 static void machine_announce_on_timer(uv_timer_t *timer)
 {
     struct machine_announcer *announcer = timer->data;
-    announce_cards(announcer->machine);
+    announce_nics(announcer->machine);
     if (++announcer->repetition == REPETITIONS)
         machine_announce_stop(announcer->machine);
     else
@@ -41,17 +41,17 @@ static void machine_announce_on_timer(uv_timer_t *timer)
 
 void machine_announce(struct machine *m)
 {
-    bool cards = false;
+    bool nics = false;
     machine_renew_addresses(m);
     for (struct device *d = m->devices; d; d = d->next) {
         if (strcmp(d->ops->kind, "virtio-net") != 0)
             continue;
         virtio_net_announce(d);
-        cards = true;
+        nics = true;
     }
-    if (!cards || m->announcer)
+    if (!nics || m->announcer)
         return;
-    announce_cards(m);
+    announce_nics(m);
     struct machine_announcer *announcer = calloc(1, sizeof(*announcer));
     if (!announcer || uv_timer_init(m->loop, &announcer->timer) != 0) {
         log_warning(

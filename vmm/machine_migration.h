@@ -152,8 +152,8 @@ void machine_memory_end_filling(struct machine *machine, bool loads_file);
 // After a migration: asks the guest to announce its addresses to the network, and announces them
 // for the guest several times within a second.
 void machine_announce(struct machine *machine);
-// Call it once, after machine_start_loaded(). Takes the link of each card down for a few seconds if
-// the card's network has other addresses than the guest knows. machine_announce() includes this.
+// Call it once, after machine_start_loaded(). Takes the link of each NIC down for a few seconds if
+// the NIC's network has other addresses than the guest knows. machine_announce() includes this.
 void machine_renew_addresses(struct machine *machine);
 
 // Marks the machine as in doubt: the source does not know whether the target runs it. A resume then

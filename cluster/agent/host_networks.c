@@ -98,10 +98,10 @@ void host_networks_guard(struct network_guard *guard)
 
 // ---- names ----
 
-// Writes a line for each of the machine's cards in this network, and returns their length. The
+// Writes a line for each of the machine's NICs in this network, and returns their length. The
 // description comes from an untrusted client, and dnsmasq parses these lines.
-static size_t describe_cards(const struct machine_entry *entry, const char *network,
-                             char lines[LINES_SIZE])
+static size_t describe_nics(const struct machine_entry *entry, const char *network,
+                            char lines[LINES_SIZE])
 {
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, entry->machine.description, NULL);
@@ -198,7 +198,7 @@ static void name_machines(int network, const char *name, void *opaque)
             entry->machine.mod > naming->after ? entry->machine.description : NULL;
         if (!description || !strstr(description, "\"network\""))
             continue;
-        size_t length = describe_cards(entry, name, lines);
+        size_t length = describe_nics(entry, name, lines);
         if (length && !write_lines(directory, entry->uuid, lines, length))
             naming->complete = false;
     }

@@ -2,7 +2,7 @@
 // exist. A network's DHCP server needs to know the machines of all hosts, because it gives them
 // their host names.
 //
-// In a network's directory, cluster/UUID has a line "MAC,NAME" for each card of a machine of the
+// In a network's directory, cluster/UUID has a line "MAC,NAME" for each NIC of a machine of the
 // cluster, whichever host runs it. dnsmasq reads new files by itself.
 #pragma once
 

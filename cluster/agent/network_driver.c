@@ -279,9 +279,9 @@ void network_driver_add_facts(const struct network_driver *driver, json_t *facts
 void network_driver_check_machine(const struct network_driver *driver,
                                   const struct machine_entry *entry, struct error *err)
 {
-    json_auto_t *cards = entry->owner.offline ? NULL : networks_cards(entry, true);
-    for (size_t i = 0; i < json_array_size(cards); i++) {
-        const char *name = json_field_text(json_array_get(cards, i), "network");
+    json_auto_t *nics = entry->owner.offline ? NULL : networks_nics(entry, true);
+    for (size_t i = 0; i < json_array_size(nics); i++) {
+        const char *name = json_field_text(json_array_get(nics, i), "network");
         const char *problem = json_field_text(json_object_get(driver->verdicts, name), "problem");
         if (*problem)
             error_set(err, ENETDOWN, "network '%s': %s", name, problem);

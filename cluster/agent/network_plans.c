@@ -72,14 +72,14 @@ static void network_plans_find_users(const struct owner_record *owner, const cha
                                                           : "";
 }
 
-// Returns the set of the hosts that have one of the cards.
-static json_t *network_plans_users_of(const struct record_view *view, const json_t *cards)
+// Returns the set of the hosts that have one of the NICs.
+static json_t *network_plans_users_of(const struct record_view *view, const json_t *nics)
 {
-    json_t *users = json_object(), *card;
+    json_t *users = json_object(), *nic;
     size_t i;
-    json_array_foreach (cards, i, card) {
+    json_array_foreach (nics, i, nic) {
         const char *hosts[2];
-        network_plans_find_users(&record_view_machine(view, json_field_text(card, "uuid"))->owner,
+        network_plans_find_users(&record_view_machine(view, json_field_text(nic, "uuid"))->owner,
                                  hosts);
         json_set_change(users, hosts[0], true);
         json_set_change(users, hosts[1], true);
@@ -91,9 +91,9 @@ static json_t *network_plan_make(const struct record_view *view, const struct ne
                                  const json_t *hosts, const char *self)
 {
     const struct network_record *network = &entry->network;
-    json_t *cards = networks_cards_in(view, entry->name, true), *host;
+    json_t *nics = networks_nics_in(view, entry->name, true), *host;
     json_t *peers = json_array(), *addresses = json_array();
-    json_auto_t *users = network_plans_users_of(view, cards);
+    json_auto_t *users = network_plans_users_of(view, nics);
     size_t i;
     json_array_foreach (hosts, i, host) {
         const char *name = json_field_text(host, "name"),
@@ -110,7 +110,7 @@ static json_t *network_plan_make(const struct record_view *view, const struct ne
     // By default guests reach only the internet, because hosts may have private addresses that
     // aren't in `addresses`.
     auto_free char *reach = quota_networks(view, network->tenant);
-    return json_pack("{s:o, s:o, s:o, s:s}", "cards", cards, "peers", peers, "hosts", addresses,
+    return json_pack("{s:o, s:o, s:o, s:s}", "cards", nics, "peers", peers, "hosts", addresses,
                      "reach", reach ? reach : "internet");
 }
 
@@ -123,9 +123,9 @@ json_t *network_plans_make(const struct record_view *view, const json_t *hosts, 
         network_plans_find_users(&view->machines[i].owner, users);
         if (strcmp(users[0], host) != 0 && strcmp(users[1], host) != 0)
             continue;
-        json_auto_t *cards = networks_cards(&view->machines[i], true);
-        for (size_t k = 0; k < json_array_size(cards); k++)
-            json_set_change(needed, json_field_text(json_array_get(cards, k), "network"), true);
+        json_auto_t *nics = networks_nics(&view->machines[i], true);
+        for (size_t k = 0; k < json_array_size(nics); k++)
+            json_set_change(needed, json_field_text(json_array_get(nics, k), "network"), true);
     }
     for (size_t i = 0; i < view->network_count; i++) {
         const struct network_entry *entry = &view->networks[i];

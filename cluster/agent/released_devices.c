@@ -40,7 +40,7 @@ static char *released_devices_describe(struct agent_driver *driver,
         has_changed |=
             released_device_remove(driver, entry->uuid, DISK_ID(before.config.disks[i].number),
                                    &now.config, &next.config, &devices);
-    for (unsigned i = 0; i < machine_config_card_count(&before.config); i++)
+    for (unsigned i = 0; i < machine_config_nic_count(&before.config); i++)
         has_changed |=
             released_device_remove(driver, entry->uuid, NET_ID(before.config.nets[i].number),
                                    &now.config, &next.config, &devices);

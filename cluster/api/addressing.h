@@ -10,7 +10,7 @@
 // comes first. decide() must not wait. Returns its result, or -errno with a message in call->err.
 int addressing_decide(struct api_call *call, struct change *change,
                       int (*decide)(struct api_call *call, void *opaque), void *opaque);
-// Checks the network cards of the machine record that `put` writes, and assigns their IP addresses.
+// Checks the NICs of the machine record that `put` writes, and assigns their IP addresses.
 // `call` owns the record's new `addresses` string. Returns 0, or -errno with a message in
 // call->err.
 int addressing_follow(struct api_call *call, const struct machine_record *before,

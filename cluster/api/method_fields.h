@@ -312,7 +312,7 @@ static const struct api_field tenant_fields[] = {
 
 #define NETWORK {"network", API_STRING, "the network's name", .min = 1, .max = NAME_LIMIT}
 
-static const struct api_field card_fields[] = {
+static const struct api_field nic_fields[] = {
     {"name", API_STRING, "of the machine"},
     {"uuid", API_STRING, "of the machine"},
     {"id", API_STRING, "the card's ID, such as `net0`"},

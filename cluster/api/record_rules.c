@@ -44,7 +44,7 @@ static bool record_rules_same_image(const struct cluster_description *a,
     return a->image == b->image || json_equal(a->image, b->image);
 }
 
-// Removes the cards' open ports before descriptions are compared, because tenants may change them.
+// Removes the NICs' open ports before descriptions are compared, because tenants may change them.
 static void record_rules_drop_ports(struct machine_config *config)
 {
     for (unsigned i = 0; i < config->net_count; i++) {
@@ -53,8 +53,8 @@ static void record_rules_drop_ports(struct machine_config *config)
     }
 }
 
-// Each description field that is added, changed or removed must be allowed for tenants. Network
-// cards aren't allowed, because an operator may have limited or removed them.
+// Each description field that is added, changed or removed must be allowed for tenants.
+// NICs aren't allowed, because an operator may have limited or removed them.
 static int record_rules_check_difference(struct api_call *call, struct cluster_description *before,
                                          struct cluster_description *after)
 {

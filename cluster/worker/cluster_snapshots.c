@@ -452,7 +452,7 @@ static bool restore_disks_fit(struct snapshot_file *state, const json_t *record,
     return fits;
 }
 
-// `then` is the description in the snapshot's record. It gets the cards of the saved memory,
+// `then` is the description in the snapshot's record. It gets the NICs of the saved memory,
 // because the record of a snapshot that has come with an offline migration has none. Without
 // `record`, the disks aren't compared, because they aren't restored yet.
 static bool restore_memory_fits(const char *state_path, const json_t *record,

@@ -34,14 +34,14 @@ static int cluster_trial_describe_predecessor(const json_t *request, const char 
 // Marks the volumes and networks that the agent makes only when the machine is about to start.
 static void cluster_trial_mark_prepared(const json_t *request, struct machine_trial *trial)
 {
-    const json_t *cards = json_object_get(request, "cluster_cards"), *volume;
+    const json_t *nics = json_object_get(request, "cluster_cards"), *volume;
     size_t position;
     json_array_foreach (json_object_get(request, "volumes"), position, volume)
         trial->new_volumes |= 1u << json_field_number(volume, "index");
     for (unsigned i = 0; i < trial->config->net_count; i++) {
         const struct net_config *net = &trial->config->nets[i];
-        if (net->kind == NET_NAMED && json_list_find(cards, "network", net->interface))
-            trial->cluster_cards |= 1u << i;
+        if (net->kind == NET_NAMED && json_list_find(nics, "network", net->interface))
+            trial->cluster_nics |= 1u << i;
     }
 }
 

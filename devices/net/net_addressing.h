@@ -1,4 +1,4 @@
-// The IPv4 settings that a card's network expects of the guest. They are part of the card's state,
+// The IPv4 settings that a NIC's network expects of the guest. They are part of the NIC's state,
 // so a machine that continues on another host finds out whether its guest must ask DHCP again.
 #pragma once
 
@@ -6,7 +6,7 @@
 #include <stdint.h>
 
 enum net_addressing_kind {
-    NET_ADDRESSING_UNKNOWN, // the card's state doesn't say
+    NET_ADDRESSING_UNKNOWN, // the NIC's state doesn't say
     NET_ADDRESSING_FOREIGN, // ferry doesn't know the addresses: a tap, a socket, a bare bridge
     NET_ADDRESSING_SHARED,  // a foreign network of another host may be this network
     NET_ADDRESSING_PRIVATE, // the addresses are valid only in networks of ferry
@@ -18,7 +18,7 @@ struct net_addressing {
     uint8_t prefix;   // of the subnet
     bool has_route;   // the gateway leads out of the subnet
     uint32_t gateway; // the host's address in the subnet
-    uint32_t address; // 0 if ferry doesn't choose the card's address
+    uint32_t address; // 0 if ferry doesn't choose the NIC's address
 };
 
 // Those of `--net user`, on every host: 10.0.2.15/24 with the gateway 10.0.2.2.

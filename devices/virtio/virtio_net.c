@@ -559,7 +559,7 @@ static void put_big_u16(uint8_t *p, unsigned v)
     p[1] = (uint8_t)v;
 }
 
-// Broadcasts a request of ARP or reverse ARP from the card. If it gets lost, others follow.
+// Broadcasts a request of ARP or reverse ARP from the NIC. If it gets lost, others follow.
 static void net_send_arp(struct virtio_net *net, unsigned type, uint32_t sender, uint32_t target)
 {
     const uint8_t *mac = net->virtio.config + CONFIG_MAC;
@@ -586,7 +586,7 @@ static void net_announce_for_guest(void *opaque)
     struct virtio_net *net = opaque;
     if (!net->link_up)
         return;
-    // Switches learn the card's address from a reverse ARP request (RFC 903), as with other
+    // Switches learn the NIC's address from a reverse ARP request (RFC 903), as with other
     // hypervisors. It contains no IP address, which only the guest may know.
     net_send_arp(net, ETH_P_RARP, 0, 0);
     // This host's bridge may have another MAC address than the guest remembers. The gateway's

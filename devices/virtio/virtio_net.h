@@ -1,4 +1,4 @@
-// virtio-net (virtio 1.2, 5.1): a network card that sends and receives frames through a net
+// virtio-net (virtio 1.2, 5.1): a NIC that sends and receives frames through a net
 // backend. It has as many queue pairs as the backend.
 #pragma once
 
@@ -29,7 +29,7 @@ struct connection_state *virtio_net_connection(struct device *device);
 // Asks the guest's driver to announce its addresses after a migration. On the main thread. False if
 // the driver cannot do it.
 bool virtio_net_announce(struct device *device);
-// Announces the card's address, in place of the guest, and makes the host's gateway announce its
+// Announces the NIC's address, in place of the guest, and makes the host's gateway announce its
 // own address to the guest. On the main thread.
 void virtio_net_announce_for_guest(struct device *device);
 // Takes the link down if the loaded state is from a network with other addresses, and returns
@@ -45,7 +45,7 @@ bool virtio_net_needs_tap(struct device *device);
 // These two carry the frames that wait at a tap to the target of a migration. They do nothing for
 // other backends. A frame has its virtio header, and follows its length (u32). On the main thread.
 //
-// Appends the waiting frames for the card itself, until `frames` has `limit` bytes or more. The
+// Appends the waiting frames for the NIC itself, until `frames` has `limit` bytes or more. The
 // device is quiesced.
 void virtio_net_take_waiting(struct device *device, struct byte_writer *frames, size_t limit);
 // Passes frames to the guest, before those that wait here. Ignores malformed ones.

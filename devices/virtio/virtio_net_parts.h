@@ -76,7 +76,7 @@ struct virtio_net {
     struct net_addressing addressing;
     bool needs_renewal; // the loaded state is from a network with other addresses
     bool is_renewing;   // the link is down for that reason
-    uint8_t mac[6]; // the card's own address. The driver may set another one until the next reset
+    uint8_t mac[6]; // the NIC's own address. The driver may set another one until the next reset
     // One limiter for each direction, shared by all pairs.
     struct rate_limiter receive_limiter, send_limiter;
     _Atomic uint64_t receive_drops, send_drops;

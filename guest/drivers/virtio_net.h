@@ -34,7 +34,7 @@ struct net_frame {
     unsigned buffer_count;
 };
 
-// Opens the index-th network card. `gso=1` on the command line enables large frames, if the device
+// Opens the index-th NIC. `gso=1` on the command line enables large frames, if the device
 // can segment them.
 bool net_open(struct net *net, unsigned index);
 

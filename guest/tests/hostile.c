@@ -2,7 +2,7 @@
 // registers, PCI configuration, MSI-X tables, doorbells and rings, from all vCPUs at once. After
 // each round the device is reset and must work. Parameters: rounds=20 per device, steps=400
 // accesses per round, seed=1, device= (a virtio type; all), peer= (an address behind the first
-// network card).
+// NIC).
 #include "guest/tests/hostile.h"
 
 #include "guest/drivers/virtio_common.h"

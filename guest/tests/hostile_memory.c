@@ -219,7 +219,7 @@ uint16_t hostile_chain_write(const struct hostile_victim *victim, uint64_t table
     return order[0];
 }
 
-// Writes the header of a disk request: type, 32 unused bits, sector. A network card reads the first
+// Writes the header of a disk request: type, 32 unused bits, sector. A NIC reads the first
 // twelve bytes as flags, segmentation type, sizes and offsets; a console reads them as text.
 static void header_write(uint64_t *random)
 {

@@ -294,7 +294,7 @@ void hostile_access(struct hostile_victim *victim, bool mild, uint64_t *random)
     case 4:
         msix_access(victim, random);
         break;
-    case 5: // device configuration: the network card's MAC, a console's emergency write
+    case 5: // device configuration: the NIC's MAC, a console's emergency write
         if (victim->device.config)
             write_any((uint64_t)victim->device.config + random_below(random, DEVICE_CONFIG_BYTES),
                       random_next(random), random);

@@ -1,4 +1,4 @@
-// net: a virtio network card with the address ip= (10.0.2.15). mode=echo (default) answers ARP,
+// net: a virtio NIC with the address ip= (10.0.2.15). mode=echo (default) answers ARP,
 // ICMP echo, UDP and TCP. mode=send and mode=receive are the two ends of a bulk transfer. mode=rtt
 // measures round trips to an echo server. See docs/internals/guest.md.
 #include "guest/drivers/virtio_net.h"

@@ -240,22 +240,22 @@ static int restoring_choose_identity(struct restoring *s, struct error *err)
 
 // ---- the description ----
 
-// `asked` is the user's choice for the card, or NULL.
-static int restoring_add_card(struct restoring *s, const struct guest_card *seen,
-                              const struct net_config *asked, struct error *err)
+// `asked` is the user's choice for the NIC, or NULL.
+static int restoring_add_nic(struct restoring *s, const struct guest_nic *seen,
+                             const struct net_config *asked, struct error *err)
 {
-    struct guest_card card = *seen;
+    struct guest_nic nic = *seen;
     if (!s->restore->keeps_identity)
-        memset(card.mac, 0, sizeof(card.mac));
-    int r = claimed_settings_add_card(
-        &s->claims, &card, asked, s->restore->accepts_settings ? CARD_GETS_ALL : CARD_GETS_NOTHING,
-        &s->config, err);
+        memset(nic.mac, 0, sizeof(nic.mac));
+    int r = claimed_settings_add_nic(&s->claims, &nic, asked,
+                                     s->restore->accepts_settings ? NIC_GETS_ALL : NIC_GETS_NOTHING,
+                                     &s->config, err);
     if (!r && !asked && !s->restore->keeps_identity)
         machine_config_forget_addresses(&s->config.nets[s->config.net_count - 1]);
     return r;
 }
 
-static int restoring_describe_cards(struct restoring *s, struct error *err)
+static int restoring_describe_nics(struct restoring *s, struct error *err)
 {
     const struct backup_restore *restore = s->restore;
     auto_config struct machine_config asked = {0};
@@ -264,15 +264,15 @@ static int restoring_describe_cards(struct restoring *s, struct error *err)
         r = machine_config_add_net(&asked, restore->nets[i], err);
     if (r)
         return r;
-    const bool wants_none = asked.net_count == 1 && !machine_config_card_count(&asked);
+    const bool wants_none = asked.net_count == 1 && !machine_config_nic_count(&asked);
     if (restore->is_trial || wants_none || (!asked.net_count && s->hardware.has_net_none)) {
-        s->claims.settled_cards = UINT32_MAX;
+        s->claims.settled_nics = UINT32_MAX;
         return machine_config_add_net(&s->config, "none", err);
     }
-    for (unsigned i = 0; i < s->hardware.card_count && !r; i++)
-        r = restoring_add_card(s, &s->hardware.cards[i],
-                               i < asked.net_count ? &asked.nets[i] : NULL, err);
-    for (unsigned i = s->hardware.card_count; i < asked.net_count && !r; i++)
+    for (unsigned i = 0; i < s->hardware.nic_count && !r; i++)
+        r = restoring_add_nic(s, &s->hardware.nics[i], i < asked.net_count ? &asked.nets[i] : NULL,
+                              err);
+    for (unsigned i = s->hardware.nic_count; i < asked.net_count && !r; i++)
         r = machine_config_append_net(&s->config, &asked.nets[i], DEVICE_NUMBER_ANY, err);
     // Addresses that depend on the name could be those of the original.
     return r ? r : machine_config_add_macs(&s->config, err);
@@ -349,7 +349,7 @@ static int restoring_describe(struct restoring *s, struct error *err)
     }
     machine_config_trim_boot(config);
     if (!r)
-        r = restoring_describe_cards(s, err);
+        r = restoring_describe_nics(s, err);
     if (!r)
         r = host_path_resolve_machine(config, NULL, err);
     return r ? r : machine_config_check(config, err);
@@ -506,7 +506,7 @@ static void restoring_report(const struct restoring *s)
             observer,
             "the backup asks for more of this host%s. If you trust it, restore with "
             "--accept-settings, or run: ferry set %s %s",
-            s->claims.closed_cards ? ", and a card without its network reaches nothing" : "", name,
+            s->claims.closed_nics ? ", and a card without its network reaches nothing" : "", name,
             options);
 }
 

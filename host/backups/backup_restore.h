@@ -10,13 +10,13 @@
 struct backup_restore {
     const char *runtime_dir; // as for saved_machine_path()
     const char *name;
-    // The --net options for the cards, in their order. Further cards are as in the backup.
+    // The --net options for the NICs, in their order. Further NICs are as in the backup.
     const char *nets[MACHINE_NETS_LIMIT];
     unsigned net_count;
     const char *disk_dir; // where the disks go; NULL: the machine's data directory
     bool accepts_settings;
     bool is_original_dead; // the user declares that the original will never run again
-    bool is_trial;         // always a copy, and without network cards
+    bool is_trial;         // always a copy, and without NICs
     bool keeps_identity;   // result: it has the original's UUID, MAC addresses and seed
 };
 

@@ -25,8 +25,8 @@ int clone_identity_check(const struct machine_config *config, struct error *err)
 }
 
 // A clone's guest uses the original's addresses at first. The network's filter drops those frames,
-// unless the card is a router's.
-static void clone_identity_renew_card(struct net_config *net, json_t *notes)
+// unless the NIC is a router's.
+static void clone_identity_renew_nic(struct net_config *net, json_t *notes)
 {
     if (!port_forwards_cover(NULL, net->forwards))
         json_array_append_new(
@@ -51,7 +51,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
     snprintf(config->name, sizeof(config->name), "%s", name);
     config->temporary = false;
     for (unsigned i = 0; i < config->net_count; i++)
-        clone_identity_renew_card(&config->nets[i], notes);
+        clone_identity_renew_nic(&config->nets[i], notes);
     login_drop_credentials(config);
     if (uuid_generate_random(&config->uuid) != 0)
         return error_set(err, EIO, "can't get random bytes for a UUID");
@@ -89,7 +89,7 @@ int clone_identity_describe_next(struct machine_config *next, const struct machi
     if (r)
         return r;
     r = next_start_merge_on_host(next, clone, &now, &later, err);
-    // A card keeps the clone's port for `ferry ssh`, even if its other settings change.
+    // A NIC keeps the clone's port for `ferry ssh`, even if its other settings change.
     for (unsigned i = 0; i < next->net_count && !r; i++) {
         const struct net_config *own = machine_config_find_net(clone, next->nets[i].number);
         if (own && own->kind == next->nets[i].kind)

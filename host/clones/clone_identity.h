@@ -17,7 +17,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
                          struct error *err);
 // Fills `next`, which may be zeroed, with the description for the next start of a clone that
 // continues from memory: `clone`, plus the differences between the original's two descriptions. New
-// cards get no MAC addresses.
+// NICs get no MAC addresses.
 int clone_identity_describe_next(struct machine_config *next, const struct machine_config *clone,
                                  const struct machine_config *original_now,
                                  const struct machine_config *original_next, struct error *err);

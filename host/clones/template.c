@@ -436,7 +436,7 @@ static int template_of_running(struct clone_template *t, const struct template_r
 {
     auto_descriptions struct machine_descriptions descriptions = {0};
     int r = machine_descriptions_read(&descriptions, client, t->runtime_dir, request->machine, err);
-    const struct error *why = &descriptions.unknown.card;
+    const struct error *why = &descriptions.unknown.nic;
     if (!r && why->code)
         r = error_set(err, why->code, "%s", why->message);
     if (!r && !request->disks_only && !request->cache_key)

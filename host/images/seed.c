@@ -85,9 +85,9 @@ static json_t *make_metadata(const struct seed *seed)
                      "local-hostname", host, "public-keys", keys);
 }
 
-// If all cards were optional, systemd-networkd-wait-online would ignore them, and delay each boot
+// If all NICs were optional, systemd-networkd-wait-online would ignore them, and delay each boot
 // by its timeout of two minutes.
-static bool seed_card_is_optional(const struct seed *seed, unsigned index)
+static bool seed_nic_is_optional(const struct seed *seed, unsigned index)
 {
     for (unsigned i = 0; i < seed->network_count; i++)
         if (!seed->networks[i].optional)
@@ -95,20 +95,20 @@ static bool seed_card_is_optional(const struct seed *seed, unsigned index)
     return index != 0;
 }
 
-// Names the cards, so that the configuration works for all of cloud-init's back ends.
+// Names the NICs, so that the configuration works for all of cloud-init's back ends.
 static json_t *make_network(const struct seed *seed)
 {
-    json_t *cards = json_object();
+    json_t *nics = json_object();
     for (unsigned i = 0; i < seed->network_count; i++) {
         char name[16], address[NET_MAC_TEXT_SIZE];
         snprintf(name, sizeof(name), "eth%u", i);
         net_mac_format(seed->networks[i].mac, address);
-        json_object_set_new(cards, name,
+        json_object_set_new(nics, name,
                             json_pack("{s:{s:s}, s:s, s:b, s:b}", "match", "macaddress", address,
                                       "set-name", name, "dhcp4", 1, "optional",
-                                      (int)seed_card_is_optional(seed, i)));
+                                      (int)seed_nic_is_optional(seed, i)));
     }
-    return json_pack("{s:i, s:o}", "version", 2, "ethernets", cards);
+    return json_pack("{s:i, s:o}", "version", 2, "ethernets", nics);
 }
 
 // The distribution's default user is renamed, and keeps its groups, shell and rights. Without

@@ -24,7 +24,7 @@ enum {
 
 struct seed_network {
     uint8_t mac[6];
-    bool optional; // the boot needn't wait for this card's address. It waits for at least one card
+    bool optional; // the boot needn't wait for this NIC's address. It waits for at least one NIC
 };
 
 // A file system of the host (virtiofs), which the guest mounts at each boot.

@@ -20,8 +20,8 @@
 #include "host/machines/running_disks.h"
 #include "host/machines/saved_machine.h"
 #include "host/networks/network.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine.h"
@@ -202,7 +202,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     char path[LOCAL_SOCKET_PATH_LIMIT];
     if (net->kind == NET_NONE)
         return error_set(err, EINVAL, "the network 'none' can't be added");
-    int r = machine_files_check_card(config, index, err);
+    int r = machine_files_check_nic(config, index, err);
     if (r == 0)
         r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
     if (r < 0)
@@ -220,7 +220,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     if (r == 0)
         r = run_record_call(client, "device.add",
                             json_pack("{s:O, s:o}", "net", object, "addressing",
-                                      card_addressing_to_json(&facts.addressing)),
+                                      nic_addressing_to_json(&facts.addressing)),
                             fds, net->queues, ACCESS_TIMEOUT_MS, &result, err);
     for (unsigned i = 0; i < net->queues; i++)
         close(fds[i]);
@@ -296,10 +296,9 @@ int device_call_edit(struct control_client *client, const struct machine_config 
         return r;
     if (net->kind != NET_NAMED)
         return error_set(err, EINVAL, "%s isn't connected to a named network yet", edit->id);
-    struct network_card card =
-        machine_files_describe_card(running, (unsigned)(net - running->nets));
-    card_rules_take_ports(&card.rules, &edit->ports);
-    r = network_set_open_ports(net->interface, &card, err);
+    struct network_nic nic = machine_files_describe_nic(running, (unsigned)(net - running->nets));
+    nic_rules_take_ports(&nic.rules, &edit->ports);
+    r = network_set_open_ports(net->interface, &nic, err);
     return r ? r : run_record_set_ports(client, edit->id, &edit->ports, err);
 }
 

@@ -58,18 +58,18 @@ static json_t *forwarding_list_all(const char *directory, const char *name)
     auto_free char **files = directory_names(AT_FDCWD, directory);
     json_t *list = json_array();
     for (size_t i = 0; files && files[i]; i++) {
-        json_auto_t *card = forwarding_call(directory, files[i], FORWARDING_DESCRIBE, "", -1);
-        if (!card || (name && strcmp(json_field_text(card, "name"), name) != 0))
+        json_auto_t *nic = forwarding_call(directory, files[i], FORWARDING_DESCRIBE, "", -1);
+        if (!nic || (name && strcmp(json_field_text(nic, "name"), name) != 0))
             continue;
-        json_object_set_new(card, "socket", json_string(files[i]));
-        json_array_append(list, card);
+        json_object_set_new(nic, "socket", json_string(files[i]));
+        json_array_append(list, nic);
     }
     return list;
 }
 
-static bool forwarding_is_away(const json_t *card)
+static bool forwarding_is_away(const json_t *nic)
 {
-    return json_is_true(json_object_get(card, "is_away"));
+    return json_is_true(json_object_get(nic, "is_away"));
 }
 
 static json_t *forwarding_select(const char *directory, const char *name, bool is_away)
@@ -86,21 +86,21 @@ json_t *forwarding_list(const char *directory, const char *name)
     return forwarding_select(directory, name, true);
 }
 
-static bool forwarding_ask(const char *directory, const json_t *card,
+static bool forwarding_ask(const char *directory, const json_t *nic,
                            enum forwarding_request_kind kind)
 {
-    json_auto_t *answer = forwarding_call(directory, json_field_text(card, "socket"), kind, "", -1);
+    json_auto_t *answer = forwarding_call(directory, json_field_text(nic, "socket"), kind, "", -1);
     return answer;
 }
 
 int forwarding_end(const char *directory, const char *name, bool keeps_others, struct error *err)
 {
     json_auto_t *list = forwarding_list(directory, name);
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (list, i, card)
-        if (!forwarding_ask(directory, card, keeps_others ? FORWARDING_RELEASE : FORWARDING_END) &&
-            forwarding_ask(directory, card, FORWARDING_DESCRIBE))
+    json_array_foreach (list, i, nic)
+        if (!forwarding_ask(directory, nic, keeps_others ? FORWARDING_RELEASE : FORWARDING_END) &&
+            forwarding_ask(directory, nic, FORWARDING_DESCRIBE))
             return error_set(
                 err, EBUSY, "'%s' is migrating back to this host, which ends the forwarding", name);
     return 0;
@@ -149,9 +149,9 @@ void forwarding_dismiss(const char *directory, const char *name)
 
 // ---- a machine returns or restarts ----
 
-static bool forwarding_has(const json_t *card, const char *member, const char *text)
+static bool forwarding_has(const json_t *nic, const char *member, const char *text)
 {
-    return strcmp(json_field_text(card, member), text ? text : "") == 0;
+    return strcmp(json_field_text(nic, member), text ? text : "") == 0;
 }
 
 static json_t *forwarding_list_own(const char *directory, const struct machine_config *config)
@@ -160,24 +160,24 @@ static json_t *forwarding_list_own(const char *directory, const struct machine_c
     json_t *list = forwarding_list_all(directory, NULL);
     uuid_format(&config->uuid, uuid);
     for (size_t i = json_array_size(list); i-- > 0;) {
-        json_t *card = json_array_get(list, i);
+        json_t *nic = json_array_get(list, i);
         // Outside a cluster, the machine may have been renamed while it was away.
-        const bool may_rename = forwarding_is_away(card) && name_is_free(config->name) &&
-                                name_is_free(json_field_text(card, "name"));
-        if (!forwarding_has(card, "uuid", uuid) ||
-            !(may_rename || forwarding_has(card, "name", config->name)))
+        const bool may_rename = forwarding_is_away(nic) && name_is_free(config->name) &&
+                                name_is_free(json_field_text(nic, "name"));
+        if (!forwarding_has(nic, "uuid", uuid) ||
+            !(may_rename || forwarding_has(nic, "name", config->name)))
             json_array_remove(list, i);
     }
     return list;
 }
 
-// Whether the machine's card has the same rule and the same published ports as before.
-static bool forwarding_is_unchanged(const json_t *card, const struct machine_config *config)
+// Whether the machine's NIC has the same rule and the same published ports as before.
+static bool forwarding_is_unchanged(const json_t *nic, const struct machine_config *config)
 {
-    const char *forwards = json_field_text(card, "forwards");
+    const char *forwards = json_field_text(nic, "forwards");
     const struct net_config *net =
-        machine_config_find_net(config, (unsigned)json_field_number(card, "card"));
-    return net && net->kind == NET_USER && forwarding_has(card, "allow", net->allow) &&
+        machine_config_find_net(config, (unsigned)json_field_number(nic, "card"));
+    return net && net->kind == NET_USER && forwarding_has(nic, "allow", net->allow) &&
            port_forwards_cover(forwards, net->forwards) &&
            port_forwards_cover(net->forwards, forwards);
 }
@@ -185,21 +185,21 @@ static bool forwarding_is_unchanged(const json_t *card, const struct machine_con
 uint16_t forwarding_login_port(const char *directory, const struct machine_config *config)
 {
     json_auto_t *list = forwarding_list_own(directory, config);
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (list, i, card) {
-        uint16_t port = (uint16_t)json_field_number(card, "login_port");
-        if (port && forwarding_is_unchanged(card, config))
+    json_array_foreach (list, i, nic) {
+        uint16_t port = (uint16_t)json_field_number(nic, "login_port");
+        if (port && forwarding_is_unchanged(nic, config))
             return port;
     }
     return 0;
 }
 
-static bool forwarding_has_ports(const json_t *card, const struct port_forward *wanted, bool tcp)
+static bool forwarding_has_ports(const json_t *nic, const struct port_forward *wanted, bool tcp)
 {
-    auto_free char *entries = strdup(json_field_text(card, "forwards"));
+    auto_free char *entries = strdup(json_field_text(nic, "forwards"));
     struct port_forward held;
-    if (!json_is_true(json_object_get(card, "has_ports")))
+    if (!json_is_true(json_object_get(nic, "has_ports")))
         return false;
     for (char *rest = entries, *entry; (entry = strsep(&rest, ","));)
         if (strncmp(entry, tcp ? "tcp=" : "udp=", 4) == 0 &&
@@ -213,23 +213,23 @@ bool forwarding_holds(const char *directory, const struct machine_config *config
                       const struct port_forward *wanted, bool tcp)
 {
     json_auto_t *list = forwarding_list_own(directory, config);
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (list, i, card)
-        if (forwarding_has_ports(card, wanted, tcp))
+    json_array_foreach (list, i, nic)
+        if (forwarding_has_ports(nic, wanted, tcp))
             return true;
     return false;
 }
 
 // Whether the forwarding has a port that `net` publishes. The port for logins doesn't count.
-static bool forwarding_blocks(const json_t *card, const struct net_config *net)
+static bool forwarding_blocks(const json_t *nic, const struct net_config *net)
 {
     auto_free char *entries = net->forwards ? strdup(net->forwards) : NULL;
     struct port_forward wanted;
     for (char *rest = entries, *entry; (entry = strsep(&rest, ",")) && *entry;)
         if (!port_is_for_login(port_forwards_find_ssh(entry)) &&
             port_forward_parse(entry + 4, &wanted, NULL) == 0 &&
-            forwarding_has_ports(card, &wanted, *entry == 't'))
+            forwarding_has_ports(nic, &wanted, *entry == 't'))
             return true;
     return false;
 }
@@ -237,33 +237,33 @@ static bool forwarding_blocks(const json_t *card, const struct net_config *net)
 bool forwarding_must_end(const char *directory, const struct machine_config *config)
 {
     json_auto_t *list = forwarding_list_own(directory, config);
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (list, i, card)
+    json_array_foreach (list, i, nic)
         for (unsigned n = 0; n < config->net_count; n++)
-            if (forwarding_is_away(card) && !forwarding_is_unchanged(card, config) &&
-                forwarding_blocks(card, &config->nets[n]))
+            if (forwarding_is_away(nic) && !forwarding_is_unchanged(nic, config) &&
+                forwarding_blocks(nic, &config->nets[n]))
                 return true;
     return false;
 }
 
-static bool forwarding_fits(const json_t *card, const struct machine_config *config,
+static bool forwarding_fits(const json_t *nic, const struct machine_config *config,
                             const struct net_config *net)
 {
-    return net && json_field_number(card, "card") == net->number &&
-           forwarding_is_unchanged(card, config) &&
-           port_forwards_find_ssh(json_field_text(card, "forwards")) ==
+    return net && json_field_number(nic, "card") == net->number &&
+           forwarding_is_unchanged(nic, config) &&
+           port_forwards_find_ssh(json_field_text(nic, "forwards")) ==
                port_forwards_find_ssh(net->forwards);
 }
 
-static int forwarding_attach(const char *directory, const json_t *card, const char *name)
+static int forwarding_attach(const char *directory, const json_t *nic, const char *name)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) != 0)
         return -1;
     json_auto_t *answer =
-        forwarding_call(directory, json_field_text(card, "socket"), FORWARDING_TAKE_BACK,
-                        forwarding_has(card, "name", name) ? "" : name, ends[1]);
+        forwarding_call(directory, json_field_text(nic, "socket"), FORWARDING_TAKE_BACK,
+                        forwarding_has(nic, "name", name) ? "" : name, ends[1]);
     close(ends[1]);
     if (!answer)
         close(ends[0]);
@@ -277,18 +277,18 @@ int forwarding_take_back(const char *machine_path, const struct machine_config *
     snprintf(copy, sizeof(copy), "%s", machine_path);
     const char *directory = dirname(copy);
     json_auto_t *list = forwarding_list_own(directory, config);
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (list, i, card)
-        if (forwarding_fits(card, config, net) && (may_return || !forwarding_is_away(card)))
-            return forwarding_attach(directory, card, config->name);
-    json_array_foreach (list, i, card) {
-        const unsigned number = (unsigned)json_field_number(card, "card");
-        const bool fits = forwarding_fits(card, config, machine_config_find_net(config, number));
-        const bool is_in_the_way = forwarding_is_away(card) && (!fits || !may_return) &&
+    json_array_foreach (list, i, nic)
+        if (forwarding_fits(nic, config, net) && (may_return || !forwarding_is_away(nic)))
+            return forwarding_attach(directory, nic, config->name);
+    json_array_foreach (list, i, nic) {
+        const unsigned number = (unsigned)json_field_number(nic, "card");
+        const bool fits = forwarding_fits(nic, config, machine_config_find_net(config, number));
+        const bool is_in_the_way = forwarding_is_away(nic) && (!fits || !may_return) &&
                                    port_forwards_check_free(net->forwards, NULL) != 0;
-        if (is_in_the_way || (!forwarding_is_away(card) && !fits))
-            forwarding_ask(directory, card, FORWARDING_END);
+        if (is_in_the_way || (!forwarding_is_away(nic) && !fits))
+            forwarding_ask(directory, nic, FORWARDING_END);
     }
     return -1;
 }

@@ -1,5 +1,5 @@
 // What this host still forwards to machines that have migrated away: the connections and published
-// ports of their `user` networks (docs/internals/forwarding.md). Each card has a helper process.
+// ports of their `user` networks (docs/internals/forwarding.md). Each NIC has a helper process.
 //
 // `directory` is the path of an open runtime directory.
 #pragma once
@@ -42,10 +42,10 @@ bool forwarding_holds(const char *directory, const struct machine_config *config
                       const struct port_forward *wanted, bool tcp);
 // Whether the machine needs a published port of a forwarding that it can't take back.
 bool forwarding_must_end(const char *directory, const struct machine_config *config);
-// Reconnects a card to the helper of the machine's last process here, and returns a socket like
+// Reconnects a NIC to the helper of the machine's last process here, and returns a socket like
 // that of helper_user_net_start(). A helper that forwards to another host counts only with
 // `may_return`, which is for a guest that keeps its connections. Returns -1 if no helper has the
 // same ports and `allow` rule. In that case, ends the machine's helpers that it can't use and that
-// wait for it or may have the card's ports. `machine_path` is DIRECTORY/NAME.
+// wait for it or may have the NIC's ports. `machine_path` is DIRECTORY/NAME.
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
                          const struct net_config *net, bool may_return);

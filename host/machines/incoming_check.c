@@ -13,7 +13,7 @@
 #include "host/machines/machine_files.h"
 #include "host/machines/next_start.h"
 #include "host/machines/saved_machine.h"
-#include "host/machines/trial_cards.h"
+#include "host/machines/trial_nics.h"
 #include "host/machines/tuning.h"
 #include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
@@ -26,11 +26,11 @@ struct preview {
     struct machine_config source;  // the machine as the source has recorded it
     bool runs_here;                // the source's process uses this host's ports
     bool will_migrate;             // this is no dry run
-    const json_t *addressing;      // of each card on the source, or NULL
+    const json_t *addressing;      // of each NIC on the source, or NULL
     const json_t *mtus;            // likewise
     char old_copy[NAME_LIMIT + 1]; // its name, or empty
     json_t *obstacles, *notes;
-    struct machine_trial trial; // for the cards; it points to the next two
+    struct machine_trial trial; // for the NICs; it points to the next two
     struct machine_config renamed, predecessor;
 };
 
@@ -100,11 +100,11 @@ static int preview_begin_trial(struct preview *p, struct error *err)
     return 0;
 }
 
-// Opens the card with this index as a trial start does, connected as `net` says.
-static int preview_open_card(const struct preview *p, unsigned index, const struct net_config *net,
-                             struct error *err)
+// Opens the NIC with this index as a trial start does, connected as `net` says.
+static int preview_open_nic(const struct preview *p, unsigned index, const struct net_config *net,
+                            struct error *err)
 {
-    const struct net_config *card = &p->source.nets[index];
+    const struct net_config *nic = &p->source.nets[index];
     struct net_config tried = *net; // borrows the strings
     struct machine_trial trial = p->trial;
     struct network network;
@@ -114,20 +114,20 @@ static int preview_open_card(const struct preview *p, unsigned index, const stru
         network.cluster.id)
         return error_set(err, EPERM, "the network '%s' is only for the cluster's machines",
                          net->interface);
-    if (net->kind == NET_MACVTAP && p->runs_here && card->kind == NET_MACVTAP &&
-        strcmp(card->interface, net->interface) == 0)
+    if (net->kind == NET_MACVTAP && p->runs_here && nic->kind == NET_MACVTAP &&
+        strcmp(nic->interface, net->interface) == 0)
         return error_set(err, EADDRINUSE, "two macvtaps on '%s' can't have the same MAC address",
                          net->interface);
     if (p->request->incoming_files.login)
         trial.login_port = login_find_port(&p->request->grants->devices);
-    tried.queues = card->queues;
-    const int r = trial_open_card(&trial, index, &tried, fds, &facts, err);
+    tried.queues = nic->queues;
+    const int r = trial_open_nic(&trial, index, &tried, fds, &facts, err);
     if (!r)
-        trial_close_card(fds);
+        trial_close_nic(fds);
     return r;
 }
 
-static void preview_open_cards(const struct preview *p)
+static void preview_open_nics(const struct preview *p)
 {
     const struct machine_config *granted = &p->request->grants->devices;
     struct error why = {0}, err;
@@ -138,7 +138,7 @@ static void preview_open_cards(const struct preview *p)
                 p->notes,
                 json_sprintf("net%u is disconnected until a process listens at '%s' on the target",
                              net->number, net->interface));
-        if (!net || preview_open_card(p, i, net, &why) == 0)
+        if (!net || preview_open_nic(p, i, net, &why) == 0)
             continue;
         const char *network = why.code == EADDRINUSE ? net->interface : "NETWORK";
         const char *kind = net->kind == NET_NAMED ? network : "user";
@@ -344,7 +344,7 @@ static void preview_note_addresses(const struct preview *p)
     char texts[2][ADDRESSING_TEXT_SIZE];
     for (unsigned i = 0; i < config->net_count && !p->request->offline; i++) {
         const struct net_addressing former =
-            card_addressing_from_json(json_array_get(p->addressing, i));
+            nic_addressing_from_json(json_array_get(p->addressing, i));
         const struct net_addressing present =
             machine_files_find_addressing(&p->source, i, &config->nets[i]);
         if (net_addressing_has_changed(&former, &present))
@@ -428,11 +428,11 @@ static int preview_complete(struct preview *p, struct error *err)
                          "migrate", err);
     if (r)
         return r;
-    // Only now does a card on another network have the address that it keeps.
+    // Only now does a NIC on another network have the address that it keeps.
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *net = &config->nets[i];
         if (net->kind == NET_NAMED &&
-            (preview_open_card(p, i, net, err) || preview_try_network(p, net, err)))
+            (preview_open_nic(p, i, net, err) || preview_try_network(p, net, err)))
             return error_prefix(err, "net%u", net->number);
     }
     preview_note_forwarding(p);
@@ -463,7 +463,7 @@ static int preview_run(struct preview *p, const json_t *description, const json_
             incoming_check_append(p->obstacles, err);
     if (preview_begin_trial(p, err) != 0)
         return -err->code;
-    preview_open_cards(p);
+    preview_open_nics(p);
     return json_array_size(p->obstacles) ? 0 : preview_complete(p, err);
 }
 

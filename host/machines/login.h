@@ -59,7 +59,7 @@ const char *login_find_user(const struct login_options *options);
 // Reads and checks a file for cloud-init. The caller frees *text. Returns 0 or -errno with a
 // message.
 int login_read_user_data(const char *path, char **text, size_t *length, struct error *err);
-// Lists the machine's network cards for its seed. `networks` has MACHINE_NETS_LIMIT elements.
+// Lists the machine's NICs for its seed. `networks` has MACHINE_NETS_LIMIT elements.
 // Returns their number.
 unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks);
 // Images without cloud-init can still let root in, if they have systemd. Adds the necessary

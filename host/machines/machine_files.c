@@ -20,8 +20,8 @@
 #include "host/disks/disk_files.h"
 #include "host/machines/forwarding.h"
 #include "host/machines/image_check.h"
-#include "host/machines/trial_cards.h"
 #include "host/machines/trial_files.h"
+#include "host/machines/trial_nics.h"
 #include "host/networks/macvtap.h"
 #include "host/networks/network.h"
 #include "host/networks/network_check.h"
@@ -262,16 +262,16 @@ int machine_files_open_net(const struct net_config *net, const char *machine_pat
     return 0;
 }
 
-struct network_card machine_files_describe_card(const struct machine_config *config, unsigned index)
+struct network_nic machine_files_describe_nic(const struct machine_config *config, unsigned index)
 {
-    struct network_card card = {.machine = machine_config_network_name(config),
-                                .rules = config->nets[index].rules,
-                                .forwards = config->nets[index].forwards};
+    struct network_nic nic = {.machine = machine_config_network_name(config),
+                              .rules = config->nets[index].rules,
+                              .forwards = config->nets[index].forwards};
     uint8_t mac[6];
     machine_config_net_mac(config, index, mac);
-    net_mac_format(mac, card.mac);
-    uuid_format(&config->uuid, card.uuid);
-    return card;
+    net_mac_format(mac, nic.mac);
+    uuid_format(&config->uuid, nic.uuid);
+    return nic;
 }
 
 struct net_addressing machine_files_find_addressing(const struct machine_config *config,
@@ -281,9 +281,9 @@ struct net_addressing machine_files_find_addressing(const struct machine_config 
         return net_addressing_of_user;
     if (net->kind != NET_NAMED)
         return (struct net_addressing){.kind = NET_ADDRESSING_FOREIGN};
-    struct network_card card = machine_files_describe_card(config, index);
-    card.rules = net->rules;
-    return network_find_addressing(net->interface, &card);
+    struct network_nic nic = machine_files_describe_nic(config, index);
+    nic.rules = net->rules;
+    return network_find_addressing(net->interface, &nic);
 }
 
 unsigned machine_files_find_mtu(const struct net_config *net)
@@ -307,8 +307,8 @@ int machine_files_attach_net(const struct machine_config *config, unsigned index
         r = macvtap_set_address(net->interface, fd, mac, err);
     }
     if (!r && net->kind == NET_NAMED) {
-        const struct network_card card = machine_files_describe_card(config, index);
-        r = network_attach(net->interface, interface, &card, err);
+        const struct network_nic nic = machine_files_describe_nic(config, index);
+        r = network_attach(net->interface, interface, &nic, err);
     }
     if (r)
         return r;
@@ -317,19 +317,19 @@ int machine_files_attach_net(const struct machine_config *config, unsigned index
     return 0;
 }
 
-int machine_files_check_card(const struct machine_config *config, unsigned index, struct error *err)
+int machine_files_check_nic(const struct machine_config *config, unsigned index, struct error *err)
 {
     if (config->nets[index].kind != NET_NAMED)
         return 0;
-    const struct network_card card = machine_files_describe_card(config, index);
-    return network_check_card(config->nets[index].interface, &card, err);
+    const struct network_nic nic = machine_files_describe_nic(config, index);
+    return network_check_nic(config->nets[index].interface, &nic, err);
 }
 
 int machine_files_check_macs(const struct machine_config *config, struct error *err)
 {
     int r = 0;
     for (unsigned i = 0; i < config->net_count && r == 0; i++)
-        r = machine_files_check_card(config, i, err);
+        r = machine_files_check_nic(config, i, err);
     return r;
 }
 
@@ -381,8 +381,8 @@ static int open_disks(struct machine_files *files, struct machine_config *config
     return r;
 }
 
-static int take_card(struct machine_files *files, const struct machine_config *config,
-                     unsigned index, const struct machine_opening *how, struct error *err)
+static int take_nic(struct machine_files *files, const struct machine_config *config,
+                    unsigned index, const struct machine_opening *how, struct error *err)
 {
     const struct net_config *net = &config->nets[index];
     int *fds = files->net_fds[index];
@@ -393,11 +393,11 @@ static int take_card(struct machine_files *files, const struct machine_config *c
     return r ? r : machine_files_attach_net(config, index, fds[0], &files->net_facts[index], err);
 }
 
-static int try_card(struct machine_files *files, struct machine_config *config, unsigned index,
-                    struct machine_trial *trial, struct error *err)
+static int try_nic(struct machine_files *files, struct machine_config *config, unsigned index,
+                   struct machine_trial *trial, struct error *err)
 {
-    const int r = trial_open_card(trial, index, &config->nets[index], files->net_fds[index],
-                                  &files->net_facts[index], err);
+    const int r = trial_open_nic(trial, index, &config->nets[index], files->net_fds[index],
+                                 &files->net_facts[index], err);
     if (r <= 0)
         return r;
     config->nets[index].kind = NET_NONE;
@@ -412,8 +412,8 @@ static int open_devices(struct machine_files *files, struct machine_config *conf
     if (!r)
         r = open_disks(files, config, how, err);
     for (unsigned i = 0; i < config->net_count && !r; i++)
-        r = how->trial ? try_card(files, config, i, how->trial, err)
-                       : take_card(files, config, i, how, err);
+        r = how->trial ? try_nic(files, config, i, how->trial, err)
+                       : take_nic(files, config, i, how, err);
     if (!r && config->vsock.socket)
         r = open_vsock(files, config->vsock.socket, how->trial, err);
     if (r)

@@ -17,9 +17,8 @@ void machine_files_undo_disks(const struct machine_config *config, unsigned crea
 // Returns -EADDRINUSE with a message if another machine has one of the MAC addresses in a named
 // network. Don't call this for an incoming machine, whose source may still be using the addresses.
 int machine_files_check_macs(const struct machine_config *config, struct error *err);
-// The same for one card.
-int machine_files_check_card(const struct machine_config *config, unsigned index,
-                             struct error *err);
+// The same for one NIC.
+int machine_files_check_nic(const struct machine_config *config, unsigned index, struct error *err);
 // Checks what machine_files_open() will need from this host: KVM, firmware, disks, networks,
 // folders, libslirp and virtiofsd. For callers that are about to start a long download. Returns 0
 // or -errno with a message.
@@ -54,16 +53,15 @@ int machine_files_open_disk(const struct disk_config *disk, bool lock, struct bl
 // them.
 int machine_files_open_net(const struct net_config *net, const char *machine_path, bool at_once,
                            int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err);
-// Call this after machine_files_open_net(), with fds[0] as `fd`. Connects the card to its named
+// Call this after machine_files_open_net(), with fds[0] as `fd`. Connects the NIC to its named
 // network, if any, and fills `facts`.
 int machine_files_attach_net(const struct machine_config *config, unsigned index, int fd,
                              struct net_facts *facts, struct error *err);
-// Returns the addresses that the card with this index has, or would get, if it is connected as
+// Returns the addresses that the NIC with this index has, or would get, if it is connected as
 // `net` says. Changes nothing.
 struct net_addressing machine_files_find_addressing(const struct machine_config *config,
                                                     unsigned index, const struct net_config *net);
-// Returns the MTU that a card has or would get on this host, or 0 if the card has none.
+// Returns the MTU that a NIC has or would get on this host, or 0 if the NIC has none.
 unsigned machine_files_find_mtu(const struct net_config *net);
-// Describes the card with this index to its named network. The result borrows from `config`.
-struct network_card machine_files_describe_card(const struct machine_config *config,
-                                                unsigned index);
+// Describes the NIC with this index to its named network. The result borrows from `config`.
+struct network_nic machine_files_describe_nic(const struct machine_config *config, unsigned index);

@@ -155,7 +155,7 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
         r = machine_config_append_disk(config, &added->disks[i], DEVICE_NUMBER_ANY, err);
     if (!r)
         r = machine_config_refuse_equal_serials(config, first, err);
-    if (added->net_count && config->net_count && !machine_config_card_count(config))
+    if (added->net_count && config->net_count && !machine_config_nic_count(config))
         machine_config_remove_net(config, 0); // the placeholder for --net none
     for (unsigned i = 0; i < added->net_count && !r; i++)
         r = machine_config_append_net(config, &added->nets[i], DEVICE_NUMBER_ANY, err);

@@ -71,7 +71,7 @@ int machine_trial_from_json(struct machine_trial *trial, const json_t *object,
     trial->new_disks = (unsigned)json_field_number(object, "new_disks");
     trial->replaced_disks = (unsigned)json_field_number(object, "replaced_disks");
     trial->new_volumes = (unsigned)json_field_number(object, "new_volumes");
-    trial->cluster_cards = (unsigned)json_field_number(object, "cluster_cards");
+    trial->cluster_nics = (unsigned)json_field_number(object, "cluster_cards");
     trial->login_port = machine_trial_find_login_port(trial);
     return running ? machine_config_read(predecessor, running, ORIGIN_HOST, err) : 0;
 }
@@ -85,7 +85,7 @@ int machine_trial_run(struct machine_trial *trial, struct error *err)
                               {"new_disks", json_integer(trial->new_disks)},
                               {"replaced_disks", json_integer(trial->replaced_disks)},
                               {"new_volumes", json_integer(trial->new_volumes)},
-                              {"cluster_cards", json_integer(trial->cluster_cards)},
+                              {"cluster_cards", json_integer(trial->cluster_nics)},
                               {0}});
     if (!object)
         return error_set(err, ENOMEM, "out of memory");

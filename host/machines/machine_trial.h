@@ -32,9 +32,9 @@ struct machine_trial {
     unsigned new_disks, replaced_disks;
     // One bit for each volume that a pool makes before the start. Its description may have no size.
     unsigned new_volumes;
-    // One bit for each card in a network of the cluster. A host has such a network only while one
+    // One bit for each NIC in a network of the cluster. A host has such a network only while one
     // of its machines needs it, and sets it up before the start.
-    unsigned cluster_cards;
+    unsigned cluster_nics;
     uint16_t login_port; // a port for `ferry ssh` that the start replaces if it is in use, or 0
 
     // A result: what may be an obstacle, but couldn't be tried, as a list for people; or "". It

@@ -2,8 +2,8 @@
 
 #include <string.h>
 
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/nic_changes.h"
 
 // The target chooses these members. All others migrate, also those that are added in future.
 #define HOST_MEMBERS                                                                               \
@@ -53,11 +53,11 @@ static void next_start_merge_disks(struct machine_config *next,
     machine_config_trim_boot(next);
 }
 
-static int next_start_merge_card(struct net_config *next, const struct net_config *now,
-                                 const struct net_config *later, struct error *err)
+static int next_start_merge_nic(struct net_config *next, const struct net_config *now,
+                                const struct net_config *later, struct error *err)
 {
-    const struct card_rules *old = &now->rules, *new = &later->rules;
-    struct card_rules rules = next->rules;
+    const struct nic_rules *old = &now->rules, *new = &later->rules;
+    struct nic_rules rules = next->rules;
     if (now->slot != later->slot)
         next->slot = later->slot;
     next_start_merge_limits(&next->limits, &now->limits, &later->limits);
@@ -68,26 +68,26 @@ static int next_start_merge_card(struct net_config *next, const struct net_confi
     rules.address = old->address != new->address ? new->address : next->rules.address;
     rules.is_router = old->is_router != new->is_router ? new->is_router : next->rules.is_router;
     next->rules = rules;
-    // A card that the migration has connected to something else stays so.
+    // A NIC that the migration has connected to something else stays so.
     const bool follows =
         net_config_same_connection(next, now) && !net_config_same_connection(now, later);
     return follows ? net_config_reconnect(next, later, err) : 0;
 }
 
-static int next_start_merge_cards(struct machine_config *next, const struct machine_config *arrived,
-                                  const struct machine_config *running,
-                                  const struct machine_config *saved, struct error *err)
+static int next_start_merge_nics(struct machine_config *next, const struct machine_config *arrived,
+                                 const struct machine_config *running,
+                                 const struct machine_config *saved, struct error *err)
 {
     int r = machine_config_reset(next, CONFIG_NETS, err);
     for (unsigned i = 0; i < saved->net_count && !r; i++) {
         const struct net_config *later = &saved->nets[i];
         const struct net_config *now = machine_config_find_net(running, later->number);
-        const struct net_config *card = machine_config_find_net(arrived, later->number);
-        const bool is_plugged = card && now && later->kind != NET_NONE &&
+        const struct net_config *nic = machine_config_find_net(arrived, later->number);
+        const bool is_plugged = nic && now && later->kind != NET_NONE &&
                                 memcmp(now->mac, later->mac, sizeof(now->mac)) == 0;
-        r = machine_config_append_net(next, is_plugged ? card : later, later->number, err);
+        r = machine_config_append_net(next, is_plugged ? nic : later, later->number, err);
         if (!r && is_plugged)
-            r = next_start_merge_card(&next->nets[i], now, later, err);
+            r = next_start_merge_nic(&next->nets[i], now, later, err);
     }
     return r;
 }
@@ -124,7 +124,7 @@ static int next_start_apply(struct machine_config *next, const struct machine_co
         changed &= ~(config_members)CONFIG_APPEND;
     r = machine_config_take(next, saved, changed & ~HOST_MEMBERS, err);
     if (!r)
-        r = next_start_merge_cards(next, arrived, running, saved, err);
+        r = next_start_merge_nics(next, arrived, running, saved, err);
     if (r)
         return r;
     next_start_merge_disks(next, running, saved);

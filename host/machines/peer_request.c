@@ -22,35 +22,35 @@ bool peer_request_is_libvirts_network(const char *name)
     return json_is_true(json_object_get(notes, NETWORK_NOTE_OF_LIBVIRT));
 }
 
-// Fills `card` if the claimed card needs nothing that belongs to this host.
-static bool peer_request_admit_card(const struct machine_offer *offer, unsigned index,
-                                    struct net_config *card)
+// Fills `nic` if the claimed NIC needs nothing that belongs to this host.
+static bool peer_request_admit_nic(const struct machine_offer *offer, unsigned index,
+                                   struct net_config *nic)
 {
-    if (!machine_offer_plain_card(offer, index, card))
+    if (!machine_offer_plain_nic(offer, index, nic))
         return false;
-    if (card->kind == NET_NAMED && !machine_offer_card_is_plain(offer, index))
-        card->rules.is_router = peer_request_is_libvirts_network(card->interface);
-    return machine_offer_card_is(offer, index, card);
+    if (nic->kind == NET_NAMED && !machine_offer_nic_is_plain(offer, index))
+        nic->rules.is_router = peer_request_is_libvirts_network(nic->interface);
+    return machine_offer_nic_is(offer, index, nic);
 }
 
-static int peer_request_grant_cards(const struct machine_offer *offer,
-                                    const struct machine_config *known,
-                                    struct machine_config *devices, struct error *err)
+static int peer_request_grant_nics(const struct machine_offer *offer,
+                                   const struct machine_config *known,
+                                   struct machine_config *devices, struct error *err)
 {
     int r = 0;
-    for (unsigned i = 0; i < offer->hardware.card_count && !r; i++) {
-        const struct guest_card *seen = &offer->hardware.cards[i];
+    for (unsigned i = 0; i < offer->hardware.nic_count && !r; i++) {
+        const struct guest_nic *seen = &offer->hardware.nics[i];
         const struct net_config *own = machine_config_find_net(known, seen->number);
-        struct net_config card;
+        struct net_config nic;
         char claim[200];
-        if (machine_offer_card_is(offer, i, own))
-            card = *own;
-        else if (!peer_request_admit_card(offer, i, &card))
+        if (machine_offer_nic_is(offer, i, own))
+            nic = *own;
+        else if (!peer_request_admit_nic(offer, i, &nic))
             return peer_request_refuse(NET_ID(seen->number),
-                                       machine_offer_format_card(offer, i, claim, sizeof(claim)),
+                                       machine_offer_format_nic(offer, i, claim, sizeof(claim)),
                                        err);
-        guest_card_apply(seen, &card);
-        r = machine_config_append_net(devices, &card, card.number, err);
+        guest_nic_apply(seen, &nic);
+        r = machine_config_append_net(devices, &nic, nic.number, err);
     }
     return r;
 }
@@ -77,7 +77,7 @@ static int peer_request_grant(struct peer_request *request, const struct machine
                               struct error *err)
 {
     struct machine_config *requested = &request->requested;
-    if (peer_request_grant_cards(offer, known, devices, err) ||
+    if (peer_request_grant_nics(offer, known, devices, err) ||
         peer_request_grant_disks(offer, known, devices, err))
         return -err->code;
     if (offer->hardware.vsock_cid && !known->vsock.socket)
@@ -93,7 +93,7 @@ static int peer_request_grant(struct peer_request *request, const struct machine
     if (offer->hardware.vsock_cid && machine_config_take(devices, known, CONFIG_VSOCK, err))
         return -ENOMEM;
     return machine_config_take(
-        requested, devices, offer->hardware.card_count ? CONFIG_NETS | CONFIG_VSOCK : CONFIG_VSOCK,
+        requested, devices, offer->hardware.nic_count ? CONFIG_NETS | CONFIG_VSOCK : CONFIG_VSOCK,
         err);
 }
 

@@ -13,15 +13,15 @@ struct peer_request {
     char dropped[MACHINE_OFFER_DROPPED_SIZE]; // the settings that the machine loses, or ""
 };
 
-// In a network that one of libvirt's clients has made on this host, cards have no filter by
-// default, and so a card that arrives needs none either. This member of the network's notes says
+// In a network that one of libvirt's clients has made on this host, NICs have no filter by
+// default, and so a NIC that arrives needs none either. This member of the network's notes says
 // so.
 #define NETWORK_NOTE_OF_LIBVIRT "of_libvirt"
 bool peer_request_is_libvirts_network(const char *name);
 
 void peer_request_free(struct peer_request *request);
 
-// Reads the source's two descriptions, of which `next_start` may be NULL, and adds the cards that
+// Reads the source's two descriptions, of which `next_start` may be NULL, and adds the NICs that
 // the machine gets to `devices`. A machine that this host has saved as `name` gets its settings and
 // devices back. Returns 0, or -errno with a message: -EPERM if the guest needs more.
 int peer_request_admit(struct peer_request *request, const json_t *description,

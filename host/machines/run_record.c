@@ -16,8 +16,8 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "host/machines/machine_client.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/device_edit.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/recorded_process.h"
 
 // ---- the file ----
@@ -157,7 +157,7 @@ static int run_record_edit_add(struct machine_config *config, const json_t *requ
     run_record_edit_remove(config, device, err);
     if (disk)
         return machine_config_add_disk_json(config, device, ORIGIN_HOST, err);
-    if (config->net_count && !machine_config_card_count(config))
+    if (config->net_count && !machine_config_nic_count(config))
         machine_config_remove_net(config, 0);
     return machine_config_add_net_json(config, device, ORIGIN_HOST, err);
 }
@@ -172,10 +172,10 @@ static int run_record_edit_ports(struct machine_config *config, const json_t *re
                                  struct error *err)
 {
     struct net_config *net = machine_config_find_net_id(config, json_field_text(request, "id"));
-    struct card_rules ports = {0};
-    const int r = card_rules_from_json(&ports, request, err);
+    struct nic_rules ports = {0};
+    const int r = nic_rules_from_json(&ports, request, err);
     if (!r && net)
-        card_rules_take_ports(&net->rules, &ports);
+        nic_rules_take_ports(&net->rules, &ports);
     return r;
 }
 
@@ -240,9 +240,9 @@ int run_record_remove_device(struct control_client *machine, const char *id, str
 }
 
 int run_record_set_ports(struct control_client *machine, const char *id,
-                         const struct card_rules *ports, struct error *err)
+                         const struct nic_rules *ports, struct error *err)
 {
     json_auto_t *request = json_pack("{s:s}", "id", id);
-    card_rules_to_json(ports, request);
+    nic_rules_to_json(ports, request);
     return run_record_change(machine, run_record_edit_ports, request, err);
 }

@@ -43,4 +43,4 @@ int run_record_call(struct control_client *machine, const char *method, json_t *
 int run_record_remove_device(struct control_client *machine, const char *id, struct error *err);
 // Records a NIC's new open ports. Returns 0 or -errno with a message.
 int run_record_set_ports(struct control_client *machine, const char *id,
-                         const struct card_rules *ports, struct error *err);
+                         const struct nic_rules *ports, struct error *err);

@@ -159,16 +159,16 @@ static int running_machine_add_disks(struct machine_config *config,
     return r;
 }
 
-// Adds unrecorded cards to `record` from the user's `options`. The machine's process isn't trusted
-// to say what a card is connected to.
-static int running_machine_complete_cards(struct machine_config *record,
-                                          const struct machine_config *options,
-                                          const struct guest_hardware *hardware,
-                                          struct error *unknown, struct error *err)
+// Adds unrecorded NICs to `record` from the user's `options`. The machine's process isn't trusted
+// to say what a NIC is connected to.
+static int running_machine_complete_nics(struct machine_config *record,
+                                         const struct machine_config *options,
+                                         const struct guest_hardware *hardware,
+                                         struct error *unknown, struct error *err)
 {
     char missing[MACHINE_NETS_LIMIT * 24] = "";
-    for (unsigned i = 0; i < hardware->card_count; i++) {
-        const struct guest_card *seen = &hardware->cards[i];
+    for (unsigned i = 0; i < hardware->nic_count; i++) {
+        const struct guest_nic *seen = &hardware->nics[i];
         const struct net_config *given = machine_config_find_net(options, seen->number);
         if (machine_config_find_net(record, seen->number))
             continue;
@@ -191,22 +191,22 @@ static int running_machine_complete_cards(struct machine_config *record,
     return 0;
 }
 
-static int running_machine_add_cards(struct machine_config *config,
-                                     const struct machine_config *record,
-                                     const struct guest_hardware *hardware, struct error *unknown,
-                                     struct error *err)
+static int running_machine_add_nics(struct machine_config *config,
+                                    const struct machine_config *record,
+                                    const struct guest_hardware *hardware, struct error *unknown,
+                                    struct error *err)
 {
     int r = hardware->has_net_none ? machine_config_add_net(config, "none", err) : 0;
-    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
-        const struct guest_card *seen = &hardware->cards[i];
+    for (unsigned i = 0; i < hardware->nic_count && !r; i++) {
+        const struct guest_nic *seen = &hardware->nics[i];
         const struct net_config *net = machine_config_find_net(record, seen->number);
         if (!net) {
             running_machine_note_unknown(unknown, record->name, "net", seen->number);
             continue;
         }
-        struct net_config card = *net;
-        card.slot = seen->slot;
-        r = machine_config_append_net(config, &card, card.number, err);
+        struct net_config nic = *net;
+        nic.slot = seen->slot;
+        r = machine_config_append_net(config, &nic, nic.number, err);
     }
     return r;
 }
@@ -258,6 +258,6 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
         r = running_machine_add_disks(config, &record, &offer, control_client_peer_pid(machine),
                                       &unknown->disk, err);
     if (!r && options)
-        r = running_machine_complete_cards(&record, options, &offer.hardware, &unknown->card, err);
-    return r ? r : running_machine_add_cards(config, &record, &offer.hardware, &unknown->card, err);
+        r = running_machine_complete_nics(&record, options, &offer.hardware, &unknown->nic, err);
+    return r ? r : running_machine_add_nics(config, &record, &offer.hardware, &unknown->nic, err);
 }

@@ -22,7 +22,7 @@ bool running_machine_is_outdated(const json_t *summary);
 
 // Devices that the process reports, and of which this host has no evidence.
 struct unknown_devices {
-    struct error disk, card; // each holds an error if such a device was left out
+    struct error disk, nic; // each holds an error if such a device was left out
 };
 
 // Fills `config`, which the caller frees even after a failure. Without a run record, the saved
@@ -30,8 +30,8 @@ struct unknown_devices {
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err);
-// Like running_machine_describe(), for `ferry migrate`. A network card without a record is
-// connected like the card with its number in `options`.
+// Like running_machine_describe(), for `ferry migrate`. A NIC without a record is
+// connected like the NIC with its number in `options`.
 int running_machine_describe_with(struct control_client *machine, const char *runtime_dir,
                                   const char *name, const struct machine_config *options,
                                   struct machine_config *config, struct unknown_devices *unknown,

@@ -170,7 +170,7 @@ static int saved_memory_describe(const struct saved_memory *request, struct cont
                                      &unknown, err);
     if (r)
         return r;
-    const struct error *why = unknown.disk.code ? &unknown.disk : &unknown.card;
+    const struct error *why = unknown.disk.code ? &unknown.disk : &unknown.nic;
     if (why->code)
         return error_set(err, why->code, "%s", why->message);
     r = running_disks_check_not_deleted(client, NULL, err);

@@ -32,7 +32,7 @@ bool ssh_server_is_reachable(const struct machine_config *config)
     return found;
 }
 
-// Finds the address that the user or DHCP has given to a card.
+// Finds the address that the user or DHCP has given to a NIC.
 static bool find_address(const struct machine_config *config, unsigned index,
                          struct in_addr *address)
 {

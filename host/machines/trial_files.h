@@ -1,5 +1,5 @@
 // How a trial start (machine_trial.h) opens what only one process can have: disks and UEFI
-// variables. trial_cards.h does the same for network cards and sockets. A start opens such a file
+// variables. trial_nics.h does the same for NICs and sockets. A start opens such a file
 // and takes its lock. A trial calls the same functions, but keeps no lock, and gives the machine
 // only descriptors through which it can change nothing.
 //

@@ -139,9 +139,9 @@ bool host_links_is_outer_bridge(const struct host_links *host, const struct host
         return false;
     for (const struct host_link *port = host->links; port < host->links + host->link_count;
          port++) {
-        const bool is_card =
+        const bool is_interface =
             !port->kind[0] || strcmp(port->kind, "bond") == 0 || strcmp(port->kind, "vlan") == 0;
-        if (port->master == link->index && is_card)
+        if (port->master == link->index && is_interface)
             return true;
     }
     return link->has_gateway;

@@ -18,23 +18,24 @@
 #define MACVTAP_NAME "macvtap0"
 enum { BUSY_MS = 5000, BUSY_PAUSE_MS = 20 };
 
-int macvtap_check(const char *card, struct error *err)
+int macvtap_check(const char *interface, struct error *err)
 {
     auto_host_links struct host_links host;
     int r = host_links_read(&host, err);
     if (r)
         return r;
-    const struct host_link *link = host_links_find(&host, card);
+    const struct host_link *link = host_links_find(&host, interface);
     const struct host_link *master = link ? host_links_find_index(&host, link->master) : NULL;
     if (!link)
-        return error_set(err, ENODEV, "macvtap: this host has no card '%s' (ip link)", card);
+        return error_set(err, ENODEV, "macvtap: this host has no card '%s' (ip link)", interface);
     if (network_check_right(NULL))
         return error_set(err, EPERM, "macvtap needs root: use sudo. Any user can use --net user");
     if (master && strcmp(master->kind, "vrf") != 0)
-        return error_set(err, EBUSY, "macvtap: '%s' is a part of '%s': use macvtap=%s", card,
+        return error_set(err, EBUSY, "macvtap: '%s' is a part of '%s': use macvtap=%s", interface,
                          master->name, master->name);
     if (!link->is_up)
-        return error_set(err, ENETDOWN, "macvtap: '%s' is down (ip link set %s up)", card, card);
+        return error_set(err, ENETDOWN, "macvtap: '%s' is down (ip link set %s up)", interface,
+                         interface);
     return 0;
 }
 
@@ -93,7 +94,8 @@ static int macvtap_open_queues(unsigned queues, int *fds, struct error *err)
 }
 
 // Only the calling thread changes its namespace, and only for a moment.
-static int macvtap_make(const char *card, int host, unsigned queues, int *fds, struct error *err)
+static int macvtap_make(const char *interface, int host, unsigned queues, int *fds,
+                        struct error *err)
 {
     char path[64];
     if (unshare(CLONE_NEWNET) != 0)
@@ -102,29 +104,29 @@ static int macvtap_make(const char *card, int host, unsigned queues, int *fds, s
     if (own < 0 || setns(host, CLONE_NEWNET) != 0)
         return error_set_errno(err, errno, "leaving its network namespace");
     snprintf(path, sizeof(path), "/proc/%d/fd/%d", (int)getpid(), own);
-    int r = RUN_IP(err, "link", "add", "link", card, "name", MACVTAP_NAME, "netns", path, "type",
-                   "macvtap", "mode", "bridge");
+    int r = RUN_IP(err, "link", "add", "link", interface, "name", MACVTAP_NAME, "netns", path,
+                   "type", "macvtap", "mode", "bridge");
     if (!r && setns(own, CLONE_NEWNET) != 0)
         return error_set_errno(err, errno, "entering its network namespace");
     return r ? r : macvtap_open_queues(queues, fds, err);
 }
 
-int macvtap_open(const char *card, unsigned queues, int *fds, struct error *err)
+int macvtap_open(const char *interface, unsigned queues, int *fds, struct error *err)
 {
-    int r = macvtap_check(card, err);
+    int r = macvtap_check(interface, err);
     if (r)
         return r;
     auto_close int host = open("/proc/thread-self/ns/net", O_RDONLY | O_CLOEXEC);
     // This first call shows that the thread will be allowed to return.
     if (host < 0 || setns(host, CLONE_NEWNET) != 0)
-        return error_set_errno(err, errno, "macvtap on '%s' needs root (CAP_SYS_ADMIN)", card);
-    r = macvtap_make(card, host, queues, fds, err);
+        return error_set_errno(err, errno, "macvtap on '%s' needs root (CAP_SYS_ADMIN)", interface);
+    r = macvtap_make(interface, host, queues, fds, err);
     if (setns(host, CLONE_NEWNET) != 0)
         abort(); // all that this thread does next would miss the host's network
-    return r ? error_prefix(err, "macvtap on '%s'", card) : 0;
+    return r ? error_prefix(err, "macvtap on '%s'", interface) : 0;
 }
 
-int macvtap_set_address(const char *card, int fd, const uint8_t mac[6], struct error *err)
+int macvtap_set_address(const char *interface, int fd, const uint8_t mac[6], struct error *err)
 {
     struct ifreq request = {.ifr_hwaddr.sa_family = ARPHRD_ETHER};
     char text[NET_MAC_TEXT_SIZE];
@@ -135,10 +137,11 @@ int macvtap_set_address(const char *card, int fd, const uint8_t mac[6], struct e
         if (ioctl(fd, SIOCSIFHWADDR, &request) == 0)
             return 0;
         if (errno != EADDRINUSE && errno != EBUSY)
-            return error_set_errno(err, errno, "macvtap on '%s': setting its MAC address", card);
+            return error_set_errno(err, errno, "macvtap on '%s': setting its MAC address",
+                                   interface);
     } while (retry_pause(&retry));
     return error_set(err, EADDRINUSE,
                      "macvtap on '%s': another machine has the address %s there already: stop it "
                      "first, or use another address",
-                     card, net_mac_format(mac, text));
+                     interface, net_mac_format(mac, text));
 }

@@ -1,4 +1,4 @@
-// A macvtap: a card of a machine in the LAN at a card of the host, without a bridge.
+// A macvtap: a NIC of a machine in the LAN at an interface of the host, without a bridge.
 //
 // Unlike a tap, a macvtap doesn't vanish with its descriptors. So each one lives in a network
 // namespace of its own, which only those descriptors keep alive. Then none is left behind, however
@@ -10,10 +10,10 @@
 
 #include "base/error.h"
 
-// Checks that this process may make a macvtap, and that the host has the card.
-int macvtap_check(const char *card, struct error *err);
+// Checks that this process may make a macvtap, and that the host has the interface.
+int macvtap_check(const char *interface, struct error *err);
 // Makes a macvtap with a random MAC address, and opens 1 or more queues. On failure nothing stays
 // open.
-int macvtap_open(const char *card, unsigned queues, int *fds, struct error *err);
+int macvtap_open(const char *interface, unsigned queues, int *fds, struct error *err);
 // Gives the macvtap the guest's MAC address. Returns -EADDRINUSE if another machine has it there.
-int macvtap_set_address(const char *card, int fd, const uint8_t mac[6], struct error *err);
+int macvtap_set_address(const char *interface, int fd, const uint8_t mac[6], struct error *err);

@@ -442,7 +442,7 @@ int network_connect(const char *name, unsigned queues, int *fds, struct error *e
     return 0;
 }
 
-int network_attach(const char *name, const char *tap, const struct network_card *card,
+int network_attach(const char *name, const char *tap, const struct network_nic *nic,
                    struct error *err)
 {
     char directory[PATH_MAX];
@@ -450,21 +450,21 @@ int network_attach(const char *name, const char *tap, const struct network_card 
     auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    int r = network_ports_add(&network, directory, tap, card, err);
+    int r = network_ports_add(&network, directory, tap, nic, err);
     json_auto_t *ports = network_ports_list(&network, directory);
     if (!r)
         r = network_rules_set_ports(&network, directory, err);
     if (!r)
         r = network_dns_reload(&network, directory, ports, err);
     if (!r)
-        r = network_links_attach(&network, tap, card->forwards, err);
-    if (!r && card->forwards)
+        r = network_links_attach(&network, tap, nic->forwards, err);
+    if (!r && nic->forwards)
         r = network_forwarding_apply(err);
     const json_t *port = json_list_find(ports, "interface", tap);
     if (!r && network_may_route(&network))
         network_publish_forget_stale(port);
     if (!r && port_relay_is_missing(port)) {
-        // Only the card's predecessor can hold a port now. The watcher starts the relay after it.
+        // Only the NIC's predecessor can hold a port now. The watcher starts the relay after it.
         struct error why = {0};
         const int started = port_relay_start(&network, port, &why);
         if (started && started != -EADDRINUSE)
@@ -473,20 +473,20 @@ int network_attach(const char *name, const char *tap, const struct network_card 
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
-int network_set_open_ports(const char *name, const struct network_card *card, struct error *err)
+int network_set_open_ports(const char *name, const struct network_nic *nic, struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
     auto_close int lock = network_open(name, true, &network, directory, err);
     if (lock < 0)
         return lock;
-    int r = network_ports_update(&network, directory, card, err);
+    int r = network_ports_update(&network, directory, nic, err);
     if (!r)
         r = network_rules_set_ports(&network, directory, err);
     return r ? error_prefix(err, "network '%s'", name) : 0;
 }
 
-int network_check_card(const char *name, const struct network_card *card, struct error *err)
+int network_check_nic(const char *name, const struct network_nic *nic, struct error *err)
 {
     char directory[PATH_MAX];
     struct network network;
@@ -494,23 +494,23 @@ int network_check_card(const char *name, const struct network_card *card, struct
     if (lock < 0)
         return lock;
     json_auto_t *ports = network_ports_list(&network, directory);
-    for (size_t i = json_array_size(ports); card->is_successor && i-- > 0;)
-        if (strcmp(json_field_text(json_array_get(ports, i), "machine_uuid"), card->uuid) == 0)
+    for (size_t i = json_array_size(ports); nic->is_successor && i-- > 0;)
+        if (strcmp(json_field_text(json_array_get(ports, i), "machine_uuid"), nic->uuid) == 0)
             json_array_remove(ports, i);
-    const json_t *other = json_list_find(ports, "mac", card->mac);
+    const json_t *other = json_list_find(ports, "mac", nic->mac);
     if (other)
         return error_set(err, EADDRINUSE,
                          "the machine '%s' has the address %s in the network '%s' already: stop it "
                          "first, or use another network or address",
-                         json_field_text(other, "name"), card->mac, name);
-    const bool has_address = network.dhcp || card->rules.address;
-    if (network_ports_check(&network, ports, card, err) ||
-        network_publish_check(&network, card, has_address, err))
+                         json_field_text(other, "name"), nic->mac, name);
+    const bool has_address = network.dhcp || nic->rules.address;
+    if (network_ports_check(&network, ports, nic, err) ||
+        network_publish_check(&network, nic, has_address, err))
         return error_prefix(err, "network '%s'", name);
     return 0;
 }
 
-struct net_addressing network_find_addressing(const char *name, const struct network_card *card)
+struct net_addressing network_find_addressing(const char *name, const struct network_nic *nic)
 {
     char directory[PATH_MAX];
     struct network network;
@@ -526,7 +526,7 @@ struct net_addressing network_find_addressing(const char *name, const struct net
                                    .prefix = (uint8_t)network.subnet.prefix,
                                    .has_route = network.nat};
     if (network_find_router(&network, &found.gateway, &err) != 0 ||
-        network_ports_find_address(&network, directory, card, &found.address, &err) != 0)
+        network_ports_find_address(&network, directory, nic, &found.address, &err) != 0)
         return (struct net_addressing){0};
     return found;
 }
@@ -619,7 +619,7 @@ static int network_redefine(struct network *wanted, struct network *old, const c
     old->nat = wanted->nat;
     if (!r)
         r = network_settle(old, err);
-    if (!r) // cards would keep their addresses of the old subnet
+    if (!r) // NICs would keep their addresses of the old subnet
         r = network_write_file(directory, "leases", "", err);
     return r ? r : network_write(old, directory, err);
 }

@@ -9,7 +9,7 @@
 //   DIR/NAME/hosts/TAP          which machine is at this tap (network_ports.h)
 //   DIR/NAME/cluster/UUID       the same for a cluster's machines on all hosts, which ferryd writes
 //   DIR/NAME/plan.json          the plan of a cluster's network (network_cluster.h)
-//   DIR/NAME/addresses, names   the cards of that plan, for dnsmasq
+//   DIR/NAME/addresses, names   the NICs of that plan, for dnsmasq
 //   DIR/NAME/leases, dnsmasq.pid
 //   DIR/.watcher, .relays       locks of helpers (network_watcher.h, port_relay.h)
 //   DIR/.firewall-off           exists after `ferry net firewall off`
@@ -32,8 +32,8 @@
 #include "base/ids.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/subnet.h"
-#include "vmm/config/card_rules.h"
 #include "vmm/config/network_name.h"
+#include "vmm/config/nic_rules.h"
 
 enum { NETWORK_PEERS_LIMIT = 32, NETWORK_PEER_SIZE = 64 };
 
@@ -61,14 +61,14 @@ struct network {
     struct network_in_cluster cluster;
 };
 
-// A machine's card in a network.
-struct network_card {
+// A machine's NIC in a network.
+struct network_nic {
     const char *machine; // the machine's name in the network
     char uuid[UUID_TEXT_SIZE];
     char mac[NET_MAC_TEXT_SIZE];
-    struct card_rules rules;
+    struct nic_rules rules;
     const char *forwards; // its published ports: "tcp=8080:80,udp=53", or NULL
-    // For a trial start: the machine's present cards, and the ports that they hold, will be gone.
+    // For a trial start: the machine's present NICs, and the ports that they hold, will be gone.
     bool is_successor;
 };
 
@@ -105,7 +105,7 @@ int network_inspect(const char *name, json_t **object, struct error *err);
 // Returns the DHCP leases as a new array, or NULL: "mac", "ip", "expires" in seconds since 1970,
 // and perhaps "host".
 json_t *network_list_leases(const char *name);
-// A network's notes are an object. Its list "reserved" has the "ip" that a card with the "mac" gets
+// A network's notes are an object. Its list "reserved" has the "ip" that a NIC with the "mac" gets
 // when it is attached. The first function returns a new object, or NULL if there are no notes.
 json_t *network_read_notes(const char *name);
 int network_write_notes(const char *name, const json_t *notes, struct error *err);
@@ -113,28 +113,28 @@ int network_write_notes(const char *name, const json_t *notes, struct error *err
 // Opens a new tap for the network, with 1 or more queues. Brings the network up if needed. The tap
 // carries no frames until network_attach().
 int network_connect(const char *name, unsigned queues, int *fds, struct error *err);
-// The name of a trial's tap. That of a network's tap would revive the record of a card that has
+// The name of a trial's tap. That of a network's tap would revive the record of a NIC that has
 // left.
 #define NETWORK_TRIAL_TAP "ferry-try%d"
 // For a trial start: tries what network_connect() and network_attach() need, but changes nothing.
 // The tap that it opens belongs to no network.
-int network_try_connect(const char *name, const struct network_card *card, unsigned queues,
-                        int *fds, struct error *err);
-// Gives the card its address, its name in the DNS and its rules, and then connects its tap.
-int network_attach(const char *name, const char *tap, const struct network_card *card,
+int network_try_connect(const char *name, const struct network_nic *nic, unsigned queues, int *fds,
+                        struct error *err);
+// Gives the NIC its address, its name in the DNS and its rules, and then connects its tap.
+int network_attach(const char *name, const char *tap, const struct network_nic *nic,
                    struct error *err);
-// Replaces the open ports of an attached NIC with those in card->rules.
-int network_set_open_ports(const char *name, const struct network_card *card, struct error *err);
-// Returns -EADDRINUSE with a message if a machine of this host has the card's addresses or host
+// Replaces the open ports of an attached NIC with those in NIC->rules.
+int network_set_open_ports(const char *name, const struct network_nic *nic, struct error *err);
+// Returns -EADDRINUSE with a message if a machine of this host has the NIC's addresses or host
 // name in the network, or if its published ports are in use. A copy of a machine would take over
 // its traffic.
-int network_check_card(const char *name, const struct network_card *card, struct error *err);
-// Returns -EADDRINUSE with a message if a card in a named network publishes one of these ports,
+int network_check_nic(const char *name, const struct network_nic *nic, struct error *err);
+// Returns -EADDRINUSE with a message if a NIC in a named network publishes one of these ports,
 // unless it has this MAC address. Without the right to know that, returns 0.
 int network_check_unpublished(const char *forwards, const char *mac, struct error *err);
-// Returns the addresses that the card has in the network, or would get now. Their kind is
-// NET_ADDRESSING_UNKNOWN if the network can't be read, or can't take the card.
-struct net_addressing network_find_addressing(const char *name, const struct network_card *card);
+// Returns the addresses that the NIC has in the network, or would get now. Their kind is
+// NET_ADDRESSING_UNKNOWN if the network can't be read, or can't take the NIC.
+struct net_addressing network_find_addressing(const char *name, const struct network_nic *nic);
 // Writes a machine's name as a host name, which has only letters, digits and hyphens. The length
 // stays the same.
 void network_write_host_name(const char *machine, char *out);

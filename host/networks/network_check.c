@@ -13,7 +13,7 @@
 #include "host/networks/network_rules.h"
 #include "host/networks/network_state.h"
 
-enum { DROPS_LIMIT = 3 }; // findings of one kind for each card
+enum { DROPS_LIMIT = 3 }; // findings of one kind for each NIC
 
 unsigned network_find_mtu(const char *name)
 {

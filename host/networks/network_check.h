@@ -30,7 +30,7 @@ int network_repair(const char *name, struct error *err);
 bool network_check_has_foreign_firewall(const struct network *network);
 // Compares each network that is up or has machines, and adds "network" to its findings. With a
 // `machine`, its name or UUID, only the networks of that machine count, and the packets of its
-// cards that were dropped in the last minute are reported, too.
+// NICs that were dropped in the last minute are reported, too.
 void network_check_all(const char *machine, json_t *differences);
 // Returns the MTU that the network's guests get, or 0 if the network isn't up.
 unsigned network_find_mtu(const char *name);

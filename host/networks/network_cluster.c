@@ -20,12 +20,7 @@
 #include "host/networks/network_state.h"
 #include "host/networks/wireguard.h"
 
-enum {
-    VXLAN_OVERHEAD_IPV4 = 50,
-    VXLAN_OVERHEAD_IPV6 = 70,
-    CARD_WAIT_MS = 20000,
-    CARD_POLL_MS = 20
-};
+enum { VXLAN_OVERHEAD_IPV4 = 50, VXLAN_OVERHEAD_IPV6 = 70, NIC_WAIT_MS = 20000, NIC_POLL_MS = 20 };
 
 // ---- the network between the hosts ----
 
@@ -143,7 +138,7 @@ static int network_cluster_save(const struct network *network, const char *direc
 {
     auto_free char *text = json_dumps(plan, JSON_COMPACT);
     int r = network->dhcp && network_plans_differ(old, plan, "cards")
-                ? network_dns_write_cards(network, directory, json_object_get(plan, "cards"), err)
+                ? network_dns_write_nics(network, directory, json_object_get(plan, "cards"), err)
                 : 0;
     return r ? r : network_write_file(directory, "plan.json", text, err);
 }
@@ -151,14 +146,14 @@ static int network_cluster_save(const struct network *network, const char *direc
 static int network_cluster_follow(const struct network *network, const char *directory,
                                   const json_t *old, const json_t *plan, struct error *err)
 {
-    const bool has_other_cards = network_plans_differ(old, plan, "cards");
+    const bool has_other_nics = network_plans_differ(old, plan, "cards");
     int r = 0;
     if (!network->cluster.uplink[0] && network_plans_differ(old, plan, "peers"))
         r = network_links_set_peers(network, json_object_get(plan, "peers"), err);
-    if (!r && (has_other_cards || network_plans_differ(old, plan, "hosts") ||
+    if (!r && (has_other_nics || network_plans_differ(old, plan, "hosts") ||
                network_plans_differ(old, plan, "reach")))
         r = network_rules_set(network, directory, err);
-    if (!r && has_other_cards && network->dhcp)
+    if (!r && has_other_nics && network->dhcp)
         r = network_dns_reload(network, directory, json_object_get(plan, "cards"), err);
     return r;
 }
@@ -198,13 +193,13 @@ int network_cluster_remove(const char *name, struct error *err)
     return lock < 0 ? lock : network_destroy(&network, directory, err);
 }
 
-int network_cluster_await_card(const char *name, const char *mac, struct error *err)
+int network_cluster_await_nic(const char *name, const char *mac, struct error *err)
 {
     char directory[PATH_MAX];
     int r = network_find_directory(name, directory, err);
     if (r)
         return r;
-    struct retry retry = retry_begin(CARD_WAIT_MS, CARD_POLL_MS);
+    struct retry retry = retry_begin(NIC_WAIT_MS, NIC_POLL_MS);
     do {
         json_auto_t *plan = network_read_plan(directory);
         if (json_list_find(json_object_get(plan, "cards"), "mac", mac))

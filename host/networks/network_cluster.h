@@ -5,8 +5,8 @@
 //   peers   the addresses of the other hosts that have the network now
 //   hosts   the IPv4 addresses of all hosts
 //   reach   what a tenant's machines reach through NAT (base/net/net_reach.h)
-//   cards   the cards of the machines on all hosts: "name", "uuid", "mac", and their struct
-//           card_rules
+//   cards   the NICs of the machines on all hosts: "name", "uuid", "mac", and their struct
+//           nic_rules
 //
 // Functions return 0, or -errno with a message: -EAGAIN while another process changes a network.
 #pragma once
@@ -38,8 +38,8 @@ int network_cluster_apply(const struct network *network, const json_t *plan, boo
                           struct error *err);
 // Returns -EBUSY if a machine is connected.
 int network_cluster_remove(const char *name, struct error *err);
-// Waits until the plan has a card with this MAC address.
-int network_cluster_await_card(const char *name, const char *mac, struct error *err);
+// Waits until the plan has a NIC with this MAC address.
+int network_cluster_await_nic(const char *name, const char *mac, struct error *err);
 
 // Fails if network_check() finds a fault on this host. Otherwise
 // sends a small frame and the largest frame to the other hosts. Their source addresses are derived

@@ -180,25 +180,25 @@ static int network_dns_write_list(const struct network *network, const char *dir
     return network_write_file(directory, name, out && fclose(out) == 0 ? text : NULL, err);
 }
 
-static void network_dns_write_address(FILE *out, const struct network *network, const json_t *card)
+static void network_dns_write_address(FILE *out, const struct network *network, const json_t *nic)
 {
-    fprintf(out, "%s,%s\n", json_field_text(card, "mac"), json_field_text(card, "ip"));
+    fprintf(out, "%s,%s\n", json_field_text(nic, "mac"), json_field_text(nic, "ip"));
 }
 
-static void network_dns_write_name(FILE *out, const struct network *network, const json_t *card)
+static void network_dns_write_name(FILE *out, const struct network *network, const json_t *nic)
 {
     char host[NAME_LIMIT + 1];
-    network_write_host_name(json_field_text(card, "name"), host);
-    fprintf(out, "%s %s.%s.internal %s\n", json_field_text(card, "ip"), host, network->name, host);
+    network_write_host_name(json_field_text(nic, "name"), host);
+    fprintf(out, "%s %s.%s.internal %s\n", json_field_text(nic, "ip"), host, network->name, host);
 }
 
-int network_dns_write_cards(const struct network *network, const char *directory,
-                            const json_t *cards, struct error *err)
+int network_dns_write_nics(const struct network *network, const char *directory, const json_t *nics,
+                           struct error *err)
 {
-    int r = network_dns_write_list(network, directory, "addresses", cards,
-                                   network_dns_write_address, err);
+    int r = network_dns_write_list(network, directory, "addresses", nics, network_dns_write_address,
+                                   err);
     return r ? r
-             : network_dns_write_list(network, directory, "names", cards, network_dns_write_name,
+             : network_dns_write_list(network, directory, "names", nics, network_dns_write_name,
                                       err);
 }
 
@@ -226,32 +226,32 @@ static void network_dns_write_lease(FILE *out, const struct network *network, co
 }
 
 // Returns whether a lease was removed from the list.
-static bool network_dns_drop_conflicts(json_t *leases, const json_t *cards)
+static bool network_dns_drop_conflicts(json_t *leases, const json_t *nics)
 {
     const size_t count = json_array_size(leases);
     for (size_t i = count; i-- > 0;) {
         const json_t *lease = json_array_get(leases, i);
-        const json_t *card = json_list_find(cards, "ip", json_field_text(lease, "ip"));
-        if (card && strcmp(json_field_text(card, "mac"), json_field_text(lease, "mac")) != 0)
+        const json_t *nic = json_list_find(nics, "ip", json_field_text(lease, "ip"));
+        if (nic && strcmp(json_field_text(nic, "mac"), json_field_text(lease, "mac")) != 0)
             json_array_remove(leases, i);
     }
     return json_array_size(leases) != count;
 }
 
-int network_dns_reload(const struct network *network, const char *directory, const json_t *cards,
+int network_dns_reload(const struct network *network, const char *directory, const json_t *nics,
                        struct error *err)
 {
     auto_close int process = find_process(directory, NULL);
     json_auto_t *leases = network_dns_leases(directory);
     if (process < 0)
         return 0;
-    if (!network_dns_drop_conflicts(leases, cards))
+    if (!network_dns_drop_conflicts(leases, nics))
         return send_signal(process, SIGHUP, err);
-    // dnsmasq never gives a leased address to another card, and reads its lease file only at
+    // dnsmasq never gives a leased address to another NIC, and reads its lease file only at
     // startup. So stop it, remove the conflicting leases, and start it again.
     int r = network_dns_stop(directory, err);
     json_auto_t *last = network_dns_leases(directory);
-    network_dns_drop_conflicts(last, cards);
+    network_dns_drop_conflicts(last, nics);
     if (!r)
         r = network_dns_write_list(network, directory, "leases", last, network_dns_write_lease,
                                    err);

@@ -20,11 +20,11 @@ int network_dns_try(struct error *err);
 int network_dns_start(const struct network *network, const char *directory, struct error *err);
 int network_dns_stop(const char *directory, struct error *err);
 // Makes dnsmasq reread the names and addresses. Deletes each DHCP lease that gives the "ip" of one
-// of the `cards` to another "mac".
-int network_dns_reload(const struct network *network, const char *directory, const json_t *cards,
+// of the `nics` to another "mac".
+int network_dns_reload(const struct network *network, const char *directory, const json_t *nics,
                        struct error *err);
 // Returns the leases as a new array of objects with "mac" and "ip".
 json_t *network_dns_leases(const char *directory);
-// Writes the cards of a cluster's network, which its server reads instead of "hosts".
-int network_dns_write_cards(const struct network *network, const char *directory,
-                            const json_t *cards, struct error *err);
+// Writes the NICs of a cluster's network, which its server reads instead of "hosts".
+int network_dns_write_nics(const struct network *network, const char *directory, const json_t *nics,
+                           struct error *err);

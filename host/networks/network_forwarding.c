@@ -24,20 +24,20 @@ static const struct filter_chain guard_seal = {NFPROTO_IPV4, "ferry", "complete"
 
 // Each list has names of interfaces.
 struct forwarding_plan {
-    json_t *filtered; // the bridges whose networks' own rules decide what passes
-    json_t *routing;  // those of them that need forwarding
-    json_t *cards;    // all other interfaces with a route
-    json_t *opened;   // the cards whose forwarding is ferry's, or will be
-    json_t *bridges;  // those of `opened` that are bridges
-    json_t *changes;  // the interfaces to turn on, or off if `routing` is empty
-    char comment[16]; // identifies the wanted rules of the guard; "": no guard
+    json_t *filtered;   // the bridges whose networks' own rules decide what passes
+    json_t *routing;    // those of them that need forwarding
+    json_t *interfaces; // all other interfaces with a route
+    json_t *opened;     // the interfaces whose forwarding is ferry's, or will be
+    json_t *bridges;    // those of `opened` that are bridges
+    json_t *changes;    // the interfaces to turn on, or off if `routing` is empty
+    char comment[16];   // identifies the wanted rules of the guard; "": no guard
 };
 
 #define auto_plan __attribute__((cleanup(forwarding_plan_free)))
 
 static void forwarding_plan_free(struct forwarding_plan *plan)
 {
-    json_t *const lists[] = {plan->filtered, plan->routing, plan->cards,
+    json_t *const lists[] = {plan->filtered, plan->routing, plan->interfaces,
                              plan->opened,   plan->bridges, plan->changes};
     for (size_t i = 0; i < sizeof(lists) / sizeof(lists[0]); i++)
         json_decref(lists[i]);
@@ -66,7 +66,8 @@ static int forwarding_add_network(const struct network *network, const char *dir
 }
 
 // A bridge without a carrier may be that of a Docker that hasn't started yet.
-static bool forwarding_is_card(const struct forwarding_plan *plan, const struct host_link *link)
+static bool forwarding_is_interface(const struct forwarding_plan *plan,
+                                    const struct host_link *link)
 {
     return link->has_route && link->is_up && !link->is_loopback &&
            (link->has_carrier || !host_link_is_bridge(link)) && host_filter_can_name(link->name) &&
@@ -83,12 +84,12 @@ static void forwarding_add_link(struct forwarding_plan *plan, const struct host_
             json_array_append(plan->changes, name);
         return;
     }
-    const bool is_card = name && !is_router && forwarding_is_card(plan, link);
-    const bool opens = !value && (is_card || json_list_has(plan->routing, link->name));
+    const bool is_interface = name && !is_router && forwarding_is_interface(plan, link);
+    const bool opens = !value && (is_interface || json_list_has(plan->routing, link->name));
     if (opens)
         json_array_append(plan->changes, name);
-    if (is_card)
-        json_array_append(plan->cards, name);
+    if (is_interface)
+        json_array_append(plan->interfaces, name);
     if (is_router || json_list_has(plan->filtered, link->name) || !(opens || value == ON_BY_FERRY))
         return;
     json_array_append(plan->opened, name);
@@ -115,9 +116,9 @@ static struct forwarding_plan forwarding_make_plan(const struct host_links *host
         if (strcmp(host->links[i].kind, "tun") != 0 || !host->links[i].master) // not for each tap
             forwarding_add_link(&plan, &host->links[i], is_router);
     uint32_t sum = forwarding_sum_names(0, plan.opened);
-    sum = forwarding_sum_names(sum, plan.cards);
+    sum = forwarding_sum_names(sum, plan.interfaces);
     sum = forwarding_sum_names(sum, plan.filtered);
-    if (json_array_size(plan.opened) && json_array_size(plan.cards))
+    if (json_array_size(plan.opened) && json_array_size(plan.interfaces))
         snprintf(plan.comment, sizeof(plan.comment), "cards %08x", sum);
     return plan;
 }
@@ -176,7 +177,7 @@ static int forwarding_write_guard(FILE *out, const void *opaque, struct error *e
         fprintf(out, "iifname \"%s\" oifname \"%s\" accept\n", bridge, bridge);
     }
     forwarding_write_names(out, "iifname", plan->opened);
-    forwarding_write_names(out, "oifname", plan->cards);
+    forwarding_write_names(out, "oifname", plan->interfaces);
     fprintf(out, "counter drop comment \"%s\"\n", plan->comment);
     // An interface that appears later, such as a VPN's, gets only answers.
     fputs("ct state established,related accept\n", out);

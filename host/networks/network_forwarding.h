@@ -1,10 +1,10 @@
 // IPv4 forwarding for all networks of this host, without making the host a router.
 //
 // The kernel forwards a packet if the interface at which it arrives says so. ferry turns that on
-// for the bridges of networks with NAT or published ports, and for the host's cards, where the
-// answers arrive. The table "ip ferry" drops what would then pass from those cards to other cards.
-// net.ipv4.ip_forward stays as it is. While that is on, the host is a router by the operator's
-// will, and ferry leaves the cards alone.
+// for the bridges of networks with NAT or published ports, and for the host's interfaces, where the
+// answers arrive. The table "ip ferry" drops what would then pass from those interfaces to other
+// interfaces. net.ipv4.ip_forward stays as it is. While that is on, the host is a router by the
+// operator's will, and ferry leaves the interfaces alone.
 //
 // The caller holds the lock of all networks. Only networks whose rules exist count.
 #pragma once

@@ -572,7 +572,7 @@ int network_links_down(const struct network *network, struct error *err)
 }
 
 // A bridge without an address of its own takes the lowest one of its ports, and the host's
-// neighbours then lose the host. A tap's address is higher than any card's, which leaves only
+// neighbours then lose the host. A tap's address is higher than any interface's, which leaves only
 // bridges that have no other port. Their present address is made their own.
 static int network_keep_bridge_address(const struct network *network, struct error *err)
 {

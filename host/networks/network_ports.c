@@ -66,24 +66,24 @@ static json_t *network_port_read(const char *directory, const char *tap)
 // the entry with a tag, and tags each request with the name of its interface. Without the
 // domain, dnsmasq would take a name such as "101" for a lease time, and "ignore" for a keyword.
 static int network_port_write(const struct network *network, const char *directory, const char *tap,
-                              const struct network_card *card, struct error *err)
+                              const struct network_nic *nic, struct error *err)
 {
     char path[PORT_PATH_SIZE], host[NAME_LIMIT + 1];
     json_auto_t *rules = json_object();
-    card_rules_to_json(&card->rules, rules);
-    json_object_set_new(rules, "machine_uuid", json_string(card->uuid));
-    if (card->forwards)
-        json_object_set_new(rules, "forward", json_string(card->forwards));
+    nic_rules_to_json(&nic->rules, rules);
+    json_object_set_new(rules, "machine_uuid", json_string(nic->uuid));
+    if (nic->forwards)
+        json_object_set_new(rules, "forward", json_string(nic->forwards));
     auto_free char *text = json_dumps(rules, JSON_COMPACT);
     if (text && strlen(text) > NETWORK_PORT_LINE_SIZE - 2 * NAME_LIMIT - 80)
         return error_set(err, E2BIG, "the card has too many ports and rules: join some to ranges");
-    network_write_host_name(card->machine, host);
+    network_write_host_name(nic->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");
     bool written =
         text && file && fchmod(fileno(file), 0644) == 0 &&
-        fprintf(file, "%s,tag:%s,%s%s%s.%s.internal # %s %s\n", card->mac, network->bridge,
-                json_field_text(rules, "ip"), card->rules.address ? "," : "", host, network->name,
-                card->machine, text) > 0;
+        fprintf(file, "%s,tag:%s,%s%s%s.%s.internal # %s %s\n", nic->mac, network->bridge,
+                json_field_text(rules, "ip"), nic->rules.address ? "," : "", host, network->name,
+                nic->machine, text) > 0;
     if (file && fclose(file) != 0)
         written = false;
     return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);
@@ -112,25 +112,25 @@ json_t *network_ports_list(const struct network *network, const char *directory)
 // ---- a new port ----
 
 int network_ports_check(const struct network *network, const json_t *ports,
-                        const struct network_card *card, struct error *err)
+                        const struct network_nic *nic, struct error *err)
 {
-    const uint32_t wanted = card->rules.address;
+    const uint32_t wanted = nic->rules.address;
     const json_t *port;
     size_t i;
-    if (!network->filters && !card_rules_are_default(&card->rules))
+    if (!network->filters && !nic_rules_are_default(&nic->rules))
         return error_set(err, ENOTSUP,
                          "an older version has made the network, so ip=, open= and router have no "
                          "effect there: remove the network, and create it again");
     json_array_foreach (network->filters ? ports : NULL, i, port) {
         const char *other = json_field_text(port, "name"), *address = json_field_text(port, "ip");
-        if (network->dhcp && strcmp(other, card->machine) != 0 &&
-            network_is_same_host_name(other, card->machine))
+        if (network->dhcp && strcmp(other, nic->machine) != 0 &&
+            network_is_same_host_name(other, nic->machine))
             return error_set(err, EADDRINUSE,
                              "'%s' would have the same host name as the machine '%s': choose "
                              "another name",
-                             card->machine, other);
+                             nic->machine, other);
         if (wanted && wanted == subnet_parse_address(address) &&
-            strcmp(json_field_text(port, "mac"), card->mac) != 0)
+            strcmp(json_field_text(port, "mac"), nic->mac) != 0)
             return error_set(err, EADDRINUSE, "the machine '%s' has the address %s already", other,
                              address);
     }
@@ -157,98 +157,97 @@ static int network_port_choose_free(const struct network *network, const char *m
                      subnet_format_address(first, texts[0]), subnet_format_address(last, texts[1]));
 }
 
-// Prefers a reserved address, and then the one that the card's MAC address already has, because a
+// Prefers a reserved address, and then the one that the NIC's MAC address already has, because a
 // restored or migrated guest still uses the address from its DHCP lease.
 static int network_port_choose_address(const struct network *network, const char *directory,
-                                       json_t *ports, struct network_card *card, struct error *err)
+                                       json_t *ports, struct network_nic *nic, struct error *err)
 {
     char text[SUBNET_ADDRESS_SIZE];
     json_auto_t *leases = network_dns_leases(directory);
-    uint32_t router, *address = &card->rules.address;
+    uint32_t router, *address = &nic->rules.address;
     int r = network_find_router(network, &router, err);
     if (r)
         return r;
     json_auto_t *notes = network_read_notes(network->name);
     json_t *reserved = json_object_get(notes, "reserved");
     const json_t *own =
-        json_list_find(ports, "mac", card->mac) ?: json_list_find(reserved, "mac", card->mac);
+        json_list_find(ports, "mac", nic->mac) ?: json_list_find(reserved, "mac", nic->mac);
     *address = subnet_parse_address(json_field_text(own, "ip"));
     if (*address)
-        return network_ports_check(network, ports, card, err);
-    own = json_list_find(leases, "mac", card->mac);
+        return network_ports_check(network, ports, nic, err);
+    own = json_list_find(leases, "mac", nic->mac);
     if (json_list_find(reserved, "ip", json_field_text(own, "ip")))
         own = NULL;
     json_array_extend(ports, reserved);
     *address = subnet_parse_address(json_field_text(own, "ip"));
     json_array_append_new(ports, json_pack("{s:s}", "ip", subnet_format_address(router, text)));
     json_array_extend(leases, ports);
-    if (*address || network_port_choose_free(network, card->mac, leases, address, err) == 0)
+    if (*address || network_port_choose_free(network, nic->mac, leases, address, err) == 0)
         return 0;
     // No address is free. If only this host's machines are connected, DHCP leases without a port
     // belong to machines that have ended, so their addresses can be reused.
     return network->own_bridge && !network->vxlan
-               ? network_port_choose_free(network, card->mac, ports, address, err)
+               ? network_port_choose_free(network, nic->mac, ports, address, err)
                : -ENOSPC;
 }
 
-static int network_port_check_planned(const char *directory, const struct network_card *card,
+static int network_port_check_planned(const char *directory, const struct network_nic *nic,
                                       struct error *err)
 {
     json_auto_t *plan = network_read_plan(directory);
-    const json_t *planned = json_list_find(json_object_get(plan, "cards"), "mac", card->mac);
-    if (planned && strcmp(json_field_text(planned, "uuid"), card->uuid) == 0)
+    const json_t *planned = json_list_find(json_object_get(plan, "cards"), "mac", nic->mac);
+    if (planned && strcmp(json_field_text(planned, "uuid"), nic->uuid) == 0)
         return 0;
     return error_set(err, EPERM,
                      "the network belongs to the cluster, which has no record of the card %s: use "
                      "`ferry vm create`",
-                     card->mac);
+                     nic->mac);
 }
 
 int network_ports_find_address(const struct network *network, const char *directory,
-                               const struct network_card *card, uint32_t *address,
-                               struct error *err)
+                               const struct network_nic *nic, uint32_t *address, struct error *err)
 {
-    struct network_card chosen = *card;
+    struct network_nic chosen = *nic;
     json_auto_t *ports = network_ports_list(network, directory);
     int r = 0;
     if (network->cluster.id)
         chosen.rules.address =
-            subnet_parse_address(json_field_text(json_list_find(ports, "mac", card->mac), "ip"));
-    else if (network->filters && network->dhcp && !card->rules.address)
+            subnet_parse_address(json_field_text(json_list_find(ports, "mac", nic->mac), "ip"));
+    else if (network->filters && network->dhcp && !nic->rules.address)
         r = network_port_choose_address(network, directory, ports, &chosen, err);
     *address = chosen.rules.address;
     return r;
 }
 
 int network_ports_add(const struct network *network, const char *directory, const char *tap,
-                      const struct network_card *card, struct error *err)
+                      const struct network_nic *nic, struct error *err)
 {
-    struct network_card saved = *card;
+    struct network_nic saved = *nic;
     json_auto_t *ports = network_ports_list(network, directory);
-    int r = network->cluster.id ? network_port_check_planned(directory, card, err)
-                                : network_ports_check(network, ports, card, err);
+    int r = network->cluster.id ? network_port_check_planned(directory, nic, err)
+                                : network_ports_check(network, ports, nic, err);
     if (network->cluster.id)
-        saved.rules = (struct card_rules){0};
+        saved.rules = (struct nic_rules){0};
     else if (!r)
-        r = network_ports_find_address(network, directory, card, &saved.rules.address, err);
+        r = network_ports_find_address(network, directory, nic, &saved.rules.address, err);
     if (!r)
-        r = network_publish_check(network, card, network->cluster.id || saved.rules.address, err);
+        r = network_publish_check(network, nic, network->cluster.id || saved.rules.address, err);
     return r ? r : network_port_write(network, directory, tap, &saved, err);
 }
 
 int network_ports_update(const struct network *network, const char *directory,
-                         const struct network_card *card, struct error *err)
+                         const struct network_nic *nic, struct error *err)
 {
     json_auto_t *ports = network_ports_list(network, directory);
-    const json_t *port = json_list_find(ports, "mac", card->mac);
+    const json_t *port = json_list_find(ports, "mac", nic->mac);
     if (network->cluster.id)
         return error_set(err, EPERM, "the cluster manages its rules: use `ferry vm set`");
     if (!port)
-        return error_set(err, ENOENT, "no NIC with the address %s is attached", card->mac);
-    const int r = network_ports_check(network, ports, card, err);
+        return error_set(err, ENOENT, "no NIC with the address %s is attached", nic->mac);
+    const int r = network_ports_check(network, ports, nic, err);
     if (r)
         return r;
-    struct network_card saved = *card;
+    struct network_nic saved = *nic;
     saved.rules.address = subnet_parse_address(json_field_text(port, "ip"));
     return network_port_write(network, directory, json_field_text(port, "interface"), &saved, err);
 }

@@ -40,9 +40,9 @@ static bool publish_is_loopback(uint32_t address)
 
 struct publish_search {
     const char *forwards, *mac;
-    json_t *inherited; // gets the lists of ports that cards with this MAC address publish; or NULL
+    json_t *inherited; // gets the lists of ports that NICs with this MAC address publish; or NULL
     struct error *err;
-    const char *predecessor; // the UUID of a machine whose cards don't count, or NULL
+    const char *predecessor; // the UUID of a machine whose NICs don't count, or NULL
 };
 
 // Returns the first port of the range that the list has, too, or 0.
@@ -116,11 +116,11 @@ static int publish_check_free(const struct published_ports *range, const json_t 
     return 0;
 }
 
-int network_publish_check(const struct network *network, const struct network_card *card,
+int network_publish_check(const struct network *network, const struct network_nic *nic,
                           bool has_address, struct error *err)
 {
     struct published_ports one;
-    if (!card->forwards)
+    if (!nic->forwards)
         return 0;
     if (!network_may_route(network) || !network->filters)
         return error_set(err, ENOTSUP,
@@ -129,16 +129,16 @@ int network_publish_check(const struct network *network, const struct network_ca
     if (!has_address)
         return error_set(err, ENOTSUP, "a published port needs the card's address: add ip=ADDRESS");
     json_auto_t *inherited = json_array();
-    struct publish_search search = {.forwards = card->forwards,
-                                    .mac = card->mac,
+    struct publish_search search = {.forwards = nic->forwards,
+                                    .mac = nic->mac,
                                     .inherited = inherited,
                                     .err = err,
-                                    .predecessor = card->is_successor ? card->uuid : NULL};
+                                    .predecessor = nic->is_successor ? nic->uuid : NULL};
     int r = network_visit(publish_search_network, &search);
     port_relay_await_ended();
-    for (const char *rest = card->forwards; !r && network_publish_next(&rest, &one);) {
+    for (const char *rest = nic->forwards; !r && network_publish_next(&rest, &one);) {
         r = port_forward_check_allowed(&one.ports, one.is_tcp, err);
-        if (!r && !card->is_successor)
+        if (!r && !nic->is_successor)
             r = publish_check_free(&one, inherited, err);
     }
     return r;
@@ -308,11 +308,11 @@ static bool publish_is_misdirected(const struct publish_sweep *sweep, struct net
     const struct publish_end reached =
         publish_read_end(netlink_find(entry, CTA_TUPLE_REPLY), CTA_IP_V4_SRC, CTA_PROTO_SRC_PORT);
     const unsigned target = publish_find_target(sweep, is_tcp, asked);
-    const bool reaches_card =
+    const bool reaches_nic =
         reached.address == sweep->guests.address && asked.address != reached.address;
     // A TCP client notices a dead connection, and makes a new one, unless it still has no answer.
     const bool keeps_trying = !is_tcp || !publish_has_status(entry, IPS_SEEN_REPLY);
-    return reaches_card ? reached.port != target : target && keeps_trying;
+    return reaches_nic ? reached.port != target : target && keeps_trying;
 }
 
 void network_publish_forget_stale(const json_t *port)

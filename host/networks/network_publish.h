@@ -22,11 +22,11 @@ struct published_ports {
 // Skips the entries without numbers, and those for IPv6, which only `--net user` has.
 bool network_publish_next(const char **list, struct published_ports *next);
 
-// Checks that the card can have its ports in the network, and that they are free. A port also
-// counts as free if the card's predecessor publishes it: a card with the same MAC address, as
-// during a restart or a migration on one host. `has_address` says whether ferry knows the card's IP
+// Checks that the NIC can have its ports in the network, and that they are free. A port also
+// counts as free if the NIC's predecessor publishes it: a NIC with the same MAC address, as
+// during a restart or a migration on one host. `has_address` says whether ferry knows the NIC's IP
 // address. The caller holds the lock of all networks. Returns 0, or -errno with a message.
-int network_publish_check(const struct network *network, const struct network_card *card,
+int network_publish_check(const struct network *network, const struct network_nic *nic,
                           bool has_address, struct error *err);
 // Writes the marker's address for a tap, and returns `out`.
 const char *network_publish_marker(const char *tap, char out[SUBNET_ADDRESS_SIZE]);
@@ -37,8 +37,8 @@ bool network_publish_lacks_marker(const char *tap);
 // is from network_ports_list(). The chain is never empty, unless another program has flushed it.
 void network_publish_write_rules(FILE *out, const struct network *network, const json_t *ports);
 // The kernel translates a connection as it did for the first packet, as long as packets keep
-// coming. This makes it forget those that would miss a new card's published ports, and those that
-// would reach the card through the ports of an earlier machine. `port` is from
+// coming. This makes it forget those that would miss a new NIC's published ports, and those that
+// would reach the NIC through the ports of an earlier machine. `port` is from
 // network_ports_list().
 void network_publish_forget_stale(const json_t *port);
 

@@ -116,7 +116,7 @@ static void rules_check_mac(FILE *out, const char *mac)
                        "udp dport { 68, 546 } goto dhcp_answer\n"
                        "icmpv6 type { nd-router-advert, nd-redirect } drop\n",
           out);
-    // A DHCP request must be unfragmented, for Ethernet, not relayed, and for the guest's own card
+    // A DHCP request must be unfragmented, for Ethernet, not relayed, and for the guest's own NIC
     // (RFC 2131, 2: htype and hlen, giaddr, chaddr).
     fputs("ip frag-off & 0x2000 != 0 udp dport 67 drop\n"
           "udp dport 67 @th,72,16 != 0x0106 drop\n"
@@ -129,7 +129,7 @@ static void rules_check_mac(FILE *out, const char *mac)
     fputs(" drop\n", out);
 }
 
-// A guest with several cards in one network may send from each of its addresses through any card.
+// A guest with several NICs in one network may send from each of its addresses through any NIC.
 static void rules_check_addresses(FILE *out, const json_t *ports, const char *machine)
 {
     const json_t *port;
@@ -151,7 +151,7 @@ static void rules_check_addresses(FILE *out, const json_t *ports, const char *ma
 
 // The rules are stateless, because a migration would lose the connection tracking state. So they
 // accept every packet that could be a reply.
-static void rules_limit_ports(FILE *out, const struct card_rules *rules)
+static void rules_limit_ports(FILE *out, const struct nic_rules *rules)
 {
     char source[SUBNET_TEXT_SIZE];
     // A fragment at offset 8 would bring other flags than those that were checked (RFC 1858).
@@ -248,12 +248,12 @@ static void rules_write_port(FILE *out, const struct network *network, const jso
 {
     const char *name = network->name, *interface = json_field_text(port, "interface");
     const unsigned tap = if_nametoindex(interface);
-    struct card_rules rules;
+    struct nic_rules rules;
     if (!tap)
         return;
-    // Drop all traffic of a card that is missing from the cluster's plan, because the cluster may
+    // Drop all traffic of a NIC that is missing from the cluster's plan, because the cluster may
     // have given its address to another machine.
-    const bool is_known = card_rules_from_json(&rules, port, NULL) == 0 &&
+    const bool is_known = nic_rules_from_json(&rules, port, NULL) == 0 &&
                           (!network->cluster.id || json_object_get(port, "uuid"));
     fprintf(out, "table bridge ferry-%s {\nchain from%u {\n%s", name, tap,
             is_known ? "" : "drop\n");

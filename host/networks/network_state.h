@@ -31,7 +31,7 @@ unsigned network_compare(const struct network *network, const char *directory, j
 enum { NETWORK_TRUST_FORWARDING = NETWORK_ALL_PARTS + 1 };
 int network_apply(const struct network *network, const char *directory, unsigned forced,
                   struct error *err);
-// Runs the programs that network_apply() and a new card need, but lets them change nothing. Returns
+// Runs the programs that network_apply() and a new NIC need, but lets them change nothing. Returns
 // 0 or -errno with a message.
 int network_try_apply(const struct network *network, const char *directory, struct error *err);
 // The watcher's two steps, which change no interfaces. Between them, it calls

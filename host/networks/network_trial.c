@@ -1,4 +1,4 @@
-// Tries what connecting a card would do, and changes nothing (network_try_connect() in network.h).
+// Tries what connecting a NIC would do, and changes nothing (network_try_connect() in network.h).
 #include <unistd.h>
 
 #include "base/cleanup.h"
@@ -8,8 +8,8 @@
 #include "host/networks/network_ports.h"
 #include "host/networks/network_state.h"
 
-int network_try_connect(const char *name, const struct network_card *card, unsigned queues,
-                        int *fds, struct error *err)
+int network_try_connect(const char *name, const struct network_nic *nic, unsigned queues, int *fds,
+                        struct error *err)
 {
     char directory[PATH_MAX], tap[IFNAMSIZ] = NETWORK_TRIAL_TAP;
     struct network network;
@@ -19,7 +19,7 @@ int network_try_connect(const char *name, const struct network_card *card, unsig
         return lock;
     int r = network_try_apply(&network, directory, err);
     if (!r)
-        r = network_ports_find_address(&network, directory, card, &address, err);
+        r = network_ports_find_address(&network, directory, nic, &address, err);
     if (!r)
         r = net_tap_make(tap, queues, fds, err);
     if (r)

@@ -67,7 +67,7 @@ struct relay_udp_client {
 };
 
 struct relay {
-    struct relay_arguments card;
+    struct relay_arguments nic;
     int epoll;
     struct relay_socket link_events, *listeners;
     atomic_uint connections; // each has a thread
@@ -90,13 +90,13 @@ static int relay_watch(const struct relay *relay, struct relay_socket *socket)
 // bridge, so that no other route can take the client's data out of the host.
 static int relay_connect(const struct relay *relay, int type, uint16_t port)
 {
-    const struct relay_arguments *card = &relay->card;
+    const struct relay_arguments *nic = &relay->nic;
     const struct sockaddr_in guest = {
-        .sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(card->address)};
+        .sin_family = AF_INET, .sin_port = htons(port), .sin_addr.s_addr = htonl(nic->address)};
     const int fd = socket(AF_INET, type | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return -1;
-    if (setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, card->bridge, sizeof(card->bridge)) == 0 &&
+    if (setsockopt(fd, SOL_SOCKET, SO_BINDTODEVICE, nic->bridge, sizeof(nic->bridge)) == 0 &&
         (connect(fd, (const struct sockaddr *)&guest, sizeof(guest)) == 0 || errno == EINPROGRESS))
         return fd;
     close(fd);
@@ -375,7 +375,7 @@ static int relay_listen_at_range(struct relay *relay, const struct published_por
 
 static bool relay_has_tap(const struct relay *relay)
 {
-    struct ifreq request = {.ifr_ifindex = (int)relay->card.tap};
+    struct ifreq request = {.ifr_ifindex = (int)relay->nic.tap};
     netlink_discard_events(relay->link_events.fd);
     return ioctl(relay->link_events.fd, SIOCGIFNAME, &request) == 0;
 }
@@ -420,7 +420,7 @@ static int relay_open(struct relay *relay, struct error *err)
         relay->link_events.fd < 0 ? relay->link_events.fd : relay_watch(relay, &relay->link_events);
     if (r)
         return error_set_errno(err, -r, "watching the host's interfaces");
-    for (const char *rest = relay->card.forwards; !r && network_publish_next(&rest, &range);)
+    for (const char *rest = relay->nic.forwards; !r && network_publish_next(&rest, &range);)
         r = relay_listen_at_range(relay, &range, err);
     return r;
 }
@@ -430,7 +430,7 @@ static struct relay the_relay; // its threads may outlast relay_run()
 // Low ports need a capability, and so does the filter of a TCP socket in newer kernels.
 static int relay_prepare(void *arguments, struct error *err)
 {
-    the_relay.card = *(const struct relay_arguments *)arguments;
+    the_relay.nic = *(const struct relay_arguments *)arguments;
     helper_leave_directory(NULL);
     return relay_open(&the_relay, err);
 }
@@ -494,23 +494,23 @@ static int port_relay_await_start(int socket, struct error *err)
 
 int port_relay_start(const struct network *network, const json_t *port, struct error *err)
 {
-    struct relay_arguments card = {.tap = if_nametoindex(json_field_text(port, "interface")),
-                                   .address = subnet_parse_address(json_field_text(port, "ip"))};
+    struct relay_arguments nic = {.tap = if_nametoindex(json_field_text(port, "interface")),
+                                  .address = subnet_parse_address(json_field_text(port, "ip"))};
     struct published_ports range;
-    snprintf(card.forwards, sizeof(card.forwards), "%s", json_field_text(port, "forward"));
-    snprintf(card.bridge, sizeof(card.bridge), "%s", network->bridge);
-    for (const char *rest = card.forwards; network_publish_next(&rest, &range);)
+    snprintf(nic.forwards, sizeof(nic.forwards), "%s", json_field_text(port, "forward"));
+    snprintf(nic.bridge, sizeof(nic.bridge), "%s", network->bridge);
+    for (const char *rest = nic.forwards; network_publish_next(&rest, &range);)
         if (port_forward_check_free(&range.ports, range.is_tcp, err))
             return -EADDRINUSE;
-    if (!card.tap)
+    if (!nic.tap)
         return 0; // the machine has ended
-    struct flock byte = {.l_type = F_WRLCK, .l_start = card.tap, .l_len = 1};
+    struct flock byte = {.l_type = F_WRLCK, .l_start = nic.tap, .l_len = 1};
     auto_close int lock = port_relay_open_locks(O_RDWR | O_CREAT), socket = -1;
     if (lock < 0 || fcntl(lock, F_OFD_SETLK, &byte) != 0)
         return error_set_errno(err, errno, "locking '" PORT_RELAY_LOCKS "' in the data directory");
     const struct helper_request request = {.kind = &relay_helper,
-                                           .arguments = &card,
-                                           .size = sizeof(card),
+                                           .arguments = &nic,
+                                           .size = sizeof(nic),
                                            .fds = {lock},
                                            .fd_count = 1};
     const int r = helper_start(&request, &socket, err);

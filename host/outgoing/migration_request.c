@@ -79,29 +79,29 @@ static bool request_device_has(const struct migration_request *q, const char *id
     return json_object_get(device, key) == json_boolean(value);
 }
 
-static void request_check_card(const struct migration_request *q, const struct net_config *net)
+static void request_check_nic(const struct migration_request *q, const struct net_config *net)
 {
-    const struct net_config *card = machine_config_find_net(&q->config, net->number);
+    const struct net_config *nic = machine_config_find_net(&q->config, net->number);
     if (net->kind == NET_NONE)
         request_report(q->obstacles, "--net can't remove a card: use `ferry set %s --remove net%u`",
                        q->name, net->number);
-    else if (!card)
+    else if (!nic)
         request_report(q->obstacles, "--net: the machine has no net%u", net->number);
-    else if (card->queues > 1 && !net_has_tap(net))
+    else if (nic->queues > 1 && !net_has_tap(net))
         request_report(q->obstacles,
                        "--net: net%u has several queues, which need a tap or a named network",
                        net->number);
     // If the process doesn't respond, assume that the NIC needs a tap.
-    else if (!net_has_tap(net) && q->client && net_has_tap(card) &&
-             !request_device_has(q, NET_ID(card->number), "needs_tap", false))
+    else if (!net_has_tap(net) && q->client && net_has_tap(nic) &&
+             !request_device_has(q, NET_ID(nic->number), "needs_tap", false))
         request_report(
             q->obstacles,
             "--net: the guest uses offloads or the MTU of net%u, which only a tap, a macvtap or a "
             "named network has: choose one of those, or stop the machine and add --offline",
             net->number);
-    else if ((net->queues > 1 && net->queues != card->queues) ||
+    else if ((net->queues > 1 && net->queues != nic->queues) ||
              (!bytes_are_zero(net->mac, sizeof(net->mac)) &&
-              memcmp(net->mac, card->mac, sizeof(net->mac)) != 0))
+              memcmp(net->mac, nic->mac, sizeof(net->mac)) != 0))
         request_report(q->obstacles, "--net can't change the MAC address or the queues of net%u",
                        net->number);
 }
@@ -110,7 +110,7 @@ static void request_check_options(const struct migration_request *q)
 {
     const struct machine_config *changes = q->changes;
     for (unsigned i = 0; i < changes->net_count; i++)
-        request_check_card(q, &changes->nets[i]);
+        request_check_nic(q, &changes->nets[i]);
     for (unsigned i = 0; i < changes->disk_count; i++)
         if (!machine_config_find_disk(&q->config, changes->disks[i].number))
             request_report(q->obstacles, "--disk: the machine has no disk%u",
@@ -125,8 +125,8 @@ static void request_check_machine(const struct migration_request *q)
     struct error why = {0};
     if (q->unknown.disk.code)
         incoming_check_append(q->obstacles, &q->unknown.disk);
-    if (q->unknown.card.code)
-        incoming_check_append(q->obstacles, &q->unknown.card);
+    if (q->unknown.nic.code)
+        incoming_check_append(q->obstacles, &q->unknown.nic);
     if (machine_config_check_no_shares(&q->config, "the machine can't be migrated", &why) != 0)
         incoming_check_append(q->obstacles, &why);
 }
@@ -248,14 +248,14 @@ static struct migrate_disk request_preview_disk(struct migration_request *q,
     return offer;
 }
 
-// Returns a new list with the addresses of each card. A guest that doesn't run has none.
+// Returns a new list with the addresses of each NIC. A guest that doesn't run has none.
 static json_t *request_list_addressing(const struct migration_request *q)
 {
     json_t *list = json_array();
     for (unsigned i = 0; q->client && i < q->config.net_count; i++) {
         const struct net_addressing addressing =
             machine_files_find_addressing(&q->config, i, &q->config.nets[i]);
-        json_array_append_new(list, card_addressing_to_json(&addressing));
+        json_array_append_new(list, nic_addressing_to_json(&addressing));
     }
     return list;
 }
@@ -326,15 +326,15 @@ static json_t *request_list_devices(const struct migration_request *q)
         if (request_keeps_path(q, disk) && !machine_config_find_disk(&devices, disk->number))
             r = machine_config_append_disk(&devices, disk, disk->number, &ignored);
     }
-    for (unsigned i = 0; i < machine_config_card_count(config) && !r; i++) {
-        const struct net_config *card = &config->nets[i];
-        struct net_config *given = machine_config_find_net(&devices, card->number);
-        // An option that only changes a card's ports must not let the guest reach more than before.
+    for (unsigned i = 0; i < machine_config_nic_count(config) && !r; i++) {
+        const struct net_config *nic = &config->nets[i];
+        struct net_config *given = machine_config_find_net(&devices, nic->number);
+        // An option that only changes a NIC's ports must not let the guest reach more than before.
         if (given && given->kind == NET_USER && !given->allow)
-            r = machine_config_set_text(&given->allow, card->allow, &ignored);
-        // The options are obstacles if they leave no place for the card.
+            r = machine_config_set_text(&given->allow, nic->allow, &ignored);
+        // The options are obstacles if they leave no place for the NIC.
         if (!given)
-            machine_config_append_net(&devices, card, card->number, &ignored);
+            machine_config_append_net(&devices, nic, nic->number, &ignored);
     }
     return r ? NULL : machine_config_part_to_json(&devices, CONFIG_DEVICES | CONFIG_VSOCK);
 }

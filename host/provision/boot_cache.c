@@ -115,7 +115,7 @@ static json_t *boot_cache_make_key(const struct boot_cache *cache,
 
 // ---- a run ----
 
-// No other machine sees a card with --net user, so it keeps its MAC address and its lease.
+// No other machine sees a NIC with --net user, so it keeps its MAC address and its lease.
 static int boot_cache_keep_private_macs(const struct boot_cache *cache,
                                         struct machine_config *config, struct error *err)
 {

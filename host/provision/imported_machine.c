@@ -84,14 +84,14 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
     return guest_hardware_apply(hardware, open, config, err);
 }
 
-// Keeps the imported MAC addresses. Duplicates are harmless, because each card has its own network.
+// Keeps the imported MAC addresses. Duplicates are harmless, because each NIC has its own network.
 // A guest that had no network stays without one.
-static int imported_add_cards(const struct new_machine *machine, struct machine_config *config,
-                              const struct guest_hardware *hardware, struct error *err)
+static int imported_add_nics(const struct new_machine *machine, struct machine_config *config,
+                             const struct guest_hardware *hardware, struct error *err)
 {
     const bool is_exact = json_object_get(machine->imported, "hardware") != NULL;
     const uint64_t count =
-        is_exact ? hardware->card_count : json_field_number(machine->imported, "nets");
+        is_exact ? hardware->nic_count : json_field_number(machine->imported, "nets");
     if (is_exact && !count && !config->nets[0].forwards) {
         machine_config_remove_net(config, 0);
         return hardware->has_net_none ? machine_option_add_net(config, "none", err) : 0;
@@ -99,10 +99,10 @@ static int imported_add_cards(const struct new_machine *machine, struct machine_
     int r = 0;
     while (config->net_count < count && config->net_count < MACHINE_NETS_LIMIT && !r)
         r = machine_option_add_net(config, "user", err);
-    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
-        config->nets[i].number = hardware->cards[i].number;
-        config->nets[i].slot = hardware->cards[i].slot;
-        memcpy(config->nets[i].mac, hardware->cards[i].mac, sizeof(config->nets[i].mac));
+    for (unsigned i = 0; i < hardware->nic_count && !r; i++) {
+        config->nets[i].number = hardware->nics[i].number;
+        config->nets[i].slot = hardware->nics[i].slot;
+        memcpy(config->nets[i].mac, hardware->nics[i].mac, sizeof(config->nets[i].mac));
     }
     return r;
 }
@@ -133,7 +133,7 @@ int imported_machine_describe(struct new_machine *machine, struct machine_config
         machine->options.disk_size = machine->image.size;
     if (!machine->options.login.user && seed_user_is_valid(user))
         machine->options.login.user = user;
-    return r || machine->chosen.nets ? r : imported_add_cards(machine, config, &hardware, err);
+    return r || machine->chosen.nets ? r : imported_add_nics(machine, config, &hardware, err);
 }
 
 // ---- files ----

@@ -6,7 +6,7 @@
 
 #include "host/provision/new_machine.h"
 
-// Applies the size, the settings and the network cards. `config` has at least one network.
+// Applies the size, the settings and the NICs. `config` has at least one network.
 int imported_machine_describe(struct new_machine *machine, struct machine_config *config,
                               struct error *err);
 // Creates the kernel, the initrd and the UEFI variables in the machine's directory.

@@ -96,9 +96,9 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     if (!r)
         r = machine_config_copy(then, f->config, err) ?: machine_config_reset(then, CONFIG_DISKS, err)
                 ?: guest_hardware_apply(&hardware, CONFIG_GUEST_SETTINGS, then, err);
-    // Record no more cards than the snapshot had. A cluster compares the recorded cards with the
+    // Record no more NICs than the snapshot had. A cluster compares the recorded NICs with the
     // current ones before it restores the snapshot's memory.
-    while (!r && then->net_count > hardware.card_count + hardware.has_net_none)
+    while (!r && then->net_count > hardware.nic_count + hardware.has_net_none)
         machine_config_remove_net(then, then->net_count - 1);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++)
         r = receive_describe_disk(f, json_array_get(disks, i), then, record);

@@ -15,8 +15,8 @@
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "migrate/snapshot/snapshot.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/machine_migration.h"
 
 int snapshot_describe_disk(struct machine_config *config, const struct disk_config *disk,
@@ -222,7 +222,7 @@ static int describe_disks_only(struct restore_plan *plan, const struct snapshot_
     return r;
 }
 
-// A snapshot from another host can't choose this host's files and networks, so only the cards that
+// A snapshot from another host can't choose this host's files and networks, so only the NICs that
 // were added since are removed then.
 static int describe_former_hardware(struct machine_config *config,
                                     const struct snapshot_source *source, struct error *err)
@@ -237,7 +237,7 @@ static int describe_former_hardware(struct machine_config *config,
     int r = machine_config_take(config, then, members, err);
     if (!r && config->firmware != source->present.firmware && config->firmware != FIRMWARE_UEFI)
         r = machine_config_set_text(&config->firmware_vars, NULL, err);
-    for (unsigned i = machine_config_card_count(config); i-- > 0;)
+    for (unsigned i = machine_config_nic_count(config); i-- > 0;)
         if (!machine_config_find_net(then, config->nets[i].number))
             machine_config_remove_net(config, i);
     return r;
@@ -306,7 +306,7 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
 }
 
 static int describe_seen_net(struct machine_config *config, const struct snapshot_source *source,
-                             const struct guest_card *seen, struct error *err)
+                             const struct guest_nic *seen, struct error *err)
 {
     const struct net_config *own = machine_config_find_net(&source->present, seen->number);
     const struct net_config *former = machine_config_find_net(&source->then, seen->number);
@@ -324,13 +324,13 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     if (r)
         return r;
     struct net_config *net = &config->nets[config->net_count - 1];
-    // The guest has negotiated the card's offloads and queues.
+    // The guest has negotiated the NIC's offloads and queues.
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
         return error_set(err, ENODEV,
                          "net%u needs its earlier type of network and number of queues (ferry set "
                          "%s --net net%u=NETWORK)",
                          seen->number, config->name, seen->number);
-    guest_card_apply(seen, net);
+    guest_nic_apply(seen, net);
     net->link_down |= former && former->link_down; // a 0.4.0 process doesn't report this
     // An address that was derived from a former name of the machine is only in the record.
     if (former && memcmp(net->mac, (uint8_t[6]){0}, sizeof(net->mac)) == 0)
@@ -376,8 +376,8 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
     r = describe_seen_settings(&plan->config, source, seen, err);
     for (unsigned i = 0; i < seen->disk_count && !r; i++)
         r = describe_seen_disk(plan, source, state, i, notes, err);
-    for (unsigned i = 0; i < seen->card_count && !r; i++)
-        r = describe_seen_net(&plan->config, source, &seen->cards[i], err);
+    for (unsigned i = 0; i < seen->nic_count && !r; i++)
+        r = describe_seen_net(&plan->config, source, &seen->nics[i], err);
     if (!r && seen->has_net_none)
         r = machine_config_add_net(&plan->config, "none", err);
     snapshot_close(state);
@@ -386,10 +386,10 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
 
 // ---- the next start ----
 
-// The snapshot says which cards the next start has, and the machine's current description says what
+// The snapshot says which NICs the next start has, and the machine's current description says what
 // they are connected to. So a restore opens no port that has been closed since.
-static int describe_next_cards(struct machine_config *next, const struct machine_config *continued,
-                               const struct snapshot_source *source, struct error *err)
+static int describe_next_nics(struct machine_config *next, const struct machine_config *continued,
+                              const struct snapshot_source *source, struct error *err)
 {
     int r = machine_config_reset(next, CONFIG_NETS, err);
     for (unsigned i = 0; i < source->next.net_count && !r; i++) {
@@ -401,9 +401,9 @@ static int describe_next_cards(struct machine_config *next, const struct machine
             own = wanted;
         else if (!own || own->kind == NET_NONE)
             continue;
-        struct net_config card = *own; // shares its strings
-        card.slot = wanted->slot;
-        r = machine_config_append_net(next, &card, wanted->number, err);
+        struct net_config nic = *own; // shares its strings
+        nic.slot = wanted->slot;
+        r = machine_config_append_net(next, &nic, wanted->number, err);
     }
     return r;
 }
@@ -436,7 +436,7 @@ static int describe_pending(struct machine_config *next, const struct machine_co
     if (pending & CONFIG_VSOCK && !source->next.vsock.socket)
         r = machine_config_reset(next, CONFIG_VSOCK, err);
     if (!r && pending & CONFIG_NETS)
-        r = describe_next_cards(next, continued, source, err);
+        r = describe_next_nics(next, continued, source, err);
     describe_next_serials(next, source);
     machine_config_trim_boot(next);
     return r ? r : machine_config_check(next, err);
@@ -454,7 +454,7 @@ int snapshot_describe_next(struct machine_config *next, const struct machine_con
         return r;
     config_members undone = next_start_differences(&source->present, next) &
                             (CONFIG_GUEST_SETTINGS | CONFIG_SHARES | CONFIG_VSOCK);
-    if (machine_config_card_count(next) != machine_config_card_count(&source->present))
+    if (machine_config_nic_count(next) != machine_config_nic_count(&source->present))
         undone |= CONFIG_NETS;
     if (undone)
         json_array_append_new(notes,

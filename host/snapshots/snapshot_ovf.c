@@ -5,7 +5,7 @@
 #include "devices/net/net_mac.h"
 
 #define RASD(name, value) "<rasd:" name ">" value "</rasd:" name ">"
-enum { FIRST_DISK_ID = 10, FIRST_CARD_ID = 50 };
+enum { FIRST_DISK_ID = 10, FIRST_NIC_ID = 50 };
 
 static void snapshot_ovf_write_text(const char *element, const char *text, FILE *out)
 {
@@ -47,7 +47,7 @@ static void snapshot_ovf_write_items(const struct snapshot_ovf *ovf, FILE *out)
         "<Item>" RASD("AddressOnParent", "%u") RASD("ElementName", "Disk")
             RASD("HostResource", "ovf:/disk/disk%u") RASD("InstanceID", "%u") RASD("Parent", "3")
             RASD("ResourceType", "17") "</Item>\n";
-    static const char card[] =
+    static const char nic[] =
         "<Item>" RASD("Address", "%s") RASD("ElementName", "Network") RASD("InstanceID", "%u")
             RASD("ResourceType", "10") "</Item>\n";
     // clang-format on
@@ -58,7 +58,7 @@ static void snapshot_ovf_write_items(const struct snapshot_ovf *ovf, FILE *out)
         fprintf(out, disk, i + (i >= 7), i, FIRST_DISK_ID + i); // the controller has SCSI ID 7
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind != NET_NONE)
-            fprintf(out, card, net_mac_format(config->nets[i].mac, mac), FIRST_CARD_ID + i);
+            fprintf(out, nic, net_mac_format(config->nets[i].mac, mac), FIRST_NIC_ID + i);
     if (config->firmware == FIRMWARE_UEFI)
         fputs("<vmw:Config ovf:required=\"false\" vmw:key=\"firmware\" vmw:value=\"efi\"/>\n", out);
 }

@@ -33,6 +33,7 @@ void stream_policy_add(struct stream_policy *p, uint64_t bytes, uint64_t ns)
         return;
     p->active_before = p->active;
     p->rate_before = rate;
-    // A bond may have put the next connections on the same card, so each further trial has more.
+    // A bond may have put the next connections on the same interface, so each further trial has
+    // more.
     p->active = MIN(p->active << (1 + p->failures), p->most);
 }

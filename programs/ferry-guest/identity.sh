@@ -123,16 +123,16 @@ set_login_key() {
     done </etc/passwd
 }
 
-find_card() { # MAC: sets `card` to its directory
-    for card in /sys/class/net/*; do
-        [ -e "$card/device" ] && read -r address <"$card/address" && [ "$address" = "$1" ] && return
+find_nic() { # MAC: sets `nic` to its directory
+    for nic in /sys/class/net/*; do
+        [ -e "$nic/device" ] && read -r address <"$nic/address" && [ "$address" = "$1" ] && return
     done 2>/dev/null
     return 1
 }
-has_lease() (find_card "$1" && ip -4 address show dev "${card##*/}" 2>/dev/null | grep -q 'inet .* dynamic') # a subshell preserves `card`
+has_lease() (find_nic "$1" && ip -4 address show dev "${nic##*/}" 2>/dev/null | grep -q 'inet .* dynamic') # a subshell preserves `nic`
 
-# Network managers match the permanent MAC address, which only a new probe of the card changes.
-renew_cards() {
+# Network managers match the permanent MAC address, which only a new probe of the NIC changes.
+renew_nics() {
     driver=/sys/bus/virtio/drivers/virtio_net devices='' awaited=''
     for pair in $CARDS; do
         old=${pair%=*} new=${pair#*=}
@@ -140,9 +140,9 @@ renew_cards() {
             /etc/udev/rules.d /run/systemd/network /run/NetworkManager/system-connections /run/udev/rules.d $applied |
             while read -r file; do sed -i "s/$old/$new/Ig" "$file"; done
         # After a boot, the NIC already has its new address, but udev hasn't matched it.
-        find_card "$old" || find_card "$new" || continue
+        find_nic "$old" || find_nic "$new" || continue
         ! has_lease "$old" || awaited="$awaited $new"
-        device=$(readlink "$card/device")
+        device=$(readlink "$nic/device")
         devices="$devices ${device##*/}"
         # This also keeps the DHCP client from releasing the original's lease.
         echo "${device##*/}" >$driver/unbind
@@ -182,7 +182,7 @@ set_identity() {
     set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
     rename_cloud_instance
     set_login_key
-    renew_cards
+    renew_nics
     # This comes last, so that a boot without cloud-init retries an interrupted change.
     [ ! -d $applied ] || echo "$UUID" >$applied/instance-id
     # The new identity must also survive a reset.

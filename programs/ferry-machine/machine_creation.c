@@ -487,7 +487,7 @@ static void machine_creation_grow_disks(const struct machine_config *config, uns
 // A trial judges the disks by their own paths, before it turns to the staged files.
 static int machine_creation_begin_trial(struct process *p, struct error *err)
 {
-    if (!p->request->trial->predecessor) // a port that stays in use fails when its card is opened
+    if (!p->request->trial->predecessor) // a port that stays in use fails when its NIC is opened
         machine_creation_await_ports(p, &(struct error){0});
     const bool is_forced = !p->request->snapshot && p->config->force;
     int r = machine_creation_check_cluster_disks(p, is_forced, err);
@@ -514,7 +514,7 @@ int machine_creation_machine(struct process *p, struct error *err)
         return create_incoming(p, err);
     bool is_forced = p->request->snapshot && p->request->force;
     int taken = 0;
-    if (trial) // it tries the addresses when it opens the cards
+    if (trial) // it tries the addresses when it opens the NICs
         taken = machine_creation_begin_trial(p, err);
     else if (!is_forced)
         taken = machine_files_check_macs(p->config, err);

@@ -85,7 +85,7 @@ static json_t *info_list_saved_devices(const struct machine_config *config, bool
                                disk_config_to_json(disk), "size_bytes", (json_int_t)size, "reason",
                                r && r != -ENOTSUP ? why.message : NULL));
     }
-    for (unsigned i = 0; i < machine_config_card_count(config); i++) {
+    for (unsigned i = 0; i < machine_config_nic_count(config); i++) {
         const struct net_config *net = &config->nets[i];
         char text[NET_MAC_TEXT_SIZE];
         uint8_t mac[6];
@@ -211,7 +211,7 @@ static json_t *info_list_pending(const json_t *devices, const struct machine_con
         if (!machine_config_match_disk(now, &next->disks[i]))
             info_add_change(pending, "add", DISK_ID(next->disks[i].number),
                             info_format_disk(&next->disks[i], text));
-    for (unsigned i = 0; i < machine_config_card_count(next); i++)
+    for (unsigned i = 0; i < machine_config_nic_count(next); i++)
         if (!machine_config_match_net(now, next, &next->nets[i]))
             info_add_change(pending, "add", NET_ID(next->nets[i].number),
                             info_format_net(&next->nets[i], text));

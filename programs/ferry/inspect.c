@@ -70,8 +70,8 @@ static int inspect_running(const struct common_options *common, struct control_c
         return r;
     if (unknown.disk.code)
         fprintf(stderr, "note: %s\n", unknown.disk.message);
-    if (unknown.card.code)
-        fprintf(stderr, "note: %s\n", unknown.card.message);
+    if (unknown.nic.code)
+        fprintf(stderr, "note: %s\n", unknown.nic.message);
     json_auto_t *description = machine_config_to_json(&config);
     if (!description)
         return error_set(err, ENOMEM, "out of memory");

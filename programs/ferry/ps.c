@@ -255,32 +255,31 @@ static void ps_add_unreachable(const struct runtime_dir *dir, json_t *list)
 // A machine that has migrated away is listed for as long as this host forwards to it.
 static void ps_add_forwarding(const struct runtime_dir *dir, const char *only, json_t *list)
 {
-    json_auto_t *cards = forwarding_list(dir->path, only);
-    const json_t *card;
+    json_auto_t *nics = forwarding_list(dir->path, only);
+    const json_t *nic;
     size_t i;
-    json_array_foreach (cards, i, card) {
-        const char *name = json_field_text(card, "name");
+    json_array_foreach (nics, i, nic) {
+        const char *name = json_field_text(nic, "name");
         json_t *machine = json_list_find(list, "name", name);
         if (!machine) {
             struct machine_location location = {.state = LOCATION_MIGRATED};
-            snprintf(location.host, sizeof(location.host), "%s", json_field_text(card, "target"));
+            snprintf(location.host, sizeof(location.host), "%s", json_field_text(nic, "target"));
             machine = json_pack("{s:s, s:s}", "name", name, "state", "ended");
             ps_add_location(machine, &location);
             json_array_append_new(list, machine);
         }
-        if (*json_field_text(card, "cluster_name"))
-            json_object_set(machine, "cluster_name", json_object_get(card, "cluster_name"));
+        if (*json_field_text(nic, "cluster_name"))
+            json_object_set(machine, "cluster_name", json_object_get(nic, "cluster_name"));
         json_object_update_missing_new(machine, json_pack("{s:[], s:[]}", "forwarding", "ports"));
-        if (!json_object_get(machine, "pid") && json_array_size(json_object_get(card, "ports")))
-            port_list_add(json_object_get(machine, "ports"), json_field_text(card, "forwards"));
-        json_array_append_new(
-            json_object_get(machine, "forwarding"),
-            json_pack("{s:o, s:O, s:O, s:O, s:O}", "id",
-                      json_sprintf("net%" PRIu64, json_field_number(card, "card")), "ports",
-                      json_object_get(card, "ports"), "connections",
-                      json_object_get(card, "connections"), "udp_flows",
-                      json_object_get(card, "udp_flows"), "former_hosts",
-                      json_object_get(card, "former_hosts")));
+        if (!json_object_get(machine, "pid") && json_array_size(json_object_get(nic, "ports")))
+            port_list_add(json_object_get(machine, "ports"), json_field_text(nic, "forwards"));
+        json_array_append_new(json_object_get(machine, "forwarding"),
+                              json_pack("{s:o, s:O, s:O, s:O, s:O}", "id",
+                                        json_sprintf("net%" PRIu64, json_field_number(nic, "card")),
+                                        "ports", json_object_get(nic, "ports"), "connections",
+                                        json_object_get(nic, "connections"), "udp_flows",
+                                        json_object_get(nic, "udp_flows"), "former_hosts",
+                                        json_object_get(nic, "former_hosts")));
     }
 }
 
@@ -392,7 +391,7 @@ static const char *format_uptime(json_int_t ms, char *out, size_t size)
     return out;
 }
 
-// The first address is that of the first network card: what most users want to know.
+// The first address is that of the first NIC: what most users want to know.
 static const char *address_of(const json_t *machine)
 {
     return output_text(json_array_get(json_object_get(machine, "addresses"), 0));

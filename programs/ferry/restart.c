@@ -122,7 +122,7 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     if (r)
         return restart_fail_after_stop(dir, name, err);
     restart_warn_of_kill(name, how);
-    // Former hosts can't go on forwarding to a card whose ports or rules have changed.
+    // Former hosts can't go on forwarding to a NIC whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);

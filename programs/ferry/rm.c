@@ -188,20 +188,20 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
 static int rm_end_forwarding(const char *directory, const char *name, struct error *err)
 {
     char text[FORWARDING_TEXT_SIZE];
-    json_auto_t *cards = forwarding_list(directory, name);
+    json_auto_t *nics = forwarding_list(directory, name);
     bool has_own = false, has_others = false;
-    json_t *card;
+    json_t *nic;
     size_t i;
-    json_array_foreach (cards, i, card) {
-        has_own |= json_is_true(json_object_get(card, "has_ports"));
-        has_others |= json_field_number(card, "former_hosts") > 0;
-        json_object_del(card, "former_hosts");
+    json_array_foreach (nics, i, nic) {
+        has_own |= json_is_true(json_object_get(nic, "has_ports"));
+        has_others |= json_field_number(nic, "former_hosts") > 0;
+        json_object_del(nic, "former_hosts");
     }
     forwarding_text_dismiss(directory, name);
     int r = forwarding_end(directory, name, true, err);
     if (!r && has_own)
         fprintf(stderr, "note: %s: this host no longer forwards %s\n", name,
-                forwarding_text_format(cards, text));
+                forwarding_text_format(nics, text));
     if (!r && has_others)
         fprintf(stderr,
                 "note: %s: traffic from its former hosts still passes through this host. To stop "

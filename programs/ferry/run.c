@@ -43,10 +43,10 @@ struct run_options {
     struct machine_config config;
     struct machine_lease_params lease;
     struct new_machine new_machine;
-    const char *name;    // NULL: that of the description, or a new one
-    json_t *cpu_time;    // what options change in the description; NULL: nothing
-    const char *file;    // of --config, or NULL
-    unsigned file_cards; // the first network cards come from --config
+    const char *name;   // NULL: that of the description, or a new one
+    json_t *cpu_time;   // what options change in the description; NULL: nothing
+    const char *file;   // of --config, or NULL
+    unsigned file_nics; // the first NICs come from --config
     struct run_command command;
     struct boot_cache cache;
     char login_user[LOGIN_USER_SIZE]; // the first part of --user NAME:GROUP
@@ -101,7 +101,7 @@ static int read_config(void *values, const char *path, struct error *err)
     if (!r && machine_config_refuse_equal_serials(&o->config, 0, &equal) != 0)
         fprintf(stderr, "warning: %s\n", equal.message);
     o->file = path;
-    o->file_cards = o->config.net_count;
+    o->file_nics = o->config.net_count;
     o->new_machine.options.agent = o->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;
 }
@@ -219,7 +219,7 @@ static int run_set_name(struct run_options *o, struct error *err)
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
     snprintf(config->name, sizeof(config->name), "%s", o->name);
     // A description without a UUID was written by hand, so its addresses are the user's choice.
-    for (unsigned i = 0; i < o->file_cards && !uuid_equal(&config->uuid, &none); i++)
+    for (unsigned i = 0; i < o->file_nics && !uuid_equal(&config->uuid, &none); i++)
         machine_config_forget_addresses(&config->nets[i]);
     config->uuid = none; // a machine with another name is another machine
     return 0;
@@ -238,7 +238,7 @@ static int run_forget_identity_of(const char *name, void *opaque)
     for (unsigned k = 0; k < other.net_count; k++) {
         uint8_t mac[6];
         machine_config_net_mac(&other, k, mac);
-        for (unsigned i = 0; i < o->file_cards; i++)
+        for (unsigned i = 0; i < o->file_nics; i++)
             if (memcmp(o->config.nets[i].mac, mac, sizeof(mac)) == 0)
                 machine_config_forget_addresses(&o->config.nets[i]);
     }

@@ -496,7 +496,7 @@ static int set_check_files(const struct set_options *o, struct error *err)
         if (images[i] && access(images[i], R_OK) != 0)
             return error_set_errno(err, errno, "reading '%s'", images[i]);
     int r = machine_files_check_devices(&o->added, err);
-    return r ? r : machine_files_check_devices(&o->cards, err);
+    return r ? r : machine_files_check_devices(&o->nics, err);
 }
 
 // A guest's seed only has the folders of its first boot.
@@ -529,9 +529,9 @@ static int set_add_unrecorded(struct change *change, struct error *err)
         if (!machine_config_find_disk(live, disk.number))
             r = machine_config_append_disk(live, &disk, disk.number, err);
     }
-    for (unsigned i = 0; i < seen->card_count && !r; i++) {
+    for (unsigned i = 0; i < seen->nic_count && !r; i++) {
         struct net_config net = {.kind = NET_USER};
-        guest_card_apply(&seen->cards[i], &net);
+        guest_nic_apply(&seen->nics[i], &net);
         struct net_config *recorded = machine_config_find_net(live, net.number);
         if (recorded) // it may have replaced the recorded NIC
             memcpy(recorded->mac, net.mac, sizeof(net.mac));
@@ -593,7 +593,7 @@ static int set_resolve_paths(const struct change *change, struct set_options *o,
     if (!r)
         r = host_path_resolve_machine(&o->added, &change->before, err);
     if (!r)
-        r = host_path_resolve_machine(&o->cards, NULL, err);
+        r = host_path_resolve_machine(&o->nics, NULL, err);
     if (!r)
         host_path_warn_of_shares(&o->added, o->common.runtime_dir);
     return r;
@@ -779,7 +779,7 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     json_decref(o.cpu_time);
     json_decref(o.placement.constraints);
     machine_config_free(&o.added);
-    machine_config_free(&o.cards);
+    machine_config_free(&o.nics);
     return status;
 }
 

@@ -10,37 +10,37 @@
 #include "vmm/runtime_dir.h"
 
 // Adds the machine's name on this host to `chosen`, with the name that people know as its value.
-static void stop_forwarding_choose(json_t *chosen, const json_t *card)
+static void stop_forwarding_choose(json_t *chosen, const json_t *nic)
 {
-    const char *known = *json_field_text(card, "cluster_name") ? "cluster_name" : "name";
-    json_object_set(chosen, json_field_text(card, "name"), json_object_get(card, known));
+    const char *known = *json_field_text(nic, "cluster_name") ? "cluster_name" : "name";
+    json_object_set(chosen, json_field_text(nic, "name"), json_object_get(nic, known));
 }
 
-static bool stop_forwarding_affects_others(const json_t *cards)
+static bool stop_forwarding_affects_others(const json_t *nics)
 {
-    for (size_t i = 0; i < json_array_size(cards); i++)
-        if (json_field_number(json_array_get(cards, i), "former_hosts"))
+    for (size_t i = 0; i < json_array_size(nics); i++)
+        if (json_field_number(json_array_get(nics, i), "former_hosts"))
             return true;
     return false;
 }
 
 static int stop_forwarding_in(const char *directory, char **names, int format, struct error *err)
 {
-    json_auto_t *cards = forwarding_list(directory, NULL), *chosen = json_object();
+    json_auto_t *nics = forwarding_list(directory, NULL), *chosen = json_object();
     const json_t *known;
     const char *name;
-    for (size_t i = 0; !*names && i < json_array_size(cards); i++)
-        stop_forwarding_choose(chosen, json_array_get(cards, i));
+    for (size_t i = 0; !*names && i < json_array_size(nics); i++)
+        stop_forwarding_choose(chosen, json_array_get(nics, i));
     for (char **argument = names; *argument; argument++) {
-        const json_t *card = json_list_find(cards, "name", *argument);
-        if (!card && **argument)
-            card = json_list_find(cards, "cluster_name", *argument);
-        if (!card)
+        const json_t *nic = json_list_find(nics, "name", *argument);
+        if (!nic && **argument)
+            nic = json_list_find(nics, "cluster_name", *argument);
+        if (!nic)
             return error_set(err, ENOENT,
                              "this host forwards nothing to '%s': see `ferry ps` on the host that "
                              "the machine has left",
                              *argument);
-        stop_forwarding_choose(chosen, card);
+        stop_forwarding_choose(chosen, nic);
     }
     json_object_foreach (chosen, name, known) {
         char text[FORWARDING_TEXT_SIZE];

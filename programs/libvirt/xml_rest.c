@@ -151,7 +151,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_REFUSED, "disk/source/dataStore|slices",
      .text = "the disk is not one whole file: merge it first (qemu-img convert)"},
 
-    // ---- network cards ----
+    // ---- NICs ----
     {XML_REFUSED, "devices/interface",
      .text = "unsupported type: use network, bridge, direct, ethernet or user"},
     {XML_IMPLIED, .path = "devices/interface/source|target|mac"},

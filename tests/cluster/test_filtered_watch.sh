@@ -11,7 +11,7 @@ members=1
 host_boot 1 --bootstrap
 # shellcheck disable=SC2086
 await on 1 cluster init $lease_times >/dev/null 2>&1
-put_machines() { # FIRST: 40 stopped ones of 20 kB each, with a card in the network "wide"
+put_machines() { # FIRST: 40 stopped ones of 20 kB each, with a NIC in the network "wide"
     jq -n --argjson first "$1" '{then: [range($first; $first + 40) | "00000000-0000-4000-8000-000000000\(.)" as $uuid |
         {put: "ferry/machines/\($uuid)", value: {v: 1, name: "m\(.)", wish: "stopped", restart: "never", cpus: 1,
             memory: 1, wish_number: 1, description: {append: ("x" * 20000), nets: [{kind: "named", network: "wide"}]}} | tojson},

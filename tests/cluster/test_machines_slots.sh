@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# The devices of a cluster's machine keep their PCI slots when others come and go, so the guest's disks and cards keep their names.
+# The devices of a cluster's machine keep their PCI slots when others come and go, so the guest's disks and NICs keep their names.
 . tests/lib/hosts.sh
 
 require "a cluster starts" hosts_start 1

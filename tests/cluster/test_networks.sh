@@ -119,7 +119,7 @@ inside 1 nft 'table ip seen { counter hits { }; counter tunnel { }; counter trac
     chain in { type filter hook input priority 100; udp sport 600 counter name hits; }
     chain on { type filter hook forward priority 100; oifname br-shop udp sport 600 counter name hits; }; }'
 routes() { # MACHINE NETWORK
-    python3 tests/lib/forge_frames.py routed "$(card_of "$1")" \
+    python3 tests/lib/forge_frames.py routed "$(nic_of "$1")" \
         "$(cat "$work/inithub"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.254" \
         10.77.0.1:9 10.77.0.1:4789 10.7.0.1:9 "$(address_of evil):9" 10.77.0.2:9 10.77.0.2:4789 10.77.0.2:7001 169.254.169.254:9 192.168.0.1:9 203.0.113.1:9
 }
@@ -133,7 +133,7 @@ says "but not its tunnels" 0 "*packets 0 *" inside 1 nft list counter ip seen tu
 quiet sends ports evil shop_db
 says "frames between guests make no connection that could be answered" 0 "*packets 0 *" inside 1 nft list counter ip seen tracked
 lies() { # MACHINE NETWORK
-    python3 tests/lib/forge_frames.py lies "$(card_of "$1")" \
+    python3 tests/lib/forge_frames.py lies "$(nic_of "$1")" \
         "$(cat "$work/init1"),$(inside 1 ip -json link show "br-$2" | jq -r '.[0].address'),10.77.0.1" 10.77.0.254
 }
 says "a tenant's guest learns no address of its host, and can't lower its MTU" 0 "" lies acme/app acme
@@ -143,7 +143,7 @@ check "the host reaches the tenant's guest" sends_as 0
 check "the relay of other guests doesn't" not sends_as nobody
 inside 1 sh -c 'cd /proc/sys/net/netfilter; echo 600 >nf_conntrack_udp_timeout; echo 0 >nf_conntrack_checksum'
 floods() { # PROTOCOL
-    python3 tests/lib/forge_frames.py flood "$(card_of acme/app)" \
+    python3 tests/lib/forge_frames.py flood "$(nic_of acme/app)" \
         "$(cat "$work/init1"),$(inside 1 ip -json link show br-acme | jq -r '.[0].address'),10.77.0.1" "$1"
 }
 inside 1 nft 'add chain ip seen translated { type filter hook postrouting priority 200; }

@@ -53,7 +53,7 @@ check "and then its tenant can go" await quiet on 1 cluster tenant remove acme
 on 1 cluster tenant set apart --networks internet,10.1.0.0/16 >/dev/null
 check "its machine starts" quiet on 1 vm create reach --kernel "$guest" --append test=idle --memory 32M --tenant apart \
     --net user --wait
-reaches() { # NUMBER: the rule of this card
+reaches() { # NUMBER: the rule of this NIC
     "$ferry" inspect "$(machine_field apart/reach uuid)" >"$work/output" \
         --runtime-dir "$work/run$(machine_field apart/reach host | tr -d h)" &&
         [ "$(jq -c ".nets[$1].allow" "$work/output")" = '["internet","10.1.0.0/16"]' ]

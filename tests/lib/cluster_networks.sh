@@ -27,14 +27,14 @@ pings() { # NAME NETWORK HOST PEER
 }
 
 # A machine as forge_frames.py wants it.
-card_of() {
+nic_of() {
     local pid
     for pid in $(pgrep -f "uuid=$(machine_field "$1" uuid "$asked")"); do
         ! grep -qs '^iff:' "/proc/$pid"/fdinfo/* || printf '%s,' "$pid"
     done
     machine_field "$1" 'cards[0] | .mac + "," + (.ip // "10.0.0.9")' "$asked"
 }
-sends() { python3 tests/lib/forge_frames.py "$1" "$(card_of "$2")" "$(card_of "$3")"; } # KIND FROM TO
+sends() { python3 tests/lib/forge_frames.py "$1" "$(nic_of "$2")" "$(nic_of "$3")"; } # KIND FROM TO
 
 # Gives each host a second interface, eth1, at a switch of its own: the bridge br0 of "office".
 office_start() {

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """forge_frames.py forged|ports|fragments|routed|lies|flood SENDER RECEIVER [ADDRESS:PORT]...: plays a guest, by writing to its machine's tap.
 
-SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one card. Prints the names of the frames that have reached the
+SENDER and RECEIVER are "PID,MAC,ADDRESS" of machines with one NIC. Prints the names of the frames that have reached the
 receiver's tap. `routed` sends to the gateway, whose MAC address is that of RECEIVER, and watches all interfaces in the
 network namespace of that PID. An honest frame comes last, so its arrival shows that the others were dropped.
 `lies` asks ARP for the host's address, sends an ICMP error about its connection to ADDRESS, and prints what has worked.
@@ -171,15 +171,15 @@ def contents(checks_addresses):
         requests = {"honest": (b"\1\6", bytes(4), me.mac), "other-card": (b"\1\6", bytes(4), peer.mac),
                     "relayed": (b"\1\6", b"\0\0\0\1", me.mac), "other-type": (b"\6\6", bytes(4), me.mac),
                     "longer": (b"\1\7", bytes(4), me.mac), "similar-card": (b"\1\6", bytes(4), me.mac[:5] + bytes([me.mac[5] ^ 1]))}
-        for lie, (hardware, relay, card) in requests.items():
-            body = b"\1" + hardware + bytes(21) + relay + card
+        for lie, (hardware, relay, nic) in requests.items():
+            body = b"\1" + hardware + bytes(21) + relay + nic
             may_ask = lie == "honest" and (is_own or name == "none")
             yield f"{name},dhcp,{lie}", 0x800, udp(67, body, 68, source=source), may_ask
             yield f"{name},dhcp,{lie},fragment", 0x800, udp(67, body, 68, source=source, offset=0x2000 * 8), False
-        for card, asked, operation in itertools.product((me.mac, OTHER), ("own", "peer"), (1, 2)):
-            body = struct.pack("!HHBBH", 1, 0x800, 6, 4, operation) + card + source + peer.mac + sources[asked] + TAIL
+        for nic, asked, operation in itertools.product((me.mac, OTHER), ("own", "peer"), (1, 2)):
+            body = struct.pack("!HHBBH", 1, 0x800, 6, 4, operation) + nic + source + peer.mac + sources[asked] + TAIL
             is_probe = name == "none" and asked == "own"
-            yield f"{name},arp{operation},{card.hex()},{asked}", 0x806, body, card == me.mac and (is_own or is_probe)
+            yield f"{name},arp{operation},{nic.hex()},{asked}", 0x806, body, nic == me.mac and (is_own or is_probe)
     for kind in 128, 133, 134, 135, 136, 137:
         for way, ether_type, packet in wrappings(58, bytes([kind]) + bytes(39) + TAIL):
             if ether_type == 0x86DD:

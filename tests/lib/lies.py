@@ -114,10 +114,10 @@ class Hosts:
                    "temporary": True, "force": True, "cpu_time": {"weight": 10000}, "vsock": {"cid": 5, "socket": secret + "2"},
                    "shares": [{"path": str(self.secret.parent), "tag": "private", "mount": "/mnt"}]}
         disk = {"path": secret, "base": secret, "size": 1 << 30, "cache": "unsafe", "limits": limits, "local": True}
-        card = {"forward": ["tcp=4443:443"], "allow": ["host"], "limits": limits}
+        nic = {"forward": ["tcp=4443:443"], "allow": ["host"], "limits": limits}
         return [*(((key,), value) for key, value in machine.items()),
                 *((("disks", 0, key), value) for key, value in disk.items()),
-                *((("nets", 0, key), value) for key, value in card.items()),
+                *((("nets", 0, key), value) for key, value in nic.items()),
                 (("disks", 0), {"path": secret, "read_only": True}),
                 (("nets", 0), {"kind": "tap", "interface": "tap9"}),
                 (("nets", 0), {"kind": "socket", "path": secret + "2", "listen": True})]

@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check linux network boot=devices
 # test[many]: check linux network slow-in-lab -- many
-# Stock Linux takes and gives up disks and a network card by ACPI hot plug, through two machines' lives.
+# Stock Linux takes and gives up disks and a NIC by ACPI hot plug, through two machines' lives.
 . tests/lib/linux.sh
 tap=ferryh$$
 
@@ -58,13 +58,13 @@ type_line plug 'until [ -b /dev/vdp ]; do sleep 1; done; for disk in /dev/vd?; d
 check "and written to at the same time" wait_line plug '^all 16'
 if [ -n "$tap" ]; then
     ip link delete "$tap"
-    add_cards() {
+    add_nics() {
         for number in 1 2 3 4 5 6 7 8; do
             ip tuntap add name "$tap$number" mode tap && ferry set plug --net "tap=$tap$number" || return 1
         done
     }
-    check "eight network cards are added" add_cards
-    type_line plug 'until [ $(ls -d /sys/class/net/e* | wc -l) = 8 ]; do sleep 1; done; for card in /sys/class/net/e*; do ip link set ${card##*/} up; done; echo cards'
+    check "eight network cards are added" add_nics
+    type_line plug 'until [ $(ls -d /sys/class/net/e* | wc -l) = 8 ]; do sleep 1; done; for nic in /sys/class/net/e*; do ip link set ${nic##*/} up; done; echo cards'
     check "and used" wait_line plug '^cards'
 fi
 check "the machine lives on" sh -c 'ferry ps --format json | jq -e ".[0].state == \"running\""'

@@ -23,8 +23,8 @@ hosts="$(value)$host,"
 chattr -i $variable
 printf '\7\0\0\0%s' "$hosts" >/root/variable && cat /root/variable >$variable
 modprobe virtio_net
-card=$(ls /sys/class/net | grep -vx lo)
-ip address add 192.168.122.20/24 dev $card && ip link set $card up || exit
+nic=$(ls /sys/class/net | grep -vx lo)
+ip address add 192.168.122.20/24 dev $nic && ip link set $nic up || exit
 echo "disk:" $(cat /root/hosts) "variable: $(value)."
 until [ "$host" != ferry ] || echo 2>/dev/null >/dev/tcp/192.168.122.1/7000; do sleep 2; done
 END

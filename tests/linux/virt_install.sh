@@ -31,12 +31,12 @@ by_cdrom() {
     has_booted_or_failed() { has_printed fresh ferry-installer || grep ^ERROR "$work/installation"; }
     await has_booted_or_failed
     require "--cdrom boots the installer, although the disk could boot" has_printed fresh ferry-installer
-    card_slot() { ferry info fresh --format json | jq -e '.devices[] | select(.id == "net0") | .slot'; }
-    slot=$(card_slot)
+    nic_slot() { ferry info fresh --format json | jq -e '.devices[] | select(.id == "net0") | .slot'; }
+    slot=$(nic_slot)
     await sh -c 'virsh list --persistent | grep fresh'
     printf '\n' | socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/fresh/console.sock"
     check "after the installer's reboot, the disk boots" await has_printed fresh 'ferry-loader: starting'
-    says "and the card has the same slot" 0 "$slot" card_slot
+    says "and the card has the same slot" 0 "$slot" nic_slot
     check "virt-install succeeds" wait $installation || sed 's/^/# /' "$work/installation"
     virsh 'destroy fresh; undefine fresh' >/dev/null 2>&1
 }

@@ -2,7 +2,7 @@
 # What the commands about machines cost in a cluster of one host with so many records of machines
 # that are stopped:
 #   [NETWORK=NAME] tests/performance/large_cluster.sh MACHINES
-# With NETWORK, each machine has a card in a named network, so the agent has to write its name there.
+# With NETWORK, each machine has a NIC in a named network, so the agent has to write its name there.
 # Prints the time of a call and the CPU time that ferryd takes for it. Needs root and network
 # namespaces; no KVM.
 machines=$1

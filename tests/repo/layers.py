@@ -232,7 +232,7 @@ INTO_DESCRIPTION = re.compile(
     r"\b(?:json_(?:object_(?:get|set|set_new|del|foreach)|field_\w+)|output_\w+_of) ?\([\w>.-]*description,"
     r'|\b(?:json_object_get|json_field_\w+)\(\s*json_object_get\(\w+, "(?:description|next|next_start)"\)'
     r"|\bjson_loads\([^;]*(?:\.|->)(?:description|next)\b"
-    r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|card_to_json|hardware_put_settings)")
+    r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|nic_to_json|hardware_put_settings)")
 OTHER_FORMATS = {
     "cluster/api/backups/restore.c": "nets",
     "cluster/api/methods/api_disks.c": "disks",

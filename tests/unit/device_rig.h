@@ -61,7 +61,7 @@ struct device_rig {
     // The host side, which a migration keeps.
     struct fake_block disk;
     struct fake_net net;
-    struct net_addressing addressing; // for the next network card
+    struct net_addressing addressing; // for the next NIC
     size_t output_capacity;           // bytes that a console may still write
     struct byte_writer output;        // those bytes, and the devices' requests to the machine
 };

@@ -274,7 +274,7 @@ static struct machine_record *begin_change(const char *uuid)
     return after;
 }
 
-#define CARD(members) "{'nets': [{'kind': 'named', " members "}]}"
+#define NIC(members) "{'nets': [{'kind': 'named', " members "}]}"
 
 static const struct {
     bool by_tenant, by_operator;
@@ -282,9 +282,9 @@ static const struct {
 } edits[] = {
     {true, true, "{'cpus': 2}"},
     {true, true, "{'balloon': true}"},
-    {true, true, CARD("'network': 'lan', 'open': ['tcp:22']")},
-    {false, true, CARD("'network': 'lan', 'router': true")},
-    {false, true, CARD("'network': 'other'")},
+    {true, true, NIC("'network': 'lan', 'open': ['tcp:22']")},
+    {false, true, NIC("'network': 'lan', 'router': true")},
+    {false, true, NIC("'network': 'other'")},
     {false, true, "{'kernel': '/other'}"},
     {false, true, "{'append': 'b'}"},
     {false, true, "{'debug_exit': true}"},

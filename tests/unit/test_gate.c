@@ -15,11 +15,11 @@
 #define OTHER_UUID     "'uuid': '33333333-3333-4333-8333-333333333333'"
 #define MAC            "'mac': '02:00:00:00:00:01'"
 #define DISK(members)  "{'disks': [{" members "}]}"
-#define CARD(members)  "{'nets': [{" MAC ", " members "}]}"
-#define USER(members)  CARD("'kind': 'user', " members)
-#define NAMED(members) CARD("'kind': 'named', 'network': 'lan', " members)
-#define LAN            CARD("'kind': 'named', 'network': 'lan'")
-#define PLAIN_USER     CARD("'kind': 'user'")
+#define NIC(members)   "{'nets': [{" MAC ", " members "}]}"
+#define USER(members)  NIC("'kind': 'user', " members)
+#define NAMED(members) NIC("'kind': 'named', 'network': 'lan', " members)
+#define LAN            NIC("'kind': 'named', 'network': 'lan'")
+#define PLAIN_USER     NIC("'kind': 'user'")
 #define PORT           "'forward': ['tcp=80:80']"
 
 static struct machine_offer offer;
@@ -44,7 +44,7 @@ static void read_both(const char *offered, const char *recorded)
     ck_assert_msg(!machine_config_read(&record, ours, ORIGIN_HOST, &err), "%s", err.message);
 }
 
-static const char *format_card(void)
+static const char *format_nic(void)
 {
     static char text[200];
     return net_config_format(&config.nets[0], text, sizeof(text));
@@ -84,24 +84,24 @@ END_TEST
 static const struct {
     bool is_covered, is_plain;
     const char *claimed, *recorded;
-} cards[] = {
+} nics[] = {
     {true, true, LAN, NAMED("'router': true, " PORT)},
-    {false, true, LAN, CARD("'kind': 'named', 'network': 'other'")},
-    {false, true, LAN, CARD("'kind': 'tap', 'interface': 'lan'")},
+    {false, true, LAN, NIC("'kind': 'named', 'network': 'other'")},
+    {false, true, LAN, NIC("'kind': 'tap', 'interface': 'lan'")},
     {false, false, NAMED("'router': true"), LAN},
     {true, false, NAMED("'router': true"), NAMED("'router': true")},
     {false, false, NAMED(PORT), LAN},
     {false, true, USER("'allow': ['internet']"), PLAIN_USER},
     {false, false, USER("'allow': ['host']"), PLAIN_USER},
-    {false, false, CARD("'kind': 'socket', 'path': '/s', 'listen': true"),
-     CARD("'kind': 'socket', 'path': '/s'")},
+    {false, false, NIC("'kind': 'socket', 'path': '/s', 'listen': true"),
+     NIC("'kind': 'socket', 'path': '/s'")},
 };
 
-START_TEST(a_card_is_known_only_with_all_its_claims)
+START_TEST(a_nic_is_known_only_with_all_its_claims)
 {
-    read_both(cards[_i].claimed, cards[_i].recorded);
-    ck_assert_int_eq(machine_offer_card_is(&offer, 0, &record.nets[0]), cards[_i].is_covered);
-    ck_assert_int_eq(machine_offer_card_is_plain(&offer, 0), cards[_i].is_plain);
+    read_both(nics[_i].claimed, nics[_i].recorded);
+    ck_assert_int_eq(machine_offer_nic_is(&offer, 0, &record.nets[0]), nics[_i].is_covered);
+    ck_assert_int_eq(machine_offer_nic_is_plain(&offer, 0), nics[_i].is_plain);
 }
 END_TEST
 
@@ -121,10 +121,10 @@ static int receive(const char *offered, const char *recorded)
     return grants_apply(&grants, &offer, &record, &config, "the source", "receive", &err);
 }
 
-#define SOCKET(path) CARD("'kind': 'socket', 'path': '" path "'")
+#define SOCKET(path) NIC("'kind': 'socket', 'path': '" path "'")
 
 static const struct {
-    const char *card; // that the machine gets. NULL: it is refused
+    const char *nic; // that the machine gets. NULL: it is refused
     const char *offered, *recorded;
 } arrivals[] = {
     {"lan", "{}", "{}"},
@@ -139,7 +139,7 @@ static const struct {
     {NULL, SOCKET("~/allowed/"), "{}"},
     {NULL, SOCKET("~/allowed/disk/wire"), "{}"},
     {NULL, SOCKET("~/wire"), "{}"},
-    {NULL, CARD("'kind': 'tap', 'interface': 'lan'"), "{}"},
+    {NULL, NIC("'kind': 'tap', 'interface': 'lan'"), "{}"},
     // This host's restrictions stay, and the source's can't be lost silently.
     {"lan,open=tcp:22", NAMED("'router': true"), NAMED("'open': ['tcp:22']")},
     {"lan,tcp=80:80", NAMED(PORT), NAMED(PORT)},
@@ -156,9 +156,9 @@ START_TEST(a_machine_gets_only_what_was_allowed)
     scene_put("allowed/base", "");
     scene_put("secret", "");
     ck_assert_int_eq(receive(arrivals[_i].offered, arrivals[_i].recorded),
-                     arrivals[_i].card ? 0 : -EACCES);
-    if (arrivals[_i].card)
-        ck_assert_str_eq(format_card(), arrivals[_i].card);
+                     arrivals[_i].nic ? 0 : -EACCES);
+    if (arrivals[_i].nic)
+        ck_assert_str_eq(format_nic(), arrivals[_i].nic);
 }
 END_TEST
 
@@ -192,39 +192,38 @@ END_TEST
 // ---- a backup ----
 
 static const struct {
-    const char *card, *claimed;
-    enum card_grant grant;
+    const char *nic, *claimed;
+    enum nic_grant grant;
     const char *asked;
 } restores[] = {
-    {"user,allow=none", NAMED("'router': true"), CARD_GETS_NOTHING, NULL},
-    {"user,allow=none", "{'nets': []}", CARD_GETS_ALL, NULL},
-    {"user,allow=none", USER("'allow': 1"), CARD_GETS_ALL, NULL},
-    {"user,allow=none", USER("'allow': ['host']"), CARD_GETS_NOTHING, NULL},
-    {"user,allow=private", USER("'allow': ['host', 'private'], " PORT), CARD_GETS_NOTHING, NULL},
-    {"lan,open=udp:53", NAMED("'router': true, 'open': ['udp:53'], " PORT), CARD_GETS_NETWORK,
-     NULL},
-    {"user,allow=none", CARD("'kind': 'tap', 'interface': 'eth0'"), CARD_GETS_NETWORK, NULL},
-    {"user,allow=none", USER("'allow': ['host']"), CARD_GETS_NETWORK, NULL},
-    {"user,allow=private", USER("'allow': ['host', 'private']"), CARD_GETS_ALL, "user"},
-    {"user,allow=internet", USER("'allow': ['private']"), CARD_GETS_ALL, "user,allow=internet"},
+    {"user,allow=none", NAMED("'router': true"), NIC_GETS_NOTHING, NULL},
+    {"user,allow=none", "{'nets': []}", NIC_GETS_ALL, NULL},
+    {"user,allow=none", USER("'allow': 1"), NIC_GETS_ALL, NULL},
+    {"user,allow=none", USER("'allow': ['host']"), NIC_GETS_NOTHING, NULL},
+    {"user,allow=private", USER("'allow': ['host', 'private'], " PORT), NIC_GETS_NOTHING, NULL},
+    {"lan,open=udp:53", NAMED("'router': true, 'open': ['udp:53'], " PORT), NIC_GETS_NETWORK, NULL},
+    {"user,allow=none", NIC("'kind': 'tap', 'interface': 'eth0'"), NIC_GETS_NETWORK, NULL},
+    {"user,allow=none", USER("'allow': ['host']"), NIC_GETS_NETWORK, NULL},
+    {"user,allow=private", USER("'allow': ['host', 'private']"), NIC_GETS_ALL, "user"},
+    {"user,allow=internet", USER("'allow': ['private']"), NIC_GETS_ALL, "user,allow=internet"},
     {"other,open=tcp:22-23@10.0.0.0/8", NAMED("'router': true, 'open': ['tcp:22-23@10.0.0.0/8']"),
-     CARD_GETS_ALL, "other"},
-    {"other,open=none", NAMED("'open': []"), CARD_GETS_ALL, "other"},
-    {"other,open=none", NAMED("'open': ['tcp:22']"), CARD_GETS_ALL, "other,open=none"},
+     NIC_GETS_ALL, "other"},
+    {"other,open=none", NAMED("'open': []"), NIC_GETS_ALL, "other"},
+    {"other,open=none", NAMED("'open': ['tcp:22']"), NIC_GETS_ALL, "other,open=none"},
 };
 
-START_TEST(a_restored_card_keeps_its_restrictions_and_gets_no_rights)
+START_TEST(a_restored_nic_keeps_its_restrictions_and_gets_no_rights)
 {
     json_auto_t *description = describe(restores[_i].claimed);
     auto_claims struct claimed_settings claims;
     const char *asked = restores[_i].asked;
     ck_assert(!claimed_settings_read(&claims, description, &err) &&
               (!asked || !machine_config_add_net(&record, asked, &err)));
-    ck_assert_int_eq(claimed_settings_add_card(&claims, &(struct guest_card){0},
-                                               asked ? &record.nets[0] : NULL, restores[_i].grant,
-                                               &config, &err),
+    ck_assert_int_eq(claimed_settings_add_nic(&claims, &(struct guest_nic){0},
+                                              asked ? &record.nets[0] : NULL, restores[_i].grant,
+                                              &config, &err),
                      0);
-    ck_assert_str_eq(format_card(), restores[_i].card);
+    ck_assert_str_eq(format_nic(), restores[_i].nic);
 }
 END_TEST
 
@@ -235,8 +234,8 @@ START_TEST(a_restored_machine_keeps_its_limits)
     struct disk_config disk = {0};
     ck_assert(!claimed_settings_read(&claims, description, &err) &&
               !machine_config_add_net(&record, "user", &err));
-    ck_assert(!claimed_settings_add_card(&claims, &(struct guest_card){0}, _i ? record.nets : NULL,
-                                         CARD_GETS_NOTHING, &config, &err) &&
+    ck_assert(!claimed_settings_add_nic(&claims, &(struct guest_nic){0}, _i ? record.nets : NULL,
+                                        NIC_GETS_NOTHING, &config, &err) &&
               !claimed_settings_apply(&claims, 0, &config, &err));
     claimed_settings_apply_disk(&claims, &disk);
     ck_assert(!machine_limits_are_none(&disk.limits) && disk.no_backup);
@@ -245,7 +244,7 @@ START_TEST(a_restored_machine_keeps_its_limits)
 }
 END_TEST
 
-// ---- the rules of a card, which become a script for nft ----
+// ---- the rules of a NIC, which become a script for nft ----
 
 START_TEST(only_whole_rules_are_taken)
 {
@@ -265,31 +264,30 @@ START_TEST(only_whole_rules_are_taken)
         "{'ip': '10.0.0.1 accept'}",
         "{'router': 1}",
         "{'open': ['tcp:00000000000000000000000000000000000000000000000022']}"};
-    struct card_rules rules = {0};
+    struct nic_rules rules = {0};
     for (int i = 0; i < COUNT(wrong); i++) {
         json_auto_t *object = scene_parse(wrong[i]);
-        ck_assert_msg(card_rules_from_json(&rules, object, &err) == -EINVAL, "%s", wrong[i]);
+        ck_assert_msg(nic_rules_from_json(&rules, object, &err) == -EINVAL, "%s", wrong[i]);
     }
-    rules = (struct card_rules){0};
-    for (unsigned i = 0; i <= CARD_OPEN_LIMIT; i++)
-        ck_assert_int_eq(card_rules_set_option(&rules, "open", "udp:1", &err),
-                         i < CARD_OPEN_LIMIT ? 0 : -EINVAL);
+    rules = (struct nic_rules){0};
+    for (unsigned i = 0; i <= NIC_OPEN_LIMIT; i++)
+        ck_assert_int_eq(nic_rules_set_option(&rules, "open", "udp:1", &err),
+                         i < NIC_OPEN_LIMIT ? 0 : -EINVAL);
 }
 END_TEST
 
 START_TEST(rules_survive_their_description)
 {
-    const char *card =
-        _i ? "lan,open=none"
-           : "lan,ip=10.0.0.9,router,open=tcp:1-9@10.0.0.0/8,open=udp:53@10.0.0.1/32";
-    ck_assert_int_eq(machine_config_add_net(&record, card, &err), 0);
+    const char *nic = _i ? "lan,open=none"
+                         : "lan,ip=10.0.0.9,router,open=tcp:1-9@10.0.0.0/8,open=udp:53@10.0.0.1/32";
+    ck_assert_int_eq(machine_config_add_net(&record, nic, &err), 0);
     json_auto_t *saved = net_config_to_json(&record.nets[0]);
     ck_assert_int_eq(machine_config_add_net_json(&config, saved, ORIGIN_HOST, &err), 0);
-    card_rules_override(&config.nets[0].rules, &(struct card_rules){0});
-    ck_assert_str_eq(format_card(), card);
-    config.nets[0].rules = (struct card_rules){0};
-    card_rules_override(&config.nets[0].rules, &record.nets[0].rules);
-    ck_assert_str_eq(format_card(), card);
+    nic_rules_override(&config.nets[0].rules, &(struct nic_rules){0});
+    ck_assert_str_eq(format_nic(), nic);
+    config.nets[0].rules = (struct nic_rules){0};
+    nic_rules_override(&config.nets[0].rules, &record.nets[0].rules);
+    ck_assert_str_eq(format_nic(), nic);
 }
 END_TEST
 
@@ -313,11 +311,11 @@ int main(void)
     TCase *tests = tcase_create("gate");
     tcase_add_checked_fixture(tests, set_up, tear_down);
     tcase_add_loop_test(tests, a_process_must_report_the_recorded_hardware, 0, COUNT(reports));
-    tcase_add_loop_test(tests, a_card_is_known_only_with_all_its_claims, 0, COUNT(cards));
+    tcase_add_loop_test(tests, a_nic_is_known_only_with_all_its_claims, 0, COUNT(nics));
     tcase_add_loop_test(tests, a_machine_gets_only_what_was_allowed, 0, COUNT(arrivals));
     tcase_add_test(tests, an_option_for_a_disk_allows_no_base);
     tcase_add_loop_test(tests, a_machine_that_returns_keeps_this_hosts_limits, 0, 2);
-    tcase_add_loop_test(tests, a_restored_card_keeps_its_restrictions_and_gets_no_rights, 0,
+    tcase_add_loop_test(tests, a_restored_nic_keeps_its_restrictions_and_gets_no_rights, 0,
                         COUNT(restores));
     tcase_add_loop_test(tests, a_restored_machine_keeps_its_limits, 0, 2);
     tcase_add_test(tests, only_whole_rules_are_taken);

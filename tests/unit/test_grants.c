@@ -235,7 +235,7 @@ START_TEST(an_option_for_ports_lifts_no_rule)
     ck_assert_int_eq(grants_add_net(&options, "net0=user,tcp=8443:443,allow=internet", &err), 0);
     ck_assert_int_eq(apply(), 0);
     ck_assert_str_eq(config.nets[0].allow, "internet");
-    // The option replaces a card that has rules, as that of --config may have.
+    // The option replaces a NIC that has rules, as that of --config may have.
     ck_assert_int_eq(grants_add_net(&options, "net0=user,tcp=9443:443", &err), 0);
     ck_assert_str_eq(options.devices.nets[0].allow, "internet");
 }

@@ -13,8 +13,8 @@
 #define TRUTH                                                                                      \
     "{'name': 'web', 'kernel': '/k', 'initrd': '/i', 'disks': [{'path': '/d'}], 'nets': "          \
     "[{'kind': 'user'}]}"
-#define DISK(member)  "{'disks': [{'path': '/d', " member "}]}"
-#define CARD(members) "{'nets': [{" members "}]}"
+#define DISK(member) "{'disks': [{'path': '/d', " member "}]}"
+#define NIC(members) "{'nets': [{" members "}]}"
 
 static const char *const lies[] = {
     "{'name': 'secret'}",
@@ -39,11 +39,11 @@ static const char *const lies[] = {
     DISK("'no_links': true"),
     DISK("'backup': false"),
     DISK("'local': true"),
-    CARD("'kind': 'user', 'forward': ['tcp=443:443']"),
-    CARD("'kind': 'user', 'allow': ['host']"),
-    CARD("'kind': 'tap', 'interface': 'secret'"),
-    CARD("'kind': 'socket', 'path': '/secret', 'listen': true"),
-    CARD("'kind': 'named', 'network': 'lan', 'router': true"),
+    NIC("'kind': 'user', 'forward': ['tcp=443:443']"),
+    NIC("'kind': 'user', 'allow': ['host']"),
+    NIC("'kind': 'tap', 'interface': 'secret'"),
+    NIC("'kind': 'socket', 'path': '/secret', 'listen': true"),
+    NIC("'kind': 'named', 'network': 'lan', 'router': true"),
 };
 enum { LIES = sizeof(lies) / sizeof(lies[0]) };
 
@@ -135,14 +135,14 @@ static bool pass_gate(struct machine_config *config, const char *lie, enum confi
 {
     json_auto_t *description = truth_with(lie);
     auto_offer struct machine_offer offer = {0};
-    struct net_config card;
+    struct net_config nic;
     ck_assert_int_eq(machine_config_reset(config, CONFIG_ALL, &err), 0);
     if (machine_offer_read(&offer, description, origin, &err) != 0)
         return false;
     ck_assert_int_eq(machine_offer_describe(&offer, config, &err), 0);
-    if (machine_offer_plain_card(&offer, 0, &card))
-        ck_assert_msg(!card.forwards && !card.allow && !card.rules.is_router &&
-                          (card.kind == NET_USER || card.kind == NET_NAMED),
+    if (machine_offer_plain_nic(&offer, 0, &nic))
+        ck_assert_msg(!nic.forwards && !nic.allow && !nic.rules.is_router &&
+                          (nic.kind == NET_USER || nic.kind == NET_NAMED),
                       "%s", lie);
     return true;
 }
@@ -203,9 +203,9 @@ static char *restore_settings(struct machine_config *config, const char *lie, bo
     ck_assert_int_eq(claimed_settings_read(&claims, description, &err), 0);
     char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
     read_trusted(config, "{'nets': []}");
-    ck_assert_int_eq(claimed_settings_add_card(&claims, &(struct guest_card){0}, NULL,
-                                               is_accepted ? CARD_GETS_ALL : CARD_GETS_NOTHING,
-                                               config, &err),
+    ck_assert_int_eq(claimed_settings_add_nic(&claims, &(struct guest_nic){0}, NULL,
+                                              is_accepted ? NIC_GETS_ALL : NIC_GETS_NOTHING, config,
+                                              &err),
                      0);
     ck_assert_int_eq(claimed_settings_apply(&claims, is_accepted ? CONFIG_ALL : 0, config, &err),
                      0);

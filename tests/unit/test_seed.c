@@ -16,8 +16,8 @@ static char path[64], shell[200];
 
 static const char *keys[] = {"ssh-ed25519 AAAA a\"b\\c: #'{}\t\xc3\xbc",
                              "ssh-rsa BBBB $(id) `id` %s", NULL};
-static const struct seed_network cards[] = {{{0x52, 0x54, 0, 0xab, 0xcd, 0xef}, false},
-                                            {{0x52, 0x54, 0, 0xab, 0xcd, 0xf0}, true}};
+static const struct seed_network nics[] = {{{0x52, 0x54, 0, 0xab, 0xcd, 0xef}, false},
+                                           {{0x52, 0x54, 0, 0xab, 0xcd, 0xf0}, true}};
 
 static struct seed make_seed(void)
 {
@@ -27,7 +27,7 @@ static struct seed make_seed(void)
                          .keys = keys,
                          .host_key = "-----BEGIN-----\nab\"c\n-----END-----\n",
                          .public_host_key = "ssh-ed25519 CCCC",
-                         .networks = cards,
+                         .networks = nics,
                          .network_count = 2};
 }
 
@@ -145,7 +145,7 @@ START_TEST(networks)
 }
 END_TEST
 
-START_TEST(one_card_is_required)
+START_TEST(one_nic_is_required)
 {
     struct seed seed = make_seed();
     seed.networks = (const struct seed_network[]){{.optional = true}, {.optional = true}};
@@ -339,7 +339,7 @@ int main(void)
     tcase_add_checked_fixture(tests, setup, teardown);
     tcase_add_test(tests, who_may_log_in);
     tcase_add_test(tests, networks);
-    tcase_add_test(tests, one_card_is_required);
+    tcase_add_test(tests, one_nic_is_required);
     tcase_add_test(tests, guests_can_make_their_own_host_key);
     tcase_add_test(tests, shares);
     tcase_add_test(tests, user_data);

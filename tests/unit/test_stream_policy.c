@@ -29,7 +29,7 @@ static uint64_t more_cost_cpu_time(unsigned streams)
     return 100 - 3 * streams;
 }
 
-static uint64_t first_three_share_a_card(unsigned streams)
+static uint64_t first_three_share_an_interface(unsigned streams)
 {
     return streams <= 3 ? 100 : 200;
 }
@@ -38,8 +38,11 @@ static const struct {
     uint64_t (*rate)(unsigned streams);
     unsigned wanted;
 } links[] = {
-    {one_is_enough, 1},      {each_is_limited, 16},         {three_fill_the_link, 4},
-    {more_cost_cpu_time, 1}, {first_three_share_a_card, 4},
+    {one_is_enough, 1},
+    {each_is_limited, 16},
+    {three_fill_the_link, 4},
+    {more_cost_cpu_time, 1},
+    {first_three_share_an_interface, 4},
 };
 
 // A minute, whose measurements are wrong by up to 5 %.

@@ -1,4 +1,4 @@
-// The network card over socket pairs, and over a tap where one can be made.
+// The NIC over socket pairs, and over a tap where one can be made.
 #include <check.h>
 #include <errno.h>
 #include <fcntl.h>
@@ -32,7 +32,7 @@ enum { SLOT = 2, PAIRS = 2, RX = 0, TX = 1, CONTROL = 2 * PAIRS, HEADER = NET_HE
 
 static struct fake_machine machine;
 static struct fake_net net;
-static struct device *card;
+static struct device *nic;
 static struct virtio_driver driver;
 static const uint8_t mac[6] = {0x02, 1, 2, 3, 4, 5};
 
@@ -45,9 +45,9 @@ static void make_device(struct net_backend *backend)
                                            .slot = SLOT};
     struct virtio_net_options config = {.backend = backend};
     memcpy(config.mac, mac, 6);
-    ck_assert_int_eq(virtio_net_create(&card, &env, &config, NULL), 0);
+    ck_assert_int_eq(virtio_net_create(&nic, &env, &config, NULL), 0);
     ck_assert_int_eq(pci_bus_assign(&machine.pci, NULL), 0);
-    card->ops->reset(card);
+    nic->ops->reset(nic);
 }
 
 static void set_up(void)
@@ -60,7 +60,7 @@ static void set_up(void)
 
 static void tear_down(void)
 {
-    card->ops->destroy(card);
+    nic->ops->destroy(nic);
     ck_assert(net.destroyed);
     fake_machine_destroy(&machine);
     fake_net_free(&net);
@@ -136,7 +136,7 @@ START_TEST(frames_go_out)
     }
     struct virtio_queue_counters c;
     fake_machine_settle(&machine);
-    ck_assert(virtio_device_counters(card, TX, &c));
+    ck_assert(virtio_device_counters(nic, TX, &c));
     ck_assert_uint_eq(c.requests, 200);
     ck_assert_uint_eq(c.bytes, 200 * 100);
 }
@@ -179,7 +179,7 @@ START_TEST(bad_frames_are_dropped)
         ck_assert_uint_eq(driver_status(&driver) & VIRTIO_CONFIG_S_NEEDS_RESET, 0);
     }
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.sent, 9);
 }
 END_TEST
@@ -260,7 +260,7 @@ START_TEST(received_headers_fit_the_features)
             ck_assert_int_ge(driver_wait_used(&driver, RX, &length), 0);
     }
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.received, dropped);
 }
 END_TEST
@@ -312,7 +312,7 @@ START_TEST(frames_wait_for_buffers)
                          sizeof(frame) - HEADER);
     }
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.received, 0);
 }
 END_TEST
@@ -360,7 +360,7 @@ START_TEST(frames_that_never_fit_are_dropped)
     network_sends(0, frame, sizeof(frame));
     fake_machine_settle(&machine);
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.received, 1);
     network_sends(0, frame, HEADER + 100);
     ck_assert_int_ge(driver_wait_used(&driver, RX, &length), 0);
@@ -402,12 +402,12 @@ START_TEST(dropped_bytes_are_marked)
     fill(frame, sizeof(frame), 3);
     network_sends(0, frame, sizeof(frame));
     fake_machine_settle(&machine);
-    virtio_net_set_link(card, false);
+    virtio_net_set_link(nic, false);
     const struct driver_segment last = {buffers + 3 * 4096, 4096};
     driver_add(&driver, RX, &last, 0, 1, false);
     driver_kick(&driver, RX);
     fake_machine_settle(&machine);
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.received, 1);
     ck_assert_mem_eq((uint8_t *)driver_hva(&driver, buffers) + HEADER, frame + HEADER,
                      4096 - HEADER);
@@ -463,24 +463,24 @@ START_TEST(limits_hold_frames_back)
     const struct rate_limits none = {0};
     uint8_t frame[HEADER + 1000], got[sizeof(frame)];
     driver_start(&driver, ONE_PAIR, 3, 64);
-    ck_assert_int_eq(virtio_net_set_limits(card, &slow), 0);
+    ck_assert_int_eq(virtio_net_set_limits(nic, &slow), 0);
     fill(frame, sizeof(frame), 1);
     transmit(TX, frame, sizeof(frame));
     ck_assert_int_eq(network_gets(0, got, sizeof(got), DRIVER_TIMEOUT_MS), sizeof(frame));
     transmit(TX, frame, sizeof(frame));
-    AWAIT(virtio_net_throttled(card) != 0);
+    AWAIT(virtio_net_throttled(nic) != 0);
     // The other direction isn't touched by that.
     offer(RX, 8, 2048);
     network_sends(0, frame, sizeof(frame));
     ck_assert_int_ge(driver_wait_used(&driver, RX, NULL), 0);
     network_sends(0, frame, sizeof(frame));
-    AWAIT(virtio_net_throttled(card) >= 2);
-    card->ops->quiesce(card);
-    card->ops->resume(card);
-    AWAIT(virtio_net_throttled(card) >= 4);
+    AWAIT(virtio_net_throttled(nic) >= 2);
+    nic->ops->quiesce(nic);
+    nic->ops->resume(nic);
+    AWAIT(virtio_net_throttled(nic) >= 4);
     ck_assert_int_eq(driver_take_used(&driver, RX, NULL), -1);
     ck_assert_int_eq(network_gets(0, got, sizeof(got), 0), -1);
-    ck_assert_int_eq(virtio_net_set_limits(card, &none), 0);
+    ck_assert_int_eq(virtio_net_set_limits(nic, &none), 0);
     ck_assert_int_ge(driver_wait_used(&driver, RX, NULL), 0);
     ck_assert_int_eq(network_gets(0, got, sizeof(got), DRIVER_TIMEOUT_MS), sizeof(frame));
 }
@@ -522,8 +522,8 @@ START_TEST(several_pairs)
     transmit(3, frame, sizeof(frame));
     ck_assert_int_eq(network_gets(1, got, sizeof(got), DRIVER_TIMEOUT_MS), sizeof(frame));
     // Over a pause, then back to one.
-    card->ops->quiesce(card);
-    card->ops->resume(card);
+    nic->ops->quiesce(nic);
+    nic->ops->resume(nic);
     network_sends(1, frame, sizeof(frame));
     ck_assert_int_ge(driver_wait_used(&driver, 2, NULL), 0);
     ck_assert_uint_eq(command(CONTROL, 4, 0, "\1\0", 2), 0);
@@ -561,15 +561,15 @@ START_TEST(state_with_pairs_that_were_not_agreed_on)
     struct error err = {0};
     driver_start(&driver, ONE_PAIR, 3, 64);
     byte_writer_init(&w);
-    card->ops->quiesce(card);
-    card->ops->save(card, &w);
+    nic->ops->quiesce(nic);
+    nic->ops->save(nic, &w);
     uint8_t *pairs = memmem(w.data, w.length, "active_pairs", strlen("active_pairs"));
     ck_assert_ptr_nonnull(pairs);
     pairs += strlen("active_pairs") + 6; // type, flags and count
     ck_assert_uint_eq(bytes_get_u16(pairs), 1);
     bytes_put_u16(pairs, 2);
     byte_reader_init(&r, w.data, w.length);
-    ck_assert_int_lt(card->ops->load(card, &r, &err), 0);
+    ck_assert_int_lt(nic->ops->load(nic, &r, &err), 0);
     ck_assert_ptr_nonnull(strstr(err.message, "pairs"));
     byte_writer_free(&w);
 }
@@ -581,7 +581,7 @@ START_TEST(link_goes_down_and_up)
     driver_start(&driver, ONE_PAIR, 3, 64);
     offer(RX, 8, 2048);
     fill(frame, sizeof(frame), 1);
-    virtio_net_set_link(card, false);
+    virtio_net_set_link(nic, false);
     ck_assert(driver_wait_vector(&driver, 0, DRIVER_TIMEOUT_MS));
     ck_assert_uint_eq(fake_machine_read(&machine, driver.device + 6, 2) & 1, 0);
     network_sends(0, frame, sizeof(frame));
@@ -590,12 +590,12 @@ START_TEST(link_goes_down_and_up)
     fake_machine_settle(&machine);
     ck_assert_int_eq(network_gets(0, got, sizeof(got), 0), -1);
     ck_assert_int_eq(driver_take_used(&driver, RX, NULL), -1);
-    virtio_net_set_link(card, true);
+    virtio_net_set_link(nic, true);
     ck_assert_uint_eq(fake_machine_read(&machine, driver.device + 6, 2) & 1, 1);
     network_sends(0, frame, sizeof(frame));
     ck_assert_int_ge(driver_wait_used(&driver, RX, NULL), 0);
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.received, 1);
     ck_assert_uint_eq(drops.sent, 1);
 }
@@ -604,9 +604,9 @@ END_TEST
 START_TEST(announcement_is_asked_for_and_acknowledged)
 {
     driver_start(&driver, ONE_PAIR & ~NET_F_GUEST_ANNOUNCE, 3, 64);
-    ck_assert(!virtio_net_announce(card));
+    ck_assert(!virtio_net_announce(nic));
     driver_start(&driver, ONE_PAIR, 3, 64);
-    ck_assert(virtio_net_announce(card));
+    ck_assert(virtio_net_announce(nic));
     ck_assert(driver_wait_vector(&driver, 0, DRIVER_TIMEOUT_MS));
     ck_assert_uint_eq(fake_machine_read(&machine, driver.device + 6, 2), 3);
     ck_assert_uint_eq(command(2, 3, 0, "", 0), 0);
@@ -614,20 +614,20 @@ START_TEST(announcement_is_asked_for_and_acknowledged)
 }
 END_TEST
 
-// The host speaks for a guest that says nothing: a reverse ARP request with the card's address,
+// The host speaks for a guest that says nothing: a reverse ARP request with the NIC's address,
 // also before a driver has come, but not over a link that is down.
 START_TEST(announcement_for_the_guest)
 {
     uint8_t frame[HEADER + 100];
-    virtio_net_announce_for_guest(card);
+    virtio_net_announce_for_guest(nic);
     ck_assert_int_eq(recv(net.network_fds[0], frame, sizeof(frame), 0), HEADER + 60);
     ck_assert_mem_eq(frame + HEADER, "\xff\xff\xff\xff\xff\xff", 6);
     ck_assert_mem_eq(frame + HEADER + 6, mac, 6);
     ck_assert_mem_eq(frame + HEADER + 12, "\x80\x35\0\1\x08\0\6\4\0\3", 10);
     ck_assert_mem_eq(frame + HEADER + 22, mac, 6);
     ck_assert_mem_eq(frame + HEADER + 32, mac, 6);
-    virtio_net_set_link(card, false);
-    virtio_net_announce_for_guest(card);
+    virtio_net_set_link(nic, false);
+    virtio_net_announce_for_guest(nic);
     ck_assert_int_eq(recv(net.network_fds[0], frame, sizeof(frame), MSG_DONTWAIT), -1);
 }
 END_TEST
@@ -646,15 +646,15 @@ START_TEST(buffers_come_back_over_pause_and_state)
     network_sends(0, frame, sizeof(frame)); // makes the device pop buffers ahead
     ck_assert_int_ge(driver_wait_used(&driver, RX, NULL), 0);
     byte_writer_init(&w);
-    card->ops->quiesce(card);
-    card->ops->save(card, &w);
-    card->ops->destroy(card);
+    nic->ops->quiesce(nic);
+    nic->ops->save(nic, &w);
+    nic->ops->destroy(nic);
     net.destroyed = false;
     make_device(&net.backend);
     byte_reader_init(&r, w.data, w.length);
-    ck_assert_msg(card->ops->load(card, &r, &err) == 0, "%s", err.message);
+    ck_assert_msg(nic->ops->load(nic, &r, &err) == 0, "%s", err.message);
     ck_assert_uint_eq(byte_reader_left(&r), 0);
-    card->ops->resume(card);
+    nic->ops->resume(nic);
     ck_assert(net.enabled[1]);
     ck_assert_uint_eq(fake_machine_read(&machine, driver.device + 1, 1), 'a');
     for (unsigned i = 0; i < 7; i++) { // all the others are still there
@@ -737,7 +737,7 @@ START_TEST(tap_carries_frames)
                   err.message);
     ck_assert_uint_eq(backend->mtu, 1500);
     ck_assert(backend->receive_offloads & NET_OFFLOAD_CHECKSUM);
-    card->ops->destroy(card);
+    nic->ops->destroy(nic);
     make_device(backend);
     driver_open(&driver, &machine, SLOT);
     driver_start(&driver, ALL, (_i + 1) * 2 + 1, 64);
@@ -754,7 +754,7 @@ START_TEST(tap_carries_frames)
     transmit(TX, frame, sizeof(frame));
     ck_assert_int_ge(driver_wait_used(&driver, TX, NULL), 0);
     struct virtio_net_drops drops;
-    virtio_net_drops(card, &drops);
+    virtio_net_drops(nic, &drops);
     ck_assert_uint_eq(drops.sent, 0);
     // Out of the host into the guest, by a packet socket.
     uint32_t length;

@@ -144,7 +144,7 @@ static void make_device(void)
                                            .id = "fuzzed",
                                            .slot = SLOT};
     const struct virtio_blk_options blk = {.backend = &disk.backend, .queues = 2};
-    const struct virtio_net_options card = {.backend = &net.backend, .mac = {2, 0, 0, 0, 0, 1}};
+    const struct virtio_net_options nic = {.backend = &net.backend, .mac = {2, 0, 0, 0, 0, 1}};
     const struct virtio_console_options console = {.output = console_output};
     int rc = -1;
     switch (kind) {
@@ -154,7 +154,7 @@ static void make_device(void)
         break;
     case FUZZ_NET:
         fake_net_init(&net, NET_PAIRS);
-        rc = virtio_net_create(&device, &env, &card, NULL);
+        rc = virtio_net_create(&device, &env, &nic, NULL);
         break;
     case FUZZ_CONSOLE:
         sink_room = 1000;

@@ -10,11 +10,11 @@
 #include "base/net/net_reach.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/nic_changes.h"
 
-enum { ALLOW_SIZE = 4096, CARD_TEXT_SIZE = 4 * NET_FORWARDS_SIZE, CPU_LIST_SIZE = 4096 };
+enum { ALLOW_SIZE = 4096, NIC_TEXT_SIZE = 4 * NET_FORWARDS_SIZE, CPU_LIST_SIZE = 4096 };
 
 int claimed_settings_read(struct claimed_settings *claims, const json_t *description,
                           struct error *err)
@@ -52,8 +52,8 @@ const struct disk_identity *claimed_settings_find_disk(const struct claimed_sett
 
 const char *claimed_settings_network(const struct claimed_settings *claims, unsigned number)
 {
-    const struct net_config *card = machine_config_find_net(&claims->unchecked, number);
-    return card && card->kind == NET_NAMED ? card->interface : NULL;
+    const struct net_config *nic = machine_config_find_net(&claims->unchecked, number);
+    return nic && nic->kind == NET_NAMED ? nic->interface : NULL;
 }
 
 void claimed_settings_apply_disk(const struct claimed_settings *claims, struct disk_config *disk)
@@ -66,10 +66,10 @@ void claimed_settings_apply_disk(const struct claimed_settings *claims, struct d
     disk->no_backup = claimed->no_backup;
 }
 
-// ---- cards ----
+// ---- NICs ----
 
-// Returns the part of a card's "allow" that doesn't exceed the default, which is NULL.
-static char *claimed_card_narrow_reach(const char *allow, char out[ALLOW_SIZE])
+// Returns the part of a NIC's "allow" that doesn't exceed the default, which is NULL.
+static char *claimed_nic_narrow_reach(const char *allow, char out[ALLOW_SIZE])
 {
     auto_free char *copy = allow ? strdup(allow) : NULL;
     *out = 0;
@@ -82,55 +82,55 @@ static char *claimed_card_narrow_reach(const char *allow, char out[ALLOW_SIZE])
 }
 
 // The user has chosen the connection. The old restrictions apply where the user has named none.
-static void claimed_card_restrict(const struct net_config *claimed, struct net_config *card,
-                                  char allow[ALLOW_SIZE])
+static void claimed_nic_restrict(const struct net_config *claimed, struct net_config *nic,
+                                 char allow[ALLOW_SIZE])
 {
-    if (machine_limits_are_none(&card->limits))
-        card->limits = claimed->limits;
-    if (card->kind == NET_USER && !card->allow)
-        card->allow = claimed_card_narrow_reach(claimed->allow, allow);
-    if (card->kind == NET_NAMED && !card->rules.limits_ports)
-        card_rules_take_ports(&card->rules, &claimed->rules);
+    if (machine_limits_are_none(&nic->limits))
+        nic->limits = claimed->limits;
+    if (nic->kind == NET_USER && !nic->allow)
+        nic->allow = claimed_nic_narrow_reach(claimed->allow, allow);
+    if (nic->kind == NET_NAMED && !nic->rules.limits_ports)
+        nic_rules_take_ports(&nic->rules, &claimed->rules);
 }
 
-int claimed_settings_add_card(struct claimed_settings *claims, const struct guest_card *seen,
-                              const struct net_config *asked, enum card_grant grant,
-                              struct machine_config *config, struct error *err)
+int claimed_settings_add_nic(struct claimed_settings *claims, const struct guest_nic *seen,
+                             const struct net_config *asked, enum nic_grant grant,
+                             struct machine_config *config, struct error *err)
 {
     static const struct net_config unknown = {.kind = NET_NONE};
     const struct net_config *found = machine_config_find_net(&claims->unchecked, seen->number);
     const struct net_config *claimed = found && found->kind != NET_NONE ? found : &unknown;
     char forwards[NET_FORWARDS_SIZE], allow[ALLOW_SIZE];
-    struct net_config card = *claimed; // borrows its strings
+    struct net_config nic = *claimed; // borrows its strings
     bool is_settled = true;
     net_forwards_without_login(claimed->forwards, forwards); // each host chooses that port
     if (asked) {
-        card = *asked;
-        claimed_card_restrict(claimed, &card, allow);
-    } else if (grant == CARD_GETS_ALL && claimed != &unknown) {
-        card.forwards = *forwards ? forwards : NULL;
-    } else if (grant == CARD_GETS_NETWORK && claimed->kind == NET_NAMED) {
-        card.rules.is_router = false;
-        card.forwards = NULL;
+        nic = *asked;
+        claimed_nic_restrict(claimed, &nic, allow);
+    } else if (grant == NIC_GETS_ALL && claimed != &unknown) {
+        nic.forwards = *forwards ? forwards : NULL;
+    } else if (grant == NIC_GETS_NETWORK && claimed->kind == NET_NAMED) {
+        nic.rules.is_router = false;
+        nic.forwards = NULL;
         is_settled = !claimed->rules.is_router && !*forwards;
     } else if (claimed->kind == NET_USER) {
-        card.forwards = NULL;
-        card.allow = claimed_card_narrow_reach(claimed->allow, allow);
+        nic.forwards = NULL;
+        nic.allow = claimed_nic_narrow_reach(claimed->allow, allow);
         is_settled = false;
     } else {
         // Nobody knows what that network has kept from the guest, so the default may be too much.
-        card = (struct net_config){
+        nic = (struct net_config){
             .kind = NET_USER, .allow = strcpy(allow, "none"), .limits = claimed->limits};
-        claims->closed_cards++;
+        claims->closed_nics++;
         is_settled = false;
     }
     if (is_settled && claimed != &unknown)
-        claims->settled_cards |= 1u << (claimed - claims->unchecked.nets);
-    card.slot = seen->slot;
-    card.link_down |= seen->link_down;
-    if (!asked || bytes_are_zero(card.mac, sizeof(card.mac)))
-        memcpy(card.mac, seen->mac, sizeof(card.mac));
-    return machine_config_append_net(config, &card, seen->number, err);
+        claims->settled_nics |= 1u << (claimed - claims->unchecked.nets);
+    nic.slot = seen->slot;
+    nic.link_down |= seen->link_down;
+    if (!asked || bytes_are_zero(nic.mac, sizeof(nic.mac)))
+        memcpy(nic.mac, seen->mac, sizeof(nic.mac));
+    return machine_config_append_net(config, &nic, seen->number, err);
 }
 
 // ---- the other members ----
@@ -182,18 +182,18 @@ __attribute__((format(printf, 3, 4))) static void claimed_print(FILE *out, const
     fprintf(out, " %s", value ? value : "?");
 }
 
-static void claimed_print_card(FILE *out, const struct net_config *card)
+static void claimed_print_nic(FILE *out, const struct net_config *nic)
 {
-    char forwards[NET_FORWARDS_SIZE], text[CARD_TEXT_SIZE];
-    struct net_config shown = *card;
-    net_forwards_without_login(card->forwards, forwards);
+    char forwards[NET_FORWARDS_SIZE], text[NIC_TEXT_SIZE];
+    struct net_config shown = *nic;
+    net_forwards_without_login(nic->forwards, forwards);
     shown.forwards = *forwards ? forwards : NULL;
-    if (card->kind == NET_USER && !shown.forwards && net_reach_is_usual(card->allow))
+    if (nic->kind == NET_USER && !shown.forwards && net_reach_is_usual(nic->allow))
         return;
     net_config_format(&shown, text, sizeof(text));
-    if (card->queues > 1)
-        text_list_add(text, sizeof(text), ",", "queues=%u", card->queues);
-    claimed_print(out, "net", "net%u=%s", card->number, text);
+    if (nic->queues > 1)
+        text_list_add(text, sizeof(text), ",", "queues=%u", nic->queues);
+    claimed_print(out, "net", "net%u=%s", nic->number, text);
 }
 
 // `vcpu` is "" for the whole machine, or "N=".
@@ -238,9 +238,9 @@ static void claimed_print_tuning(FILE *out, const struct host_tuning *tuning)
 
 static void claimed_print_all(FILE *out, const struct machine_config *config, uint32_t settled)
 {
-    for (unsigned i = 0; i < machine_config_card_count(config); i++)
+    for (unsigned i = 0; i < machine_config_nic_count(config); i++)
         if (!(settled >> i & 1))
-            claimed_print_card(out, &config->nets[i]);
+            claimed_print_nic(out, &config->nets[i]);
     for (unsigned i = 0; i < config->share_count; i++)
         claimed_print(out, "share", "%s:%s%s", config->shares[i].path, config->shares[i].mount,
                       config->shares[i].read_only ? ",ro" : "");
@@ -267,7 +267,7 @@ char *claimed_settings_format(const struct claimed_settings *claims, config_memb
     FILE *out = open_memstream(&text, &length);
     if (!out)
         return NULL;
-    claimed_print_all(out, &shown, claims->settled_cards);
+    claimed_print_all(out, &shown, claims->settled_nics);
     fclose(out);
     return text;
 }

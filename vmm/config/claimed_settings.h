@@ -18,9 +18,9 @@
 
 struct claimed_settings {
     struct machine_config unchecked;
-    config_members faulty;  // these members can't be read
-    unsigned closed_cards;  // how many cards claimed_settings_add_card() has left without a network
-    uint32_t settled_cards; // a bit for the position of each card that has no claim left
+    config_members faulty; // these members can't be read
+    unsigned closed_nics;  // how many NICs claimed_settings_add_nic() has left without a network
+    uint32_t settled_nics; // a bit for the position of each NIC that has no claim left
 };
 #define auto_claims __attribute__((cleanup(claimed_settings_free)))
 
@@ -34,23 +34,23 @@ struct machine_lineage claimed_settings_lineage(const struct claimed_settings *c
 // Returns the identity that the same disk has had, which is only for comparisons, or NULL.
 const struct disk_identity *claimed_settings_find_disk(const struct claimed_settings *claims,
                                                        const struct disk_identity *identity);
-// Returns the name of the network that a card claims, or NULL. Only use it to search.
+// Returns the name of the network that a NIC claims, or NULL. Only use it to search.
 const char *claimed_settings_network(const struct claimed_settings *claims, unsigned number);
 
 // Gives a disk the limits, the cache mode and the choice about backups that it has had.
 void claimed_settings_apply_disk(const struct claimed_settings *claims, struct disk_config *disk);
 
-enum card_grant {
-    CARD_GETS_NOTHING, // a card of another kind than "user" becomes one that reaches nothing
-    CARD_GETS_NETWORK, // it joins its named network, but is no router
-    CARD_GETS_ALL,
+enum nic_grant {
+    NIC_GETS_NOTHING, // a NIC of another kind than "user" becomes one that reaches nothing
+    NIC_GETS_NETWORK, // it joins its named network, but is no router
+    NIC_GETS_ALL,
 };
-// Adds a card of the guest to `config`, with its restrictions. `asked` is the connection that the
+// Adds a NIC of the guest to `config`, with its restrictions. `asked` is the connection that the
 // user has chosen instead of the claimed one, or NULL.
-int claimed_settings_add_card(struct claimed_settings *claims, const struct guest_card *seen,
-                              const struct net_config *asked, enum card_grant grant,
-                              struct machine_config *config, struct error *err);
-// Applies the other restrictions, and the members that are `accepted`, except for the cards.
+int claimed_settings_add_nic(struct claimed_settings *claims, const struct guest_nic *seen,
+                             const struct net_config *asked, enum nic_grant grant,
+                             struct machine_config *config, struct error *err);
+// Applies the other restrictions, and the members that are `accepted`, except for the NICs.
 int claimed_settings_apply(const struct claimed_settings *claims, config_members accepted,
                            struct machine_config *config, struct error *err);
 

@@ -24,7 +24,7 @@ void cluster_description_free(struct cluster_description *description);
 
 // Replace `description` by what a record, an operator or an answer of ferryd says: the origin is
 // ORIGIN_CLUSTER. NULL is an empty description. After a failure the struct has all that could be
-// read, with the paths of the disks and the networks of the cards. So code that only looks for
+// read, with the paths of the disks and the networks of the NICs. So code that only looks for
 // these may pass NULL as `err`, and ignore the result. -ENOMEM means that nothing was read.
 int cluster_description_read(struct cluster_description *description, const json_t *object,
                              struct error *err);

@@ -6,9 +6,9 @@
 #include "base/cleanup.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/nic_changes.h"
 
 #define DISK_KEYS "size bps iops burst cache serial backup backing reconnect-delay"
 #define NET_KEYS  "link open bps iops burst allow ip router queues mac"
@@ -50,7 +50,7 @@ static int device_edit_parse_option(struct device_edit *edit, const char *option
     }
     if (strcmp(key, "open") == 0) {
         edit->sets_ports = true;
-        return strcmp(value, "all") == 0 ? 0 : card_rules_set_option(&edit->ports, key, value, err);
+        return strcmp(value, "all") == 0 ? 0 : nic_rules_set_option(&edit->ports, key, value, err);
     }
     if (text_list_has("bps iops burst", ' ', key)) {
         edit->limits = edit->limits ?: json_object();
@@ -119,7 +119,7 @@ static int device_edit_apply_to_net(const struct device_edit *edit, struct net_c
                          "publish a port, use -p",
                          edit->id);
     if (edit->sets_ports)
-        card_rules_take_ports(&net->rules, &edit->ports);
+        nic_rules_take_ports(&net->rules, &edit->ports);
     if (strstr(options, "allow=")) // the new list replaces the old one
         machine_config_set_text(&net->allow, NULL, err);
     return *options ? config_set_net_options(net, options, err) : 0;

@@ -16,7 +16,7 @@ struct device_edit {
     json_t *limits; // only those that change (machine_limits.h), or NULL; owned
     bool sets_link, link_down;
     bool sets_ports;
-    struct card_rules ports; // only its open ports are used
+    struct nic_rules ports; // only its open ports are used
     // The options that wait for the next start, separated by commas.
     char deferred[1024];
 };

@@ -11,7 +11,7 @@
 // The allow lists of devices. That of the settings is CONFIG_GUEST_SETTINGS.
 static const char *const guest_disk_members[] = {"id",          "slot",   "read_only",
                                                  "sector_size", "serial", NULL};
-static const char *const guest_card_members[] = {"id", "slot", "mac", "queues", "link", NULL};
+static const char *const guest_nic_members[] = {"id", "slot", "mac", "queues", "link", NULL};
 
 // The values are checked by the code that checks a user's description. For that, they go into a
 // trial description, in which placeholders stand for the host's part.
@@ -24,15 +24,15 @@ static int guest_hardware_try_disk(struct machine_config *trial, const json_t *d
     return machine_config_add_disk_json(trial, picked, ORIGIN_HOST, err);
 }
 
-static int guest_hardware_try_card(struct machine_config *trial, const json_t *card,
-                                   struct error *err)
+static int guest_hardware_try_nic(struct machine_config *trial, const json_t *nic,
+                                  struct error *err)
 {
-    const char *kind = json_field_text(card, "kind");
+    const char *kind = json_field_text(nic, "kind");
     bool has_offloads =
         strcmp(kind, "tap") == 0 || strcmp(kind, "named") == 0 || strcmp(kind, "macvtap") == 0;
     if (strcmp(kind, "none") == 0)
         return machine_config_add_net(trial, "none", err);
-    json_auto_t *picked = config_pick_keys(card, guest_card_members);
+    json_auto_t *picked = config_pick_keys(nic, guest_nic_members);
     json_object_set_new(picked, "kind", json_string(has_offloads ? "tap" : "user"));
     if (has_offloads)
         json_object_set_new(picked, "interface", json_sprintf("%u", trial->net_count));
@@ -70,8 +70,7 @@ static int guest_hardware_try(struct machine_config *trial, json_t *settings,
     int r = config_read_members(trial, members, err);
     if (!r)
         r = guest_hardware_try_list(trial, description, "disks", guest_hardware_try_disk, err);
-    return r ? r
-             : guest_hardware_try_list(trial, description, "nets", guest_hardware_try_card, err);
+    return r ? r : guest_hardware_try_list(trial, description, "nets", guest_hardware_try_nic, err);
 }
 
 static void guest_hardware_take(struct guest_hardware *hardware, const struct machine_config *trial)
@@ -94,13 +93,13 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
     hardware->has_net_none = trial->net_count && trial->nets[0].kind == NET_NONE;
     for (unsigned i = 0; i < trial->net_count && !hardware->has_net_none; i++) {
         const struct net_config *net = &trial->nets[i];
-        struct guest_card *card = &hardware->cards[hardware->card_count++];
-        *card = (struct guest_card){.number = net->number,
-                                    .slot = net->slot,
-                                    .has_offloads = net_has_tap(net),
-                                    .link_down = net->link_down,
-                                    .queues = net->queues};
-        memcpy(card->mac, net->mac, sizeof(card->mac));
+        struct guest_nic *nic = &hardware->nics[hardware->nic_count++];
+        *nic = (struct guest_nic){.number = net->number,
+                                  .slot = net->slot,
+                                  .has_offloads = net_has_tap(net),
+                                  .link_down = net->link_down,
+                                  .queues = net->queues};
+        memcpy(nic->mac, net->mac, sizeof(nic->mac));
     }
 }
 
@@ -151,16 +150,16 @@ static json_t *guest_disk_to_json(const struct guest_disk *disk)
                      *disk->serial ? disk->serial : NULL);
 }
 
-static json_t *guest_card_to_json(const struct guest_card *card)
+static json_t *guest_nic_to_json(const struct guest_nic *nic)
 {
     static const uint8_t derived[6];
     char mac[NET_MAC_TEXT_SIZE];
-    return json_pack(
-        "{s:o, s:o*, s:s*, s:o*, s:s*}", "id", json_sprintf("net%u", card->number), "slot",
-        card->slot ? json_integer(card->slot) : NULL, "mac",
-        memcmp(card->mac, derived, sizeof(derived)) != 0 ? net_mac_format(card->mac, mac) : NULL,
-        "queues", card->has_offloads ? json_integer(card->queues) : NULL, "link",
-        card->link_down ? "down" : NULL);
+    return json_pack("{s:o, s:o*, s:s*, s:o*, s:s*}", "id", json_sprintf("net%u", nic->number),
+                     "slot", nic->slot ? json_integer(nic->slot) : NULL, "mac",
+                     memcmp(nic->mac, derived, sizeof(derived)) != 0 ? net_mac_format(nic->mac, mac)
+                                                                     : NULL,
+                     "queues", nic->has_offloads ? json_integer(nic->queues) : NULL, "link",
+                     nic->link_down ? "down" : NULL);
 }
 
 int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
@@ -180,7 +179,7 @@ void guest_disk_apply(const struct guest_disk *seen, struct disk_config *disk)
     memcpy(disk->serial, seen->serial, sizeof(disk->serial));
 }
 
-void guest_card_apply(const struct guest_card *seen, struct net_config *net)
+void guest_nic_apply(const struct guest_nic *seen, struct net_config *net)
 {
     net->number = seen->number;
     net->slot = seen->slot;
@@ -198,10 +197,10 @@ json_t *guest_hardware_to_json(const struct guest_hardware *hardware)
     int r = json_object_set(object, "disks", disks) | json_object_set(object, "nets", nets);
     for (unsigned i = 0; i < hardware->disk_count; i++)
         r |= json_array_append_new(disks, guest_disk_to_json(&hardware->disks[i]));
-    for (unsigned i = 0; i < hardware->card_count; i++) {
-        struct guest_card card = hardware->cards[i];
-        card.has_offloads = false;
-        r |= json_array_append_new(nets, guest_card_to_json(&card));
+    for (unsigned i = 0; i < hardware->nic_count; i++) {
+        struct guest_nic nic = hardware->nics[i];
+        nic.has_offloads = false;
+        r |= json_array_append_new(nets, guest_nic_to_json(&nic));
     }
     return r ? NULL : json_incref(object);
 }

@@ -15,7 +15,7 @@ struct guest_disk {
     char serial[DISK_SERIAL_SIZE];
 };
 
-struct guest_card {
+struct guest_nic {
     unsigned number, slot;
     bool has_offloads; // as with a tap
     bool link_down;
@@ -33,9 +33,9 @@ struct guest_hardware {
     bool has_kernel, has_initrd;
     struct guest_disk disks[MACHINE_DISKS_LIMIT];
     unsigned disk_count;
-    struct guest_card cards[MACHINE_NETS_LIMIT];
-    unsigned card_count;
-    bool has_net_none;  // the description says "none" instead of listing no cards
+    struct guest_nic nics[MACHINE_NETS_LIMIT];
+    unsigned nic_count;
+    bool has_net_none;  // the description says "none" instead of listing no NICs
     uint32_t vsock_cid; // 0: no such device
 };
 
@@ -51,13 +51,13 @@ int guest_hardware_of(struct guest_hardware *hardware, const struct machine_conf
 void guest_hardware_free(struct guest_hardware *hardware);
 
 // Replaces those of the guest's settings in `config` that are among `members`. A setting that
-// wasn't given gets its default. Disks, cards and vsock stay as they are, because the caller has to
+// wasn't given gets its default. Disks, NICs and vsock stay as they are, because the caller has to
 // connect each of them. Returns 0 or -errno with a message.
 int guest_hardware_apply(const struct guest_hardware *hardware, config_members members,
                          struct machine_config *config, struct error *err);
 // Give a device of the host the number, the slot and all else that the guest sees.
 void guest_disk_apply(const struct guest_disk *seen, struct disk_config *disk);
-void guest_card_apply(const struct guest_card *seen, struct net_config *net);
-// Returns a new object for guest_hardware_read(), or NULL. It has no vsock device, and no card with
+void guest_nic_apply(const struct guest_nic *seen, struct net_config *net);
+// Returns a new object for guest_hardware_read(), or NULL. It has no vsock device, and no NIC with
 // offloads.
 json_t *guest_hardware_to_json(const struct guest_hardware *hardware);

@@ -18,12 +18,12 @@
 #include "devices/block/block_backend.h"
 #include "devices/rate_limiter.h"
 #include "vmm/config/builtin_devices.h"
-#include "vmm/config/card_rules.h"
 #include "vmm/config/config_members.h"
 #include "vmm/config/config_origin.h"
 #include "vmm/config/disk_identity.h"
 #include "vmm/config/host_tuning.h"
 #include "vmm/config/machine_lineage.h"
+#include "vmm/config/nic_rules.h"
 #include "vmm/firmware.h"
 #include "vmm/sched/cpu_settings.h"
 
@@ -34,7 +34,7 @@ enum {
     DISK_SERIAL_SIZE = 41,
     DISK_SEEN_SERIAL_LENGTH = 20, // virtio 1.2, 5.2.6
     MACHINE_NETS_LIMIT = 8,
-    MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one card
+    MACHINE_NET_QUEUES_LIMIT = 8, // queue pairs of one NIC
     MACHINE_OEM_STRINGS_LIMIT = 16,
     MACHINE_SHARES_LIMIT = 8,
 };
@@ -75,21 +75,21 @@ struct disk_config {
 
 // NET_NONE: no network; must be the only entry. NET_USER: through the relay, without privileges.
 // NET_SOCKET: to another machine, or to any program that speaks its format. NET_NAMED: a network
-// that `ferry net create` has made (host/networks/network.h). NET_MACVTAP: the LAN at a card of the
-// host (host/networks/macvtap.h).
+// that `ferry net create` has made (host/networks/network.h). NET_MACVTAP: the LAN at an interface
+// of the host (host/networks/macvtap.h).
 enum net_kind { NET_TAP, NET_NONE, NET_USER, NET_SOCKET, NET_NAMED, NET_MACVTAP };
 
 struct net_config {
     unsigned number; // unique among the networks
     unsigned slot;
     enum net_kind kind;
-    char *interface; // a tap; the host's card of a macvtap; a socket's path; a network's name
+    char *interface; // a tap; the host's interface of a macvtap; a socket's path; a network's name
     char *forwards;  // for NET_USER and NET_NAMED: "tcp=8080:80,udp=53", or NULL for none
     char *allow; // for NET_USER: what the guest may reach (base/net/net_reach.h); NULL: the default
     bool listens;              // for a socket: the other end connects to this one
-    unsigned queues;           // of taps and named networks: queue pairs of the card
+    unsigned queues;           // of taps and named networks: queue pairs of the NIC
     struct rate_limits limits; // of each direction
-    struct card_rules rules;   // for NET_NAMED
+    struct nic_rules rules;    // for NET_NAMED
     bool link_down;            // as if the cable were unplugged
     uint8_t mac[6];            // all zero: derived from the machine's name and the network's number
 };
@@ -305,7 +305,7 @@ json_t *disk_config_backing_json(const struct disk_config *disk);
 // Parses a --vsock option: cid=N,socket=PATH.
 int machine_config_set_vsock(void *to, const char *text, struct error *err);
 
-// ---- disks and network cards ----
+// ---- disks and NICs ----
 
 enum { DEVICE_ID_SIZE = 16, DEVICE_NUMBER_ANY = UINT_MAX };
 // The IDs "disk0" and "net0", as strings that live until the end of the enclosing block.
@@ -316,7 +316,7 @@ const char *device_id_format(const char *kind, unsigned number, char out[DEVICE_
 int disk_id_parse(const char *id);
 int net_id_parse(const char *id);
 
-// Return a disk or a network card, or NULL. `config` may be NULL. As with strchr(), the result may
+// Return a disk or a NIC, or NULL. `config` may be NULL. As with strchr(), the result may
 // be changed only if `config` may.
 struct disk_config *machine_config_find_disk(const struct machine_config *config, unsigned number);
 struct disk_config *machine_config_find_disk_id(const struct machine_config *config,
@@ -336,7 +336,7 @@ struct net_config *machine_config_match_net(const struct machine_config *config,
                                             const struct net_config *net_of_other);
 bool machine_config_has_device(const struct machine_config *config, const char *id);
 // Like net_count, but "none" doesn't count.
-unsigned machine_config_card_count(const struct machine_config *config);
+unsigned machine_config_nic_count(const struct machine_config *config);
 // Whether both exist, and would be saved in the same way.
 bool disk_config_equal(const struct disk_config *a, const struct disk_config *b);
 bool net_config_equal(const struct net_config *a, const struct net_config *b);
@@ -371,7 +371,7 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
 // its serial number. Only for new disks: machines of 0.3.0 may have equal numbers.
 int machine_config_refuse_equal_serials(const struct machine_config *config, unsigned first,
                                         struct error *err);
-// Whether the card is connected through a tap interface.
+// Whether the NIC is connected through a tap interface.
 static inline bool net_has_tap(const struct net_config *net)
 {
     return net->kind == NET_TAP || net->kind == NET_NAMED || net->kind == NET_MACVTAP;
@@ -386,17 +386,17 @@ int machine_config_add_net(struct machine_config *config, const char *text, stru
 int machine_config_publish(struct machine_config *config, const char *text, struct error *err);
 // The reverse, for [ADDRESS:]HOSTPORT[/udp]. Returns -ENOENT with a message for other ports.
 int machine_config_unpublish(struct machine_config *config, const char *text, struct error *err);
-// Returns a card as the value of --net, with its ports and rules, but without its MAC address and
+// Returns a NIC as the value of --net, with its ports and rules, but without its MAC address and
 // limits. The text is cut off at `size` bytes.
 const char *net_config_format(const struct net_config *net, char *out, size_t size);
-// Returns the MAC address of a network card: the configured one, or one derived from the machine's
+// Returns the MAC address of a NIC: the configured one, or one derived from the machine's
 // name.
 void machine_config_net_mac(const struct machine_config *config, unsigned index, uint8_t mac[6]);
-// Give an address to each card without one. The first function is for a new machine, which has its
-// name already, and the second one for cards that are added to a machine.
+// Give an address to each NIC without one. The first function is for a new machine, which has its
+// name already, and the second one for NICs that are added to a machine.
 void machine_config_choose_macs(struct machine_config *config);
 int machine_config_add_macs(struct machine_config *config, struct error *err);
-// Removes the MAC address and the IP address of a card that was copied from another machine.
+// Removes the MAC address and the IP address of a NIC that was copied from another machine.
 void machine_config_forget_addresses(struct net_config *net);
 // Gives another name to a machine whose guest runs and knows its addresses.
 void machine_config_rename(struct machine_config *config, const char *name);

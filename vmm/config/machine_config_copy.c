@@ -71,7 +71,7 @@ int machine_config_copy(struct machine_config *to, const struct machine_config *
     return error_set(err, ENOMEM, "out of memory");
 }
 
-// ---- disks and network cards ----
+// ---- disks and NICs ----
 
 int machine_config_append_disk(struct machine_config *config, const struct disk_config *like,
                                unsigned number, struct error *err)
@@ -140,7 +140,7 @@ struct net_config *machine_config_match_net(const struct machine_config *config,
 {
     uint8_t wanted[6], mac[6];
     machine_config_net_mac(other, (unsigned)(net_of_other - other->nets), wanted);
-    for (unsigned i = 0; i < machine_config_card_count(config); i++) {
+    for (unsigned i = 0; i < machine_config_nic_count(config); i++) {
         machine_config_net_mac(config, i, mac);
         if (memcmp(mac, wanted, sizeof(mac)) == 0)
             return (struct net_config *)&config->nets[i];
@@ -148,7 +148,7 @@ struct net_config *machine_config_match_net(const struct machine_config *config,
     return NULL;
 }
 
-unsigned machine_config_card_count(const struct machine_config *config)
+unsigned machine_config_nic_count(const struct machine_config *config)
 {
     return config->net_count && config->nets[0].kind == NET_NONE ? 0 : config->net_count;
 }
@@ -224,7 +224,7 @@ int machine_config_remove_device(struct machine_config *config, const char *id, 
 
 int config_refuse_device_id(const struct machine_config *config, const char *id, struct error *err)
 {
-    const unsigned count = config->disk_count + machine_config_card_count(config);
+    const unsigned count = config->disk_count + machine_config_nic_count(config);
     char devices[400] = "";
     for (unsigned i = 0; i < count; i++)
         text_list_add(devices, sizeof(devices), i + 1 == count ? " and " : ", ", "%s",

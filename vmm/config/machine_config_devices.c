@@ -1,13 +1,13 @@
-// Reads and writes the disks and network cards of a description as JSON.
+// Reads and writes the disks and NICs of a description as JSON.
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/network_name.h"
+#include "vmm/config/nic_changes.h"
 
 // Reads "id" or "slot", which disks and networks share. Returns 1 if `key` was one of them, 0 if
 // not, or -errno.
@@ -293,8 +293,8 @@ static int read_net_key(struct net_config *net, const char *key, const json_t *v
     }
     if (strcmp(key, "link") == 0 && net->kind != NET_NONE)
         return config_parse_link(text ?: "", &net->link_down, err);
-    if (net->kind == NET_NAMED && card_rules_have_key(key))
-        return card_rules_set_member(&net->rules, key, value, err);
+    if (net->kind == NET_NAMED && nic_rules_have_key(key))
+        return nic_rules_set_member(&net->rules, key, value, err);
     if (config_find_name(net_keys[net->kind], key, strlen(key)) < 0)
         return config_unknown_key(err, key);
     if (strcmp(key, "queues") == 0) {
@@ -390,7 +390,7 @@ json_t *net_config_to_json(const struct net_config *net)
         r |= json_object_set_new(object, "listen", json_boolean(net->listens));
     }
     if (net->kind == NET_NAMED)
-        card_rules_to_json(&net->rules, object);
+        nic_rules_to_json(&net->rules, object);
     if (net->kind == NET_NAMED && net->forwards)
         r |= json_object_set_new(object, "forward", json_list_split(net->forwards, ','));
     if (!machine_limits_are_none(&net->limits))
@@ -432,7 +432,7 @@ int machine_config_add_net_json(struct machine_config *config, const json_t *obj
                                             : config_origin_refuse(origin, "nets", err);
 }
 
-// A card in a named network, or a "user" or "none" card that publishes no ports on the host.
+// A NIC in a named network, or a "user" or "none" NIC that publishes no ports on the host.
 static bool config_net_is_plain(const json_t *net)
 {
     static const char *const named[] = {"kind",   "id", "slot", "network",

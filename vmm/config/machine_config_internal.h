@@ -69,7 +69,7 @@ int config_read_disks(struct machine_config *config, const json_t *value, struct
 json_t *config_write_disks(const struct machine_config *config);
 int config_read_nets(struct machine_config *config, const json_t *value, struct error *err);
 json_t *config_write_nets(const struct machine_config *config);
-// Whether a tenant may choose these cards. They are claims, which the cluster then checks.
+// Whether a tenant may choose these NICs. They are claims, which the cluster then checks.
 bool config_nets_are_plain(const json_t *nets);
 
 // machine_config_json.c. Each returns 0, or -errno with a message.

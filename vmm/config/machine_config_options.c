@@ -10,10 +10,10 @@
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_vsock.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/network_name.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/helpers/port_forward.h"
 
 int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *err)
@@ -273,8 +273,8 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
         return config_add_forward(net, key, value, err);
     if (net->kind == NET_USER && strcmp(key, "allow") == 0)
         return config_add_allow(net, value, err);
-    if (net->kind == NET_NAMED && card_rules_have_key(key))
-        return card_rules_set_option(&net->rules, key, value, err);
+    if (net->kind == NET_NAMED && nic_rules_have_key(key))
+        return nic_rules_set_option(&net->rules, key, value, err);
     if (net->kind == NET_SOCKET && strcmp(key, "listen") == 0 && !*value) {
         net->listens = true;
         return 0;
@@ -444,7 +444,7 @@ int machine_config_publish(struct machine_config *config, const char *text, stru
     return r ? error_prefix(err, "port '%s'", text) : 0;
 }
 
-// Whether an entry of a card's forwards has this protocol and these ports of the host. Without an
+// Whether an entry of a NIC's forwards has this protocol and these ports of the host. Without an
 // address, each address matches.
 static bool config_forward_is(const char *entry, const char *protocol,
                               const struct port_forward *wanted)
@@ -498,7 +498,7 @@ const char *net_config_format(const struct net_config *net, char *out, size_t si
         text_list_add(out, size, ",", "allow=%.*s", (int)length, at);
         at += length + (at[length] == ',');
     }
-    card_rules_format(&net->rules, out, size);
+    nic_rules_format(&net->rules, out, size);
     return out;
 }
 

@@ -35,16 +35,16 @@ static int machine_offer_take_claims(struct machine_offer *offer,
         is_complete = claim_set(&offer->disks[i].path, config->disks[i].path) &&
                       claim_set(&offer->disks[i].base, config->disks[i].base);
     }
-    for (unsigned i = 0; i < offer->hardware.card_count && is_complete; i++) {
+    for (unsigned i = 0; i < offer->hardware.nic_count && is_complete; i++) {
         const struct net_config *net = &config->nets[i];
-        struct offered_card *card = &offer->cards[i];
-        card->kind = net->kind;
-        card->listens = net->listens;
-        card->claimed_rules = net->rules;
-        card->limits = net->limits;
-        is_complete = claim_set(&card->interface, net->interface) &&
-                      claim_set(&card->forwards, net->forwards) &&
-                      claim_set(&card->allow, net->allow);
+        struct offered_nic *nic = &offer->nics[i];
+        nic->kind = net->kind;
+        nic->listens = net->listens;
+        nic->claimed_rules = net->rules;
+        nic->limits = net->limits;
+        is_complete = claim_set(&nic->interface, net->interface) &&
+                      claim_set(&nic->forwards, net->forwards) &&
+                      claim_set(&nic->allow, net->allow);
     }
     return is_complete ? 0 : error_set(err, ENOMEM, "out of memory");
 }
@@ -97,10 +97,10 @@ void machine_offer_free(struct machine_offer *offer)
         free(offer->disks[i].path.unchecked);
         free(offer->disks[i].base.unchecked);
     }
-    for (unsigned i = 0; i < offer->hardware.card_count; i++) {
-        free(offer->cards[i].interface.unchecked);
-        free(offer->cards[i].forwards.unchecked);
-        free(offer->cards[i].allow.unchecked);
+    for (unsigned i = 0; i < offer->hardware.nic_count; i++) {
+        free(offer->nics[i].interface.unchecked);
+        free(offer->nics[i].forwards.unchecked);
+        free(offer->nics[i].allow.unchecked);
     }
     guest_hardware_free(&offer->hardware);
     *offer = (struct machine_offer){0};
@@ -129,8 +129,8 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
             disk.cache = BLOCK_CACHE_WRITETHROUGH;
         r = config_add_disk(config, &disk, err);
     }
-    for (unsigned i = 0; i < hardware->card_count && !r; i++) {
-        const struct guest_card *seen = &hardware->cards[i];
+    for (unsigned i = 0; i < hardware->nic_count && !r; i++) {
+        const struct guest_nic *seen = &hardware->nics[i];
         struct net_config net = {.number = seen->number,
                                  .slot = seen->slot,
                                  .queues = seen->queues,
@@ -143,28 +143,28 @@ int machine_offer_describe(const struct machine_offer *offer, struct machine_con
     return r || !hardware->has_net_none ? r : machine_config_add_net(config, "none", err);
 }
 
-// ---- the claims of cards ----
+// ---- the claims of NICs ----
 
-// Returns the card with all that it claims, and with borrowed strings.
-static struct net_config machine_offer_claimed_card(const struct machine_offer *offer,
-                                                    unsigned index)
+// Returns the NIC with all that it claims, and with borrowed strings.
+static struct net_config machine_offer_claimed_nic(const struct machine_offer *offer,
+                                                   unsigned index)
 {
-    const struct offered_card *card = &offer->cards[index];
-    struct net_config net = {.kind = card->kind,
-                             .listens = card->listens,
-                             .interface = card->interface.unchecked,
-                             .forwards = card->forwards.unchecked,
-                             .allow = card->allow.unchecked,
-                             .rules = card->claimed_rules,
-                             .limits = card->limits};
-    guest_card_apply(&offer->hardware.cards[index], &net);
+    const struct offered_nic *nic = &offer->nics[index];
+    struct net_config net = {.kind = nic->kind,
+                             .listens = nic->listens,
+                             .interface = nic->interface.unchecked,
+                             .forwards = nic->forwards.unchecked,
+                             .allow = nic->allow.unchecked,
+                             .rules = nic->claimed_rules,
+                             .limits = nic->limits};
+    guest_nic_apply(&offer->hardware.nics[index], &net);
     return net;
 }
 
-bool machine_offer_plain_card(const struct machine_offer *offer, unsigned index,
-                              struct net_config *net)
+bool machine_offer_plain_nic(const struct machine_offer *offer, unsigned index,
+                             struct net_config *net)
 {
-    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    const struct net_config claimed = machine_offer_claimed_nic(offer, index);
     if (claimed.kind != NET_NAMED &&
         !(claimed.kind == NET_USER && net_reach_is_usual(claimed.allow)))
         return false;
@@ -174,17 +174,17 @@ bool machine_offer_plain_card(const struct machine_offer *offer, unsigned index,
     return true;
 }
 
-bool machine_offer_card_is_plain(const struct machine_offer *offer, unsigned index)
+bool machine_offer_nic_is_plain(const struct machine_offer *offer, unsigned index)
 {
     struct net_config plain;
-    return machine_offer_plain_card(offer, index, &plain) &&
-           machine_offer_card_is(offer, index, &plain);
+    return machine_offer_plain_nic(offer, index, &plain) &&
+           machine_offer_nic_is(offer, index, &plain);
 }
 
-bool machine_offer_card_is(const struct machine_offer *offer, unsigned index,
-                           const struct net_config *net)
+bool machine_offer_nic_is(const struct machine_offer *offer, unsigned index,
+                          const struct net_config *net)
 {
-    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    const struct net_config claimed = machine_offer_claimed_nic(offer, index);
     return net && net->kind == claimed.kind && net->listens == claimed.listens &&
            strcmp(net->interface ?: "", claimed.interface ?: "") == 0 &&
            (net->rules.is_router || !claimed.rules.is_router) &&
@@ -192,10 +192,10 @@ bool machine_offer_card_is(const struct machine_offer *offer, unsigned index,
            port_forwards_cover(net->allow, claimed.allow);
 }
 
-const char *machine_offer_format_card(const struct machine_offer *offer, unsigned index, char *out,
-                                      size_t size)
+const char *machine_offer_format_nic(const struct machine_offer *offer, unsigned index, char *out,
+                                     size_t size)
 {
-    const struct net_config claimed = machine_offer_claimed_card(offer, index);
+    const struct net_config claimed = machine_offer_claimed_nic(offer, index);
     net_config_format(&claimed, out, size);
     config_mask_special_characters(out);
     return out;
@@ -219,13 +219,13 @@ static bool machine_offer_has_disks_of(const struct machine_offer *offer,
     return fits;
 }
 
-static bool machine_offer_has_cards_of(const struct machine_offer *offer,
-                                       const struct machine_config *record)
+static bool machine_offer_has_nics_of(const struct machine_offer *offer,
+                                      const struct machine_config *record)
 {
-    const unsigned count = machine_config_card_count(record);
-    bool fits = offer->hardware.card_count == count;
+    const unsigned count = machine_config_nic_count(record);
+    bool fits = offer->hardware.nic_count == count;
     for (unsigned i = 0; fits && i < count; i++) {
-        const struct guest_card *seen = &offer->hardware.cards[i];
+        const struct guest_nic *seen = &offer->hardware.nics[i];
         uint8_t mac[6];
         machine_config_net_mac(record, i, mac);
         fits = seen->number == record->nets[i].number && seen->queues == record->nets[i].queues &&
@@ -245,7 +245,7 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
         other = "other CPUs or memory";
     else if (!machine_offer_has_disks_of(offer, record))
         other = "other disks";
-    else if (!machine_offer_has_cards_of(offer, record))
+    else if (!machine_offer_has_nics_of(offer, record))
         other = "other network cards";
     else if (hardware->vsock_cid != record->vsock.cid)
         other = "another vsock device";
@@ -260,7 +260,7 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
 bool machine_offer_list_dropped(const struct machine_config *config,
                                 char out[MACHINE_OFFER_DROPPED_SIZE])
 {
-    bool has_limits = false, has_disk_options = false, has_card_rules = false;
+    bool has_limits = false, has_disk_options = false, has_nic_rules = false;
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         has_limits |= !machine_limits_are_none(&disk->limits);
@@ -269,7 +269,7 @@ bool machine_offer_list_dropped(const struct machine_config *config,
     }
     for (unsigned i = 0; i < config->net_count; i++) {
         has_limits |= !machine_limits_are_none(&config->nets[i].limits);
-        has_card_rules |= !card_rules_are_default(&config->nets[i].rules);
+        has_nic_rules |= !nic_rules_are_default(&config->nets[i].rules);
     }
     const struct {
         bool is_set;
@@ -281,7 +281,7 @@ bool machine_offer_list_dropped(const struct machine_config *config,
         {host_tuning_is_set(&config->tuning), "tuning"},
         {has_limits, "I/O limits"},
         {has_disk_options, "cache and reconnect-delay of disks"},
-        {has_card_rules, "ip, open and router of cards"},
+        {has_nic_rules, "ip, open and router of cards"},
     };
     out[0] = 0;
     for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)

@@ -21,11 +21,11 @@ struct offered_disk {
     struct rate_limits limits;
 };
 
-struct offered_card {
+struct offered_nic {
     enum net_kind kind;
     bool listens;
     struct claim interface, forwards, allow;
-    struct card_rules claimed_rules;
+    struct nic_rules claimed_rules;
     struct rate_limits limits;
 };
 
@@ -35,7 +35,7 @@ struct machine_offer {
     struct machine_lineage lineage;
     struct claim name, kernel, initrd, firmware_vars, vsock;
     struct offered_disk disks[MACHINE_DISKS_LIMIT]; // in the order of `hardware`
-    struct offered_card cards[MACHINE_NETS_LIMIT];
+    struct offered_nic nics[MACHINE_NETS_LIMIT];
     bool has_shares;
     bool has_host_settings; // the gate has dropped some: see machine_offer_list_dropped()
     config_members dropped; // the members that say more than their defaults, and have no place here
@@ -57,19 +57,19 @@ void machine_offer_free(struct machine_offer *offer);
 int machine_offer_describe(const struct machine_offer *offer, struct machine_config *config,
                            struct error *err);
 
-// Finds the part of a card's claims that a tenant could choose, and that any host may therefore
-// grant: the network "user" without ports, or a named network in which the card is no router.
+// Finds the part of a NIC's claims that a tenant could choose, and that any host may therefore
+// grant: the network "user" without ports, or a named network in which the NIC is no router.
 // `net` borrows its strings from the offer. Returns false if there is no such part.
-bool machine_offer_plain_card(const struct machine_offer *offer, unsigned index,
-                              struct net_config *net);
-// Whether that part is all that the card claims. The port of `ferry ssh` doesn't count.
-bool machine_offer_card_is_plain(const struct machine_offer *offer, unsigned index);
-// Whether a card of this host's records is connected as the offered card claims to be.
-bool machine_offer_card_is(const struct machine_offer *offer, unsigned index,
-                           const struct net_config *net);
-// Writes a card's claims as a value of --net, for a message, and returns `out`.
-const char *machine_offer_format_card(const struct machine_offer *offer, unsigned index, char *out,
-                                      size_t size);
+bool machine_offer_plain_nic(const struct machine_offer *offer, unsigned index,
+                             struct net_config *net);
+// Whether that part is all that the NIC claims. The port of `ferry ssh` doesn't count.
+bool machine_offer_nic_is_plain(const struct machine_offer *offer, unsigned index);
+// Whether a NIC of this host's records is connected as the offered NIC claims to be.
+bool machine_offer_nic_is(const struct machine_offer *offer, unsigned index,
+                          const struct net_config *net);
+// Writes a NIC's claims as a value of --net, for a message, and returns `out`.
+const char *machine_offer_format_nic(const struct machine_offer *offer, unsigned index, char *out,
+                                     size_t size);
 
 // Replaces the claims by what a trusted record says about the running machine. -EPERM if the offer
 // is of another machine, or has other sizes or devices.

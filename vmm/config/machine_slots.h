@@ -1,4 +1,4 @@
-// The PCI slots of a machine's devices. Linux names network cards by their slots, and disks by the
+// The PCI slots of a machine's devices. Linux names NICs by their slots, and disks by the
 // order of their slots. So a device keeps its slot until it is removed.
 #pragma once
 
@@ -16,7 +16,7 @@ enum { SEED_SLOT = 30 };
 //
 // A description without slots always gets the same ones, on which its snapshots rely.
 void machine_slots_assign(struct machine_config *config);
-// The same after a change of the description `before`. A disk or card that replaces the one with
+// The same after a change of the description `before`. A disk or NIC that replaces the one with
 // its ID gets that one's slot. New devices avoid the set `reserved`.
 void machine_slots_update(struct machine_config *config, const struct machine_config *before,
                           uint32_t reserved);

@@ -256,7 +256,7 @@ static int control_devices_add_net(struct machine *machine, struct control_reque
         rc = error_set(err, EINVAL, "\"mtu\" must be a number from %d to %d", NET_MTU_LEAST,
                        UINT16_MAX);
     const struct net_facts facts = {.mtu = (uint16_t)bytes,
-                                    .addressing = card_addressing_from_json(addressing)};
+                                    .addressing = nic_addressing_from_json(addressing)};
     json_object_del(net, "mtu");
     if (rc == 0)
         rc = machine_add_net(machine, net, fds, count, &facts, id, err);

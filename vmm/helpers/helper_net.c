@@ -1,4 +1,4 @@
-// Helpers that provide connections: for network cards, to another machine; for disks, to
+// Helpers that provide connections: for NICs, to another machine; for disks, to
 // an NBD server.
 #include <errno.h>
 #include <netinet/in.h>

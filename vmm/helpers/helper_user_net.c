@@ -615,11 +615,11 @@ static void helper_user_net_describe(struct user_net_helper *h, int client)
     json_t *ports = helper_user_net_list_ports(h->arguments->forwards, &login);
     if (!h->engine.pid)
         json_array_clear(ports);
-    json_auto_t *card = json_from_fields((const struct json_field[]){
+    json_auto_t *nic = json_from_fields((const struct json_field[]){
         {"name", helper_user_net_text(name)},
         {"cluster_name", helper_user_net_text(is_of_cluster ? h->migration.name : "")},
         {"uuid", json_string(uuid_format(&h->migration.uuid, uuid))},
-        {"card", json_integer(h->migration.card)},
+        {"card", json_integer(h->migration.nic)},
         {"target", helper_user_net_text(h->migration.text)},
         {"forwards", helper_user_net_text(h->arguments->forwards)},
         {"allow", helper_user_net_text(h->arguments->allow)},
@@ -632,8 +632,8 @@ static void helper_user_net_describe(struct user_net_helper *h, int client)
         {"has_ports", json_boolean(h->engine.pid)},
         {0},
     });
-    if (card)
-        json_file_write(client, card);
+    if (nic)
+        json_file_write(client, nic);
 }
 
 static bool helper_user_net_open_ports(struct user_net_helper *h, int control)
@@ -668,7 +668,7 @@ static void helper_user_net_log_end(const struct user_net_helper *h)
 {
     auto_close int fd = helper_user_net_open(h->arguments, "log", O_WRONLY | O_APPEND);
     log_open(fd, LOG_LEVEL_INFO);
-    log_info("net%u: the forwarding %s has ended: %s", h->migration.card,
+    log_info("net%u: the forwarding %s has ended: %s", h->migration.nic,
              h->is_forwarding ? "by this host" : "by former hosts",
              h->end_reason ? h->end_reason
                            : "no connection is left, the machine has stopped, or a link is lost");

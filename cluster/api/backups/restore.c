@@ -119,7 +119,7 @@ struct restoring {
     struct machine_offer claims;
     const json_t *settings; // that description, or else the one that each backup has
     const json_t *image;
-    const struct machine_config *asked; // the cards that the caller has given
+    const struct machine_config *asked; // the NICs that the caller has given
     // Of the present attempt:
     enum restore_kind kind;
     const struct machine_entry *original; // NULL: the cluster has no records of it
@@ -244,31 +244,31 @@ static bool restore_accepts_settings(const struct api_call *call)
 }
 
 // A tenant can't accept settings, but gets the networks that it could choose itself.
-static enum card_grant restore_choose_grant(const struct restoring *restoring, const char *network)
+static enum nic_grant restore_choose_grant(const struct restoring *restoring, const char *network)
 {
     if (network && !restore_has_network(restoring, network))
-        return CARD_GETS_NOTHING;
+        return NIC_GETS_NOTHING;
     if (restore_accepts_settings(restoring->call))
-        return CARD_GETS_ALL;
-    return restoring->call->caller->tenant[0] ? CARD_GETS_NETWORK : CARD_GETS_NOTHING;
+        return NIC_GETS_ALL;
+    return restoring->call->caller->tenant[0] ? NIC_GETS_NETWORK : NIC_GETS_NOTHING;
 }
 
-static int restore_add_cards(const struct restoring *restoring, struct claimed_settings *claims,
-                             struct machine_config *config, struct error *err)
+static int restore_add_nics(const struct restoring *restoring, struct claimed_settings *claims,
+                            struct machine_config *config, struct error *err)
 {
     const struct guest_hardware *hardware = &restoring->hardware;
     const struct machine_config *asked = restoring->asked;
-    const bool wants_none = asked->net_count && !machine_config_card_count(asked);
+    const bool wants_none = asked->net_count && !machine_config_nic_count(asked);
     int r = 0;
-    for (unsigned i = 0; i < hardware->card_count && !wants_none && !r; i++) {
-        const char *network = claimed_settings_network(claims, hardware->cards[i].number);
-        r = claimed_settings_add_card(claims, &hardware->cards[i],
-                                      i < asked->net_count ? &asked->nets[i] : NULL,
-                                      restore_choose_grant(restoring, network), config, err);
+    for (unsigned i = 0; i < hardware->nic_count && !wants_none && !r; i++) {
+        const char *network = claimed_settings_network(claims, hardware->nics[i].number);
+        r = claimed_settings_add_nic(claims, &hardware->nics[i],
+                                     i < asked->net_count ? &asked->nets[i] : NULL,
+                                     restore_choose_grant(restoring, network), config, err);
     }
     if (wants_none)
-        claims->settled_cards = UINT32_MAX;
-    if (!r && !config->net_count && (hardware->has_net_none || hardware->card_count))
+        claims->settled_nics = UINT32_MAX;
+    if (!r && !config->net_count && (hardware->has_net_none || hardware->nic_count))
         r = machine_config_add_net(config, "none", err);
     return r;
 }
@@ -290,7 +290,7 @@ static void restore_note_claims(const struct restoring *restoring,
         json_array_append_new(restoring->notes,
                               json_string("the backup's raised priority, or its exclusion from "
                                           "balancing, needs an operator's `ferry set`"));
-    if (claims->closed_cards)
+    if (claims->closed_nics)
         json_array_append_new(restoring->notes,
                               json_string("a card that doesn't get its network reaches nothing"));
     if (options && *options)
@@ -303,7 +303,7 @@ static void restore_note_claims(const struct restoring *restoring,
                          options));
 }
 
-// Describes the settings and the network cards. A machine that is replaced keeps those of its
+// Describes the settings and the NICs. A machine that is replaced keeps those of its
 // record.
 static int restore_describe(const struct restoring *restoring, struct machine_config *config,
                             struct error *err)
@@ -321,7 +321,7 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
     auto_claims struct claimed_settings claims;
     if (claimed_settings_read(&claims, restoring->settings, err) ||
         guest_hardware_apply(hardware, CONFIG_GUEST_SETTINGS, config, err) ||
-        restore_add_cards(restoring, &claims, config, err) ||
+        restore_add_nics(restoring, &claims, config, err) ||
         claimed_settings_apply(&claims, accepted, config, err))
         return -err->code;
     if (config->debug_exit && !restore_trusts_claims(restoring)) {
@@ -830,10 +830,10 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
         return error_prefix(&call->err, "the backup's description");
     if (settings && machine_offer_read(&restoring->claims, settings, ORIGIN_BACKUP, &call->err))
         return error_prefix(&call->err, "the backup's settings");
-    if (machine_config_card_count(restoring->asked) > restoring->hardware.card_count)
+    if (machine_config_nic_count(restoring->asked) > restoring->hardware.nic_count)
         return api_refuse(call, EINVAL,
                           "cannot restore with more --net options than the backup has NICs (%u)",
-                          restoring->hardware.card_count);
+                          restoring->hardware.nic_count);
     json_auto_t *placement = restore_take_placement(restoring);
     auto_config struct machine_config guest = {0};
     if (guest_hardware_apply(&restoring->hardware, CONFIG_GUEST_SETTINGS, &guest, &call->err) ||
@@ -853,10 +853,10 @@ int api_backup_restore(struct api_call *call)
     if (cluster_machine_check_pool(api_text(call, "pool"), &call->err))
         return -call->err.code;
     json_auto_t *hosts = NULL, *notes = json_array(),
-                *cards = config_members_pick(call->params, CONFIG_NETS);
+                *nics = config_members_pick(call->params, CONFIG_NETS);
     auto_config struct machine_config asked = {0};
     if (api_blame_caller(
-            call, machine_config_read(&asked, cards, record_rules_origin(call), &call->err)) ||
+            call, machine_config_read(&asked, nics, record_rules_origin(call), &call->err)) ||
         api_read_hosts(call) || api_step(call, "cluster.hosts", json_object(), &hosts))
         return -call->err.code;
     struct restoring restoring = {

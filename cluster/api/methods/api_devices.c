@@ -101,7 +101,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
              : machine_config_add_net_json(&added, json_object_get(call->params, "net"), origin,
                                            &call->err))
         return -call->err.code;
-    if (!disk && !machine_config_card_count(&added))
+    if (!disk && !machine_config_nic_count(&added))
         return error_set(&call->err, EINVAL, "the network 'none' can't be added");
     if (machine_options_add_devices(config, &added, &call->err))
         return -call->err.code;
@@ -149,7 +149,7 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     const struct disk_config *disk = machine_config_find_disk_id(&record->next.config, change->id);
     const struct net_config *net = machine_config_find_net_id(&record->next.config, change->id);
     machine_config_remove_device(now, change->id, &(struct error){0});
-    if (net && !machine_config_card_count(now) && now->net_count)
+    if (net && !machine_config_nic_count(now) && now->net_count)
         machine_config_remove_net(now, 0);
     if (disk)
         return machine_config_append_disk(now, disk, disk->number, &call->err);

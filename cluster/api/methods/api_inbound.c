@@ -93,13 +93,13 @@ static int inbound_take_disks(struct api_call *call, const struct machine_offer 
 static int inbound_take_nets(struct api_call *call, const struct machine_offer *offer,
                              struct machine_config *config)
 {
-    for (unsigned i = 0; i < offer->hardware.card_count; i++) {
+    for (unsigned i = 0; i < offer->hardware.nic_count; i++) {
         struct net_config net = {.kind = NET_USER};
-        if (offer->cards[i].kind != NET_USER)
+        if (offer->nics[i].kind != NET_USER)
             return inbound_refuse(call, "other networks than `user`");
-        if (offer->cards[i].forwards.unchecked)
+        if (offer->nics[i].forwards.unchecked)
             return inbound_refuse(call, "published ports");
-        guest_card_apply(&offer->hardware.cards[i], &net);
+        guest_nic_apply(&offer->hardware.nics[i], &net);
         if (machine_config_append_net(config, &net, net.number, &call->err))
             return -call->err.code;
     }

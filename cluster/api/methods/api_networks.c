@@ -17,14 +17,14 @@ enum { FIRST_ID = 1 << 23 }; // smaller numbers are left to other software's tun
 
 static json_t *api_network_machines(const struct api_call *call, const char *name)
 {
-    json_t *cards = networks_cards_in(&call->view, name, true), *card;
+    json_t *nics = networks_nics_in(&call->view, name, true), *nic;
     size_t i;
-    json_array_foreach (cards, i, card) {
+    json_array_foreach (nics, i, nic) {
         const struct machine_entry *entry =
-            record_view_machine(&call->view, json_field_text(card, "uuid"));
-        json_object_set_new(card, "host", json_string(entry->owner.host));
+            record_view_machine(&call->view, json_field_text(nic, "uuid"));
+        json_object_set_new(nic, "host", json_string(entry->owner.host));
     }
-    return cards;
+    return nics;
 }
 
 // Returns the facts "cluster_nets" of the hosts that are alive, by the hosts' names.
@@ -85,9 +85,9 @@ int api_network_list(struct api_call *call)
         if (!api_sees(call, call->view.networks[i].network.tenant))
             continue;
         json_t *network = api_network_describe(call, &call->view.networks[i], verdicts);
-        const size_t cards = json_array_size(json_object_get(network, "machines"));
+        const size_t nics = json_array_size(json_object_get(network, "machines"));
         json_object_del(network, "machines");
-        json_object_set_new(network, "cards", json_integer((json_int_t)cards));
+        json_object_set_new(network, "cards", json_integer((json_int_t)nics));
         json_array_append_new(list, network);
     }
     call->result = json_pack("{s:o}", "networks", list);
@@ -182,9 +182,9 @@ static int api_network_check_unused(struct api_call *call, const char *advice)
     const char *name = api_text(call, "network");
     for (size_t i = 0; i < call->view.machine_count; i++) {
         const struct machine_entry *entry = &call->view.machines[i];
-        json_auto_t *cards =
-            networks_described_cards(entry->uuid, &entry->machine, &(struct error){0});
-        if (json_list_find(cards, "network", name))
+        json_auto_t *nics =
+            networks_described_nics(entry->uuid, &entry->machine, &(struct error){0});
+        if (json_list_find(nics, "network", name))
             return error_set(&call->err, EBUSY,
                              "the machine '%s' has a card in a network '%s': %sremove the card or "
                              "the machine first",

@@ -109,7 +109,7 @@ json_t *api_restart_describe_trial(struct api_call *call, const struct machine_e
         {"markers", storage_expect(&call->view, entry, call->api->host, next, new_disks, false)},
         {"next_new_disks", json_integer(new_disks)},
         {"volumes", restart_list_volumes(call, next, new_disks)},
-        {"cluster_cards", networks_cards(entry, true) ?: json_array()},
+        {"cluster_cards", networks_nics(entry, true) ?: json_array()},
         {"runtime_dir", json_string(call->api->dir->path)},
         {0}});
     if (!request && !call->err.code)

@@ -17,7 +17,7 @@
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_slots.h"
 
-// Whether a description has the device with this index of `from`, in which the cards follow the
+// Whether a description has the device with this index of `from`, in which the NICs follow the
 // disks. Limits, sizes and links don't count, because they can change at run time.
 static bool api_set_has_device(const struct machine_config *config,
                                const struct machine_config *from, unsigned index)
@@ -38,7 +38,7 @@ static bool api_set_has_device(const struct machine_config *config,
 
 static unsigned api_set_count_devices(const struct machine_config *config)
 {
-    return config->disk_count + machine_config_card_count(config);
+    return config->disk_count + machine_config_nic_count(config);
 }
 
 // Whether a running machine can change from `before` to `now`: each added device is in `next`, and
@@ -407,20 +407,20 @@ int api_vm_set(struct api_call *call)
 
 // ---- vm.ports ----
 
-// Sets *text to the description in which `card` has new rules. Without `open`, all ports are
+// Sets *text to the description in which `nic` has new rules. Without `open`, all ports are
 // open.
-static int api_ports_change_text(char **text, const char *before, const json_t *card,
+static int api_ports_change_text(char **text, const char *before, const json_t *nic,
                                  const json_t *open, struct error *err)
 {
     auto_description struct cluster_description description = {0};
     cluster_description_parse(&description, before, NULL);
     struct net_config *net =
-        machine_config_find_net_id(&description.config, json_field_text(card, "id"));
+        machine_config_find_net_id(&description.config, json_field_text(nic, "id"));
     if (net && net->kind == NET_NAMED &&
-        strcmp(net->interface, json_field_text(card, "network")) == 0) {
+        strcmp(net->interface, json_field_text(nic, "network")) == 0) {
         net->rules.limits_ports = false;
         net->rules.open_count = 0;
-        if (open && card_rules_set_member(&net->rules, "open", open, err))
+        if (open && nic_rules_set_member(&net->rules, "open", open, err))
             return -err->code;
     }
     *text = cluster_description_to_text(&description);
@@ -433,17 +433,17 @@ static int api_ports_fill(struct api_call *call, struct change *change)
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    json_auto_t *cards = networks_cards(entry, true);
-    const json_t *card = json_list_find(cards, "id", api_text(call, "id"));
-    if (!card)
+    json_auto_t *nics = networks_nics(entry, true);
+    const json_t *nic = json_list_find(nics, "id", api_text(call, "id"));
+    if (!nic)
         return error_refuse(&call->err, "not-found", ENOENT,
                             "'%s' has no card '%s' in a network of the cluster",
                             entry->machine.name, api_text(call, "id"));
     struct machine_record *texts = call->changed, after = entry->machine;
     api_set_free_texts(texts);
-    if (api_blame_caller(call, api_ports_change_text(&texts->description, after.description, card,
+    if (api_blame_caller(call, api_ports_change_text(&texts->description, after.description, nic,
                                                      open, &call->err)) ||
-        (after.next && api_blame_caller(call, api_ports_change_text(&texts->next, after.next, card,
+        (after.next && api_blame_caller(call, api_ports_change_text(&texts->next, after.next, nic,
                                                                     open, &call->err))))
         return -call->err.code;
     after.description = texts->description;

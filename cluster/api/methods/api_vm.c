@@ -389,7 +389,7 @@ int api_vm_show(struct api_call *call)
     if (json_object_size(growing))
         json_object_set(call->result, "growing_disks", growing);
     json_object_set_new(call->result, "has_run", json_boolean(entry->owner.ran));
-    json_object_set_new(call->result, "cards", networks_cards(entry, true));
+    json_object_set_new(call->result, "cards", networks_nics(entry, true));
     json_object_set_new(call->result, "revision", json_integer((json_int_t)entry->machine.mod));
     const struct migration_record *migration = &entry->owner.migration;
     if (migration->stage != MIGRATION_NONE)

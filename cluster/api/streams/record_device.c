@@ -32,8 +32,8 @@ const json_t *record_next_description(const json_t *machine)
 
 // ---- on the machine's host ----
 
-// Restricts a new card to the networks that the tenant's limits allow, like the machine's other
-// cards.
+// Restricts a new NIC to the networks that the tenant's limits allow, like the machine's other
+// NICs.
 static int limit_networks(const struct runtime_dir *dir, const char *tenant,
                           struct machine_config *config, struct error *err)
 {
@@ -164,11 +164,11 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
     int r = record_device_pick(machine, id, &device, err);
     if (!r)
         r = record_device_prepare(dir, machine, &device, err);
-    // The agent sets up a network of the cluster when it sees the card in the record.
-    const json_t *card = json_list_find(json_object_get(machine, "cards"), "id", id);
-    if (!r && card)
-        r = network_cluster_await_card(json_field_text(card, "network"),
-                                       json_field_text(card, "mac"), err);
+    // The agent sets up a network of the cluster when it sees the NIC in the record.
+    const json_t *nic = json_list_find(json_object_get(machine, "cards"), "id", id);
+    if (!r && nic)
+        r = network_cluster_await_nic(json_field_text(nic, "network"), json_field_text(nic, "mac"),
+                                      err);
     if (r)
         return r;
     return device.config.disk_count ? plug_disk(client, &device.config, err)

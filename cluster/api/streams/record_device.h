@@ -1,4 +1,4 @@
-// The disks and network cards in the record of a cluster's machine, as `vm.show` returns it.
+// The disks and NICs in the record of a cluster's machine, as `vm.show` returns it.
 #pragma once
 
 #include "base/control/control_client.h"

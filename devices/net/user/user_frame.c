@@ -155,7 +155,7 @@ struct user_frame user_frame_read(const uint8_t *frame, size_t length, bool from
 {
     struct user_frame f = {0};
     const uint16_t type = user_frame_type(frame, length);
-    if (type == ETH_P_ARP || type == ETH_P_RARP) // RARP announces the card after a migration
+    if (type == ETH_P_ARP || type == ETH_P_RARP) // RARP announces the NIC after a migration
         f.kind = USER_FRAME_LINK;
     else if (type == ETH_P_IP)
         user_frame_read_ipv4(&f, frame + ETH_HLEN, length - ETH_HLEN, from_guest);

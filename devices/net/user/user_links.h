@@ -1,4 +1,4 @@
-// Links between the relays of one network card on several hosts. docs/internals/forwarding.md has
+// Links between the relays of one NIC on several hosts. docs/internals/forwarding.md has
 // the design.
 //
 //   engine - relay A --link--> relay B --link--> relay C - machine

@@ -1,5 +1,5 @@
 // The messages by which a migration hands over the connections of a `user` network. A machine sends
-// them to its card's helper (vmm/helpers/helper_user_net.c), which passes them on to the relay.
+// them to its NIC's helper (vmm/helpers/helper_user_net.c), which passes them on to the relay.
 //
 // Both ends may be different versions of ferry. So the layout is fixed, and kinds are only added.
 #pragma once
@@ -44,7 +44,7 @@ struct user_counts {
 struct user_request {
     uint32_t kind;
     union {
-        uint32_t card; // its number
+        uint32_t nic; // its number
         uint32_t guest_port;
     };
     uint8_t key[USER_STREAM_KEY_SIZE];

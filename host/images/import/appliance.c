@@ -81,7 +81,7 @@ static int appliance_check_result(struct appliance *a, struct error *err)
         a->files[i][APPLIANCE_PATH_SIZE - 1] = 0;
     a->append[sizeof(a->append) - 1] = a->settings[sizeof(a->settings) - 1] = 0;
     a->dropped[APPLIANCE_LIST_SIZE - 1] = a->reported[APPLIANCE_LIST_SIZE - 1] = 0;
-    return a->disk_count > MACHINE_DISKS_LIMIT || a->card_count > MACHINE_NETS_LIMIT ||
+    return a->disk_count > MACHINE_DISKS_LIMIT || a->nic_count > MACHINE_NETS_LIMIT ||
                    (a->boot_disk && a->boot_disk >= a->disk_count)
                ? error_set(err, EPROTO, "the parser of the description returned an invalid result")
                : 0;

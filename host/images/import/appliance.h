@@ -40,7 +40,7 @@ struct appliance {
     struct appliance_disk disks[MACHINE_DISKS_LIMIT]; // in the guest's order
     unsigned disk_count, boot_disk;
     uint8_t macs[MACHINE_NETS_LIMIT][6]; // all zero: unknown
-    unsigned card_count;
+    unsigned nic_count;
     char files[APPLIANCE_FILES][APPLIANCE_PATH_SIZE]; // "" for none
     char append[4096];
     char settings[APPLIANCE_SETTINGS_SIZE]; // JSON of `ferry snapshot export`, unchecked; or ""

@@ -152,11 +152,11 @@ static bool appliance_parse_mac(const char *text, uint8_t mac[6])
     return !*text && !(mac[0] & 1);
 }
 
-void appliance_add_card(struct appliance *a, const char *model, const char *mac)
+void appliance_add_nic(struct appliance *a, const char *model, const char *mac)
 {
     char text[NET_MAC_TEXT_SIZE];
     uint8_t bytes[6];
-    if (a->card_count == MACHINE_NETS_LIMIT) {
+    if (a->nic_count == MACHINE_NETS_LIMIT) {
         appliance_report(a, "not imported: the network cards after the first %d",
                          MACHINE_NETS_LIMIT);
         return;
@@ -167,14 +167,14 @@ void appliance_add_card(struct appliance *a, const char *model, const char *mac)
                          "and may get other names in the guest",
                          *model ? model : "emulated");
     bool is_usable = appliance_parse_mac(mac, bytes);
-    for (unsigned i = 0; i < a->card_count && is_usable; i++)
+    for (unsigned i = 0; i < a->nic_count && is_usable; i++)
         is_usable = memcmp(a->macs[i], bytes, sizeof(bytes)) != 0;
     if (is_usable) {
-        memcpy(a->macs[a->card_count], bytes, sizeof(bytes));
-        appliance_report(a, "to keep the MAC address of net%u with --net, add mac=%s",
-                         a->card_count, net_mac_format(bytes, text));
+        memcpy(a->macs[a->nic_count], bytes, sizeof(bytes));
+        appliance_report(a, "to keep the MAC address of net%u with --net, add mac=%s", a->nic_count,
+                         net_mac_format(bytes, text));
     } else if (*mac) {
         appliance_report(a, "not imported: the invalid or repeated MAC address '%.40s'", mac);
     }
-    a->card_count++;
+    a->nic_count++;
 }

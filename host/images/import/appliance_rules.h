@@ -44,7 +44,7 @@ int appliance_set_memory(struct appliance *a, const char *count, uint64_t unit, 
 int appliance_add_disk(struct appliance *a, const struct appliance_disk *disk,
                        const char *controller, struct error *err);
 // `model` and `mac` may be empty.
-void appliance_add_card(struct appliance *a, const char *model, const char *mac);
+void appliance_add_nic(struct appliance *a, const char *model, const char *mac);
 
 // Returns the bytes of an element's "unit": 1024 if it has none, and 0 if the unit is unknown.
 uint64_t libvirt_unit_of(const struct xml_node *node);

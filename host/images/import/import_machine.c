@@ -123,14 +123,14 @@ static json_t *import_describe_hardware(const struct appliance *a)
     const config_members given = CONFIG_SCREEN | CONFIG_BOOT | (a->memory ? CONFIG_MEMORY : 0) |
                                  (*a->append ? CONFIG_APPEND : 0) |
                                  (a->guest_agent ? CONFIG_GUEST_AGENT : 0);
-    struct guest_hardware devices = {.disk_count = a->disk_count, .card_count = a->card_count};
+    struct guest_hardware devices = {.disk_count = a->disk_count, .nic_count = a->nic_count};
     for (unsigned i = 0; i < a->disk_count; i++)
         devices.disks[i] = (struct guest_disk){.number = i,
                                                .read_only = a->disks[i].read_only,
                                                .sector_size = a->disks[i].sector_size};
-    for (unsigned i = 0; i < a->card_count; i++) {
-        devices.cards[i].number = i;
-        memcpy(devices.cards[i].mac, a->macs[i], sizeof(devices.cards[i].mac));
+    for (unsigned i = 0; i < a->nic_count; i++) {
+        devices.nics[i].number = i;
+        memcpy(devices.nics[i].mac, a->macs[i], sizeof(devices.nics[i].mac));
     }
     json_auto_t *description = guest_hardware_to_json(&devices);
     return json_object_update_new(description, machine_config_choices_to_json(&settings, given))
@@ -243,7 +243,7 @@ int import_machine(struct import_files *files, const char *path, struct applianc
     auto_free struct machine_import *m = calloc(1, sizeof(*m));
     json_auto_t *record = json_pack(
         "{s:i, s:I, s:i, s:b, s:b, s:i, s:[]}", "cpus", (int)a->cpus, "memory",
-        (json_int_t)a->memory, "nets", (int)a->card_count, "uefi", a->firmware == FIRMWARE_UEFI,
+        (json_int_t)a->memory, "nets", (int)a->nic_count, "uefi", a->firmware == FIRMWARE_UEFI,
         "bios", a->firmware == FIRMWARE_BIOS, "position", (int)a->boot_disk, "disks");
     if (!m || !record)
         return error_set(err, ENOMEM, "out of memory");

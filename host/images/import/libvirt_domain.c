@@ -125,14 +125,14 @@ static int libvirt_take_drive(struct appliance *a, const struct xml_node *node, 
     return RULE_SKIP_CHILDREN;
 }
 
-static int libvirt_take_card(struct appliance *a, const struct xml_node *node, struct error *err)
+static int libvirt_take_nic(struct appliance *a, const struct xml_node *node, struct error *err)
 {
     const struct xml_node *source = xml_find(node, "source");
     if (!xml_is(node, "@type", "user"))
         appliance_report(a, "net%u gets --net user instead of its <interface type='%.20s'> %.60s",
-                         a->card_count, xml_text(node, "@type"),
+                         a->nic_count, xml_text(node, "@type"),
                          source && source->children ? source->children->text : "");
-    appliance_add_card(a, xml_text(node, "model/@type"), xml_text(node, "mac/@address"));
+    appliance_add_nic(a, xml_text(node, "model/@type"), xml_text(node, "mac/@address"));
     return 0;
 }
 
@@ -231,8 +231,8 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_DROPPED, .path = "disk/driver/@name|@cache|@io|@discard|@detect_zeroes|@iothread|@queues|"
                            "@queue_size|@ioeventfd|@event_idx|@copy_on_read|metadata_cache"},
 
-    // Network cards
-    {RULE_MAPPED, "devices/interface", .take = libvirt_take_card},
+    // NICs
+    {RULE_MAPPED, "devices/interface", .take = libvirt_take_nic},
     {RULE_MAPPED, .path = "interface/@type|mac|model"},
     {RULE_MAPPED, .path = "interface/mac|model/@address|@type"},
     {RULE_DROPPED, .path = "interface/source|target|driver|backend|rom"},

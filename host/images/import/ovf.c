@@ -214,27 +214,27 @@ static int ovf_take_memory(struct appliance *a, const struct xml_node *item, str
         ovf_unit(*unit ? unit : ovf_field(item, "AllocationUnits"), 1 << 20), err);
 }
 
-// VirtualBox has the MAC addresses in its own section, in the order of the cards.
-static const char *ovf_virtualbox_mac(const struct xml_node *item, unsigned card)
+// VirtualBox has the MAC addresses in its own section, in the order of the NICs.
+static const char *ovf_virtualbox_mac(const struct xml_node *item, unsigned nic)
 {
     const struct xml_node *adapter = ovf_first(item, "Network/Adapter");
-    while (adapter && (!xml_is(adapter, "@enabled", "true") || card-- > 0))
+    while (adapter && (!xml_is(adapter, "@enabled", "true") || nic-- > 0))
         adapter = xml_next(adapter, "Network/Adapter");
     return xml_text(adapter, "@MACAddress");
 }
 
-static int ovf_take_card(struct appliance *a, const struct xml_node *item, struct error *err)
+static int ovf_take_nic(struct appliance *a, const struct xml_node *item, struct error *err)
 {
     const char *mac = ovf_field(item, "Address"), *network = ovf_field(item, "Connection");
-    if (*a->settings) // the settings of a ferry export already list the cards
+    if (*a->settings) // the settings of a ferry export already list the NICs
         return 0;
     if (*network && strcasecmp(network, "NAT") != 0)
-        appliance_report(a, "net%u gets --net user instead of the network '%.80s'", a->card_count,
+        appliance_report(a, "net%u gets --net user instead of the network '%.80s'", a->nic_count,
                          network);
     if (xml_is(item, "AutomaticAllocation", "false|0"))
-        appliance_report(a, "net%u was disconnected, and is now connected", a->card_count);
-    appliance_add_card(a, ovf_field(item, "ResourceSubType"),
-                       *mac ? mac : ovf_virtualbox_mac(item, a->card_count));
+        appliance_report(a, "net%u was disconnected, and is now connected", a->nic_count);
+    appliance_add_nic(a, ovf_field(item, "ResourceSubType"),
+                      *mac ? mac : ovf_virtualbox_mac(item, a->nic_count));
     return 0;
 }
 
@@ -264,7 +264,7 @@ static const struct {
     {4, ovf_take_memory},  // memory
     {5, NULL},             // IDE controller
     {6, NULL},             // SCSI controller
-    {10, ovf_take_card},   // Ethernet adapter
+    {10, ovf_take_nic},    // Ethernet adapter
     {14, ovf_take_drive},  // floppy drive
     {15, ovf_take_drive},  // CD drive
     {16, ovf_take_drive},  // DVD drive
@@ -349,7 +349,7 @@ static const struct appliance_rule ovf_rules[] = {
     {RULE_REPORTED, "EulaSection", .text = "a licence agreement, which you should read"},
     {RULE_MAPPED, "Property", .take = ovf_take_property},
     {RULE_DROPPED, .path = "@transport|IpAssignmentSection"}, // only matter for properties
-    {RULE_DROPPED, .path = "NetworkSection"},                 // each card names its network
+    {RULE_DROPPED, .path = "NetworkSection"},                 // each NIC names its network
     {RULE_DROPPED, .path = "Section/Network"},
     {RULE_MAPPED, .path = "Configuration|@default|File"},
     {RULE_MAPPED, .path = "File/@href|@size|@compression"},

@@ -44,7 +44,7 @@ int vagrant_box_read(struct appliance *a, const char *text, size_t length, struc
                          json_field_text(box, "architecture"));
     if (strcmp(provider, "libvirt") != 0 && strcmp(provider, "qemu") != 0)
         return 0;
-    appliance_add_card(a, "virtio", "");
+    appliance_add_nic(a, "virtio", "");
     vagrant_report_others(a, box);
     int r = disks ? 0 : vagrant_add_disk(a, box, "box.img", err);
     for (size_t i = 0; i < json_array_size(disks) && !r; i++) {

@@ -50,10 +50,10 @@ int cluster_net_create(const struct common_options *common, json_t *params, stru
 
 void cluster_net_warn_of_nat(const struct common_options *common, const json_t *machine)
 {
-    const json_t *card;
+    const json_t *nic;
     size_t i;
-    json_array_foreach (json_object_get(machine, "cards"), i, card) {
-        const char *name = output_text_of(card, "network");
+    json_array_foreach (json_object_get(machine, "cards"), i, nic) {
+        const char *name = output_text_of(nic, "network");
         json_auto_t *network = NULL;
         daemon_call(common, "network.show", json_pack("{s:s}", "network", name), &network,
                     &(struct error){0});

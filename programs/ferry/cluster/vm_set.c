@@ -139,7 +139,7 @@ static int vm_set_device(struct vm_change *change, struct device_edit *edit, str
     if (edit->sets_ports &&
         json_list_find(json_object_get(change->machine, "cards"), "id", edit->id)) {
         json_t *params = json_pack("{s:s}", "id", edit->id);
-        card_rules_to_json(&edit->ports, params);
+        nic_rules_to_json(&edit->ports, params);
         if (vm_set_call(change, "vm.ports", params, NULL, err) != 0)
             return -err->code;
         set_report_add(change->report, is_live ? SET_NOW : SET_AT_NEXT_START, edit->id,
@@ -339,7 +339,7 @@ int vm_set(const char *name, void *options, struct error *err)
     if (!r && change.running && has_files && vm_check_restart(&o->common, name, &why) == -EBUSY)
         fprintf(stderr, "warning: %s\n", why.message);
     if (!r && !change.running &&
-        (has_files || o->added.net_count || o->cards.net_count || set_options_have(o, "memory") ||
+        (has_files || o->added.net_count || o->nics.net_count || set_options_have(o, "memory") ||
          set_options_have(o, "cpus")))
         vm_warn_if_no_host_fits(&o->common, name);
     if (!r)

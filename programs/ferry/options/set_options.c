@@ -10,8 +10,8 @@
 #include "host/machines/login.h"
 #include "programs/ferry/port.h"
 #include "programs/ferry/report/set_report.h"
-#include "vmm/config/card_changes.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/nic_changes.h"
 #include "vmm/helpers/port_forward.h"
 
 #define MEMBER(m) offsetof(struct machine_config, m), sizeof(((struct machine_config *)0)->m)
@@ -115,7 +115,7 @@ int set_options_add_net(void *added, const char *text, struct error *err)
     if (r != 1)
         return r;
     const size_t digits = strncmp(text, "net", 3) == 0 ? strspn(text + 3, "0123456789") : 0;
-    return digits && text[3 + digits] == '=' ? machine_config_set_net(&o->cards, text, err)
+    return digits && text[3 + digits] == '=' ? machine_config_set_net(&o->nics, text, err)
                                              : machine_config_add_net(added, text, err);
 }
 
@@ -164,7 +164,7 @@ bool set_options_are_empty(const struct set_options *o)
         if (set_options_have(o, setting->option))
             return false;
     return !o->cpu_time && !o->edit_count && !o->removal_count && !o->cleared_count &&
-           !o->closed_count && !o->options.port_count && !o->cards.net_count &&
+           !o->closed_count && !o->options.port_count && !o->nics.net_count &&
            !o->added.disk_count && !o->added.net_count && !o->added.share_count &&
            !set_options_have(o, "agent");
 }
@@ -278,20 +278,19 @@ static int set_options_require_saved(const struct machine_config *config,
 }
 
 // The NIC keeps its slot, and its addresses, ports, limits and rules unless the option has some.
-static int set_options_edit_card(struct machine_config *config,
-                                 const struct machine_config *running,
-                                 const struct net_config *given, struct error *err)
+static int set_options_edit_nic(struct machine_config *config, const struct machine_config *running,
+                                const struct net_config *given, struct error *err)
 {
     char id[DEVICE_ID_SIZE];
     const int r = set_options_require_saved(config, running, NET_ID(given->number), id, err);
     if (r)
         return r;
-    struct net_config *card = machine_config_find_net_id(config, id);
+    struct net_config *nic = machine_config_find_net_id(config, id);
     if (given->kind == NET_NONE)
         return error_set(err, EINVAL, "use --remove net%u to remove the card", given->number);
     struct net_config wanted = *given;
     char ports[NET_FORWARDS_SIZE];
-    net_forwards_without_login(card->forwards, ports);
+    net_forwards_without_login(nic->forwards, ports);
     if (*ports && given->kind != NET_USER && given->kind != NET_NAMED)
         return error_set(err, EINVAL,
                          "net%u publishes ports (%s), which this kind of card can't do: remove "
@@ -300,26 +299,26 @@ static int set_options_edit_card(struct machine_config *config,
     if (*ports && !given->forwards)
         wanted.forwards = ports;
     // New ports must not let the guest reach more than before.
-    if (card->kind == NET_USER && given->kind == NET_USER && !given->allow)
-        wanted.allow = card->allow;
-    if (card->kind != NET_NAMED || given->kind != NET_NAMED)
-        card->rules = (struct card_rules){0};
-    else if (strcmp(card->interface, given->interface) != 0)
-        card->rules.address = 0;
-    card->link_down |= given->link_down;
-    card_rules_override(&card->rules, &given->rules);
+    if (nic->kind == NET_USER && given->kind == NET_USER && !given->allow)
+        wanted.allow = nic->allow;
+    if (nic->kind != NET_NAMED || given->kind != NET_NAMED)
+        nic->rules = (struct nic_rules){0};
+    else if (strcmp(nic->interface, given->interface) != 0)
+        nic->rules.address = 0;
+    nic->link_down |= given->link_down;
+    nic_rules_override(&nic->rules, &given->rules);
     if (!machine_limits_are_none(&given->limits))
-        card->limits = given->limits;
+        nic->limits = given->limits;
     if (!bytes_are_zero(given->mac, sizeof(given->mac)))
-        memcpy(card->mac, given->mac, sizeof(card->mac));
-    return net_config_reconnect(card, &wanted, err);
+        memcpy(nic->mac, given->mac, sizeof(nic->mac));
+    return net_config_reconnect(nic, &wanted, err);
 }
 
 // A port of the host that is published already gets its new target.
 static int set_options_edit_ports(const struct set_options *o, struct machine_config *config,
                                   struct error *err)
 {
-    const bool gets_card = o->options.port_count && !config->net_count;
+    const bool gets_nic = o->options.port_count && !config->net_count;
     int r = 0;
     for (unsigned i = 0; i < o->closed_count && !r; i++)
         r = machine_config_unpublish(config, o->closed_ports[i], err);
@@ -327,7 +326,7 @@ static int set_options_edit_ports(const struct set_options *o, struct machine_co
         machine_config_unpublish(config, o->options.ports[i], &(struct error){0});
     if (!r)
         r = new_machine_publish(&o->options, config, err);
-    return r || !gets_card ? r : machine_config_add_macs(config, err);
+    return r || !gets_nic ? r : machine_config_add_macs(config, err);
 }
 
 static int set_options_edit_device(const struct set_options *o, const struct device_edit *edit,
@@ -389,8 +388,8 @@ int set_options_edit(const struct set_options *o, const struct machine_config *r
     }
     for (unsigned i = 0; i < o->added.share_count && !r; i++)
         r = set_options_add_share(config, &o->added.shares[i], err);
-    for (unsigned i = 0; i < o->cards.net_count && !r; i++)
-        r = set_options_edit_card(config, running, &o->cards.nets[i], err);
+    for (unsigned i = 0; i < o->nics.net_count && !r; i++)
+        r = set_options_edit_nic(config, running, &o->nics.nets[i], err);
     for (unsigned i = 0; i < o->added.disk_count && !r; i++)
         r = set_options_refuse_attached(&o->added.disks[i], running, config, err);
     if (!r)
@@ -429,8 +428,8 @@ void set_options_report_deferred(const struct set_options *o, json_t *report)
     for (unsigned i = 0; i < o->edit_count; i++)
         if (*o->edits[i].deferred)
             set_report_add(report, later, o->edits[i].id, "%s", o->edits[i].deferred);
-    for (unsigned i = 0; i < o->cards.net_count; i++)
-        set_report_add(report, later, NET_ID(o->cards.nets[i].number), "changed");
+    for (unsigned i = 0; i < o->nics.net_count; i++)
+        set_report_add(report, later, NET_ID(o->nics.nets[i].number), "changed");
     for (unsigned i = 0; i < o->closed_count; i++)
         set_report_add(report, later, NULL, "port %s unpublished", o->closed_ports[i]);
     for (unsigned i = 0; i < o->options.port_count; i++)
@@ -439,7 +438,7 @@ void set_options_report_deferred(const struct set_options *o, json_t *report)
 
 void set_options_note_nics(const struct set_options *o, const struct machine_config *config)
 {
-    if (machine_config_card_count(&o->added) && set_options_has_seed(config))
+    if (machine_config_nic_count(&o->added) && set_options_has_seed(config))
         fprintf(stderr, "note: cloud-init only configures the NICs that exist at the first boot, "
                         "so you may need to set up the new NIC in the guest\n");
 }

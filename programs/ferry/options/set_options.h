@@ -15,11 +15,11 @@ struct set_options {
     const struct subcommand *command;
     struct machine_config added;        // the values of the options: new devices, and settings
     struct new_machine_options options; // new ports, --agent and --no-screen
-    struct machine_config cards;        // cards whose connection changes, by their numbers
+    struct machine_config nics;         // NICs whose connection changes, by their numbers
     json_t *cpu_time;                   // NULL: unchanged
     const char *closed_ports[PORT_FORWARDS_LIMIT];
     unsigned closed_count;
-    const char *cleared[SET_REMOVALS_LIMIT]; // what --remove names besides disks and cards
+    const char *cleared[SET_REMOVALS_LIMIT]; // what --remove names besides disks and NICs
     unsigned cleared_count;
     const char *removals[SET_REMOVALS_LIMIT];
     unsigned removal_count;

@@ -50,15 +50,15 @@ static void report_count_disk(json_t *counters, const json_t *disk)
 }
 
 // The queues are pairs for receiving and sending. A single one at the end is the control queue.
-static void report_count_card(json_t *counters, const json_t *card)
+static void report_count_nic(json_t *counters, const json_t *nic)
 {
-    const json_t *queues = json_object_get(card, "queues");
+    const json_t *queues = json_object_get(nic, "queues");
     for (size_t i = 0; i + 1 < json_array_size(queues); i += 2) {
         report_count(counters, "net_received_bytes", json_array_get(queues, i), "bytes");
         report_count(counters, "net_sent_bytes", json_array_get(queues, i + 1), "bytes");
     }
-    report_count(counters, "net_drops", json_object_get(card, "drops"), "received");
-    report_count(counters, "net_drops", json_object_get(card, "drops"), "sent");
+    report_count(counters, "net_drops", json_object_get(nic, "drops"), "received");
+    report_count(counters, "net_drops", json_object_get(nic, "drops"), "sent");
 }
 
 static json_t *report_difference(uint64_t after, uint64_t before)
@@ -91,7 +91,7 @@ static json_t *report_counters(const json_t *stats, const json_t *zero)
         if (json_object_get(each, "latency"))
             report_count_disk(counters, each);
         else if (json_object_get(each, "drops"))
-            report_count_card(counters, each);
+            report_count_nic(counters, each);
     }
     json_object_foreach (counters, key, each)
         json_object_set_new(

@@ -15,25 +15,25 @@ static void forwarding_text_add(char *out, const char *before, uint64_t count, c
                   count == 1 ? "" : "s");
 }
 
-const char *forwarding_text_format(const json_t *cards, char out[FORWARDING_TEXT_SIZE])
+const char *forwarding_text_format(const json_t *nics, char out[FORWARDING_TEXT_SIZE])
 {
     uint64_t connections = 0, udp_flows = 0, former_hosts = 0;
-    const json_t *card, *port;
+    const json_t *nic, *port;
     size_t i, j;
-    json_array_foreach (cards, i, card) {
-        connections += json_field_number(card, "connections");
-        udp_flows += json_field_number(card, "udp_flows");
-        former_hosts = MAX(former_hosts, json_field_number(card, "former_hosts"));
+    json_array_foreach (nics, i, nic) {
+        connections += json_field_number(nic, "connections");
+        udp_flows += json_field_number(nic, "udp_flows");
+        former_hosts = MAX(former_hosts, json_field_number(nic, "former_hosts"));
     }
     *out = 0;
     if (former_hosts)
         forwarding_text_add(out, "the traffic of ", former_hosts, "former host");
-    if (connections || (cards && !former_hosts && !udp_flows))
+    if (connections || (nics && !former_hosts && !udp_flows))
         forwarding_text_add(out, "", connections, "connection");
     if (udp_flows)
         forwarding_text_add(out, "", udp_flows, "UDP flow");
-    json_array_foreach (cards, i, card)
-        json_array_foreach (json_object_get(card, "ports"), j, port)
+    json_array_foreach (nics, i, nic)
+        json_array_foreach (json_object_get(nic, "ports"), j, port)
             text_list_add(out, FORWARDING_TEXT_SIZE, ", ", "%s", output_text(port));
     return out;
 }

@@ -6,8 +6,8 @@
 
 enum { FORWARDING_TEXT_SIZE = 300 };
 
-// Describes what the cards of forwarding_list() carry: "2 connections, tcp=8080:80". Returns `out`.
-const char *forwarding_text_format(const json_t *cards, char out[FORWARDING_TEXT_SIZE]);
+// Describes what the NICs of forwarding_list() carry: "2 connections, tcp=8080:80". Returns `out`.
+const char *forwarding_text_format(const json_t *nics, char out[FORWARDING_TEXT_SIZE]);
 // Prints a note if fewer hosts forward to the machine than the `before` that
 // forwarding_count_former_hosts() has returned earlier.
 void forwarding_text_note_loss(const char *directory, const char *name, unsigned before);

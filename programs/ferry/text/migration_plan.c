@@ -22,22 +22,22 @@ static void plan_print_disk(const json_t *disk)
 }
 
 // Uses the notation of --net.
-static void plan_print_card(const json_t *card)
+static void plan_print_nic(const json_t *nic)
 {
-    const char *kind = output_text_of(card, "kind");
+    const char *kind = output_text_of(nic, "kind");
     const json_t *item;
     size_t i;
-    printf("  %-11s is connected to ", output_text_of(card, "id"));
+    printf("  %-11s is connected to ", output_text_of(nic, "id"));
     if (strcmp(kind, "named") == 0)
-        printf("%s", output_text_of(card, "network"));
+        printf("%s", output_text_of(nic, "network"));
     else if (strcmp(kind, "user") == 0)
         printf("user");
     else
         printf("%s=%s", kind,
-               output_text_of(card, strcmp(kind, "socket") == 0 ? "path" : "interface"));
-    json_array_foreach (json_object_get(card, "forward"), i, item)
+               output_text_of(nic, strcmp(kind, "socket") == 0 ? "path" : "interface"));
+    json_array_foreach (json_object_get(nic, "forward"), i, item)
         printf(",%s", output_text(item));
-    json_array_foreach (json_object_get(card, "allow"), i, item)
+    json_array_foreach (json_object_get(nic, "allow"), i, item)
         printf(",allow=%s", output_text(item));
     putchar('\n');
 }
@@ -63,7 +63,7 @@ static void plan_print(const json_t *plan)
         printf("  snapshots   are copied (%" PRIu64 ")\n", output_number_of(plan, "snapshots"));
     json_array_foreach (json_object_get(plan, "nets"), i, device)
         if (json_object_get(device, "id"))
-            plan_print_card(device);
+            plan_print_nic(device);
     if (*vsock)
         printf("  vsock       listens at %s\n", vsock);
     if (*pending)

@@ -25,10 +25,10 @@ static int change_choose(struct libvirt_call *call, const struct domain *domain)
 
 // ---- devices ----
 
-// Clients know a disk by its target, and a card by its MAC address.
+// Clients know a disk by its target, and a NIC by its MAC address.
 struct change_device {
-    const struct disk_config *disk; // NULL for a card, and for an empty CD-ROM drive
-    const struct net_config *card;
+    const struct disk_config *disk; // NULL for a NIC, and for an empty CD-ROM drive
+    const struct net_config *nic;
     const char *key;
     char name[DOMAIN_TARGET_SIZE];
     uint64_t boot_order; // 0: none
@@ -52,8 +52,8 @@ static struct change_device change_get_device(const struct libvirt_call *call,
         snprintf(device.name, sizeof(device.name), "%s", json_object_iter_key(drive));
     } else {
         device.key = "mac";
-        device.card = &described->config.nets[0];
-        net_mac_format(device.card->mac, device.name);
+        device.nic = &described->config.nets[0];
+        net_mac_format(device.nic->mac, device.name);
     }
     device.replaces =
         drive && json_object_get(domain_description(domain, !(call->flags & DOMAIN_LIVE))->drives,
@@ -66,14 +66,14 @@ static bool change_find(const struct domain_config *described, const struct chan
                         char id[DEVICE_ID_SIZE])
 {
     const struct disk_config *disk =
-        device->card ? NULL : domain_find_target(described, device->name);
-    const struct net_config *card =
-        device->card ? domain_find_card(described, device->card->mac) : NULL;
+        device->nic ? NULL : domain_find_target(described, device->name);
+    const struct net_config *nic =
+        device->nic ? domain_find_nic(described, device->nic->mac) : NULL;
     if (disk)
         device_id_format("disk", disk->number, id);
-    if (card)
-        device_id_format("net", card->number, id);
-    return disk || card;
+    if (nic)
+        device_id_format("net", nic->number, id);
+    return disk || nic;
 }
 
 // Moves the last disk before the first one with a later target. A former slot that contradicts this
@@ -156,8 +156,8 @@ static int change_add(struct libvirt_call *call, const struct domain_config *des
             change_order_disk(next);
             change_add_to_boot(&next->config, device);
         }
-    } else if (!r && device->card) {
-        r = machine_config_append_net(&next->config, device->card, device->card->number, call->err);
+    } else if (!r && device->nic) {
+        r = machine_config_append_net(&next->config, device->nic, device->nic->number, call->err);
     }
     return r ? r : machine_config_check(&next->config, call->err);
 }
@@ -169,7 +169,7 @@ static int change_plug(struct libvirt_call *call, const struct domain *domain,
     char former[DEVICE_ID_SIZE];
     if (device_resolve_paths(domain->client, config, true, call->err) != 0)
         return -call->err->code;
-    if (device->card)
+    if (device->nic)
         return definition_provide_networks(call, config)
                    ?: device_call_add_net(domain->client, config, 0, call->err);
     if (device->disk && device_create_disks(call->runtime_dir, config, call->err) < 0)
@@ -199,7 +199,7 @@ static int change_attach(struct libvirt_call *call, struct domain *domain, bool 
     if ((is_saved && change_add(call, domain->saved, &device, &saved)) ||
         (is_live && change_add(call, domain->running, &device, &running)))
         return -EINVAL;
-    if (device.disk || device.card)
+    if (device.disk || device.nic)
         change_choose_slot(domain, is_saved ? &saved.config : NULL, &added.config);
     int r = is_live ? change_plug(call, domain, &device, &added.config) : 0;
     if (r || !domain->saved)

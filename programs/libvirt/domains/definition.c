@@ -26,27 +26,27 @@ static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
     struct machine_config *config = &xml->described.config;
     char name[NETWORK_NAME_LIMIT + 1];
     int r = 0;
-    for (struct net_config *card = config->nets; card < config->nets + config->net_count && !r;
-         card++) {
-        if (card->interface && !*card->interface)
+    for (struct net_config *nic = config->nets; nic < config->nets + config->net_count && !r;
+         nic++) {
+        if (nic->interface && !*nic->interface)
             r = libvirt_fail(
                 call, LIBVIRT_INVALID_XML,
                 "an <interface> doesn't name its network, bridge, card, tap or socket");
-        else if (xml->is_bridge[card->number])
-            r = virtual_network_of_bridge(card->interface, name, call->err)
-                    ?: machine_config_set_text(&card->interface, name, call->err);
-        else if (card->kind == NET_NAMED)
-            r = machine_config_set_text(&card->interface,
-                                        network_xml_derive_name(card->interface, name), call->err);
+        else if (xml->is_bridge[nic->number])
+            r = virtual_network_of_bridge(nic->interface, name, call->err)
+                    ?: machine_config_set_text(&nic->interface, name, call->err);
+        else if (nic->kind == NET_NAMED)
+            r = machine_config_set_text(&nic->interface,
+                                        network_xml_derive_name(nic->interface, name), call->err);
     }
     return r ? r
              : storage_resolve_disks(call, config, xml->sources,
                                      json_object_get(xml->labels, "messages"));
 }
 
-int definition_provide_network(struct libvirt_call *call, const struct net_config *card)
+int definition_provide_network(struct libvirt_call *call, const struct net_config *nic)
 {
-    return card->kind == NET_NAMED && strcmp(card->interface, "default") == 0
+    return nic->kind == NET_NAMED && strcmp(nic->interface, "default") == 0
                ? virtual_network_provide_default(call->err)
                : 0;
 }
@@ -127,27 +127,27 @@ static int definition_inherit_disks(struct merging *m, const struct machine_conf
     return 0;
 }
 
-// Gives a card the further settings of the saved card with the same MAC address and kind.
-static int definition_inherit_card(const struct merging *m, struct net_config *card)
+// Gives a NIC the further settings of the saved NIC with the same MAC address and kind.
+static int definition_inherit_nic(const struct merging *m, struct net_config *nic)
 {
-    const struct net_config *before = domain_find_card(m->domain->saved, card->mac);
-    if (!before || before->kind != card->kind)
+    const struct net_config *before = domain_find_nic(m->domain->saved, nic->mac);
+    if (!before || before->kind != nic->kind)
         return 0;
-    card->number = before->number;
-    card->slot = before->slot;
-    card->queues = before->queues;
-    card->listens = before->listens;
-    card->limits = before->limits;
-    card->link_down = before->link_down;
-    const uint32_t address = card->rules.address;
-    card->rules = before->rules;
-    if (card->kind == NET_NAMED && strcmp(card->interface, before->interface) != 0) {
-        card->rules.address = 0;
-        card->rules.is_router = false;
+    nic->number = before->number;
+    nic->slot = before->slot;
+    nic->queues = before->queues;
+    nic->listens = before->listens;
+    nic->limits = before->limits;
+    nic->link_down = before->link_down;
+    const uint32_t address = nic->rules.address;
+    nic->rules = before->rules;
+    if (nic->kind == NET_NAMED && strcmp(nic->interface, before->interface) != 0) {
+        nic->rules.address = 0;
+        nic->rules.is_router = false;
     }
-    card->rules.address = address ?: card->rules.address;
-    return machine_config_set_text(&card->forwards, before->forwards, m->call->err)
-               ?: machine_config_set_text(&card->allow, before->allow, m->call->err);
+    nic->rules.address = address ?: nic->rules.address;
+    return machine_config_set_text(&nic->forwards, before->forwards, m->call->err)
+               ?: machine_config_set_text(&nic->allow, before->allow, m->call->err);
 }
 
 static int definition_inherit(struct merging *m)
@@ -156,7 +156,7 @@ static int definition_inherit(struct merging *m)
     struct machine_config *config = &m->result->config;
     int r = definition_inherit_disks(m, old);
     for (unsigned i = 0; i < config->net_count && !r; i++)
-        r = definition_inherit_card(m, &config->nets[i]);
+        r = definition_inherit_nic(m, &config->nets[i]);
     for (unsigned i = 0; i < config->share_count; i++)
         for (unsigned k = 0; k < old->share_count && !r; k++)
             if (strcmp(config->shares[i].tag, old->shares[k].tag) == 0) {
@@ -167,29 +167,29 @@ static int definition_inherit(struct merging *m)
     return r;
 }
 
-// As with libvirt, a card in one of libvirt's networks has no filter without <filterref>. But a
-// filter that ferry's commands have given to a card stays, unless a client has seen the <filterref>
-// and has removed it. The label "filters" has the MAC addresses of the cards with that element.
-static void definition_choose_filter(const struct merging *m, struct net_config *card,
+// As with libvirt, a NIC in one of libvirt's networks has no filter without <filterref>. But a
+// filter that ferry's commands have given to a NIC stays, unless a client has seen the <filterref>
+// and has removed it. The label "filters" has the MAC addresses of the NICs with that element.
+static void definition_choose_filter(const struct merging *m, struct net_config *nic,
                                      bool has_filter)
 {
     char mac[NET_MAC_TEXT_SIZE];
-    const struct net_config *before = domain_find_card(m->domain->saved, card->mac);
-    if (card->kind != NET_NAMED)
+    const struct net_config *before = domain_find_nic(m->domain->saved, nic->mac);
+    if (nic->kind != NET_NAMED)
         return;
-    net_mac_format(card->mac, mac);
+    net_mac_format(nic->mac, mac);
     const bool has_ferrys_filter =
         before && before->kind == NET_NAMED && !before->rules.is_router &&
         !json_object_get(json_object_get(m->domain->labels, "filters"), mac);
     if (has_filter) {
-        card->rules.is_router = false;
+        nic->rules.is_router = false;
         json_object_set(json_object_get(m->xml->labels, "filters"), mac, json_true());
-    } else if (!has_ferrys_filter && virtual_network_is_libvirts(card->interface)) {
-        card->rules.is_router = true;
+    } else if (!has_ferrys_filter && virtual_network_is_libvirts(nic->interface)) {
+        nic->rules.is_router = true;
     }
 }
 
-enum taken { TAKEN_DISK_NUMBER, TAKEN_CARD_NUMBER, TAKEN_DISK_SLOT };
+enum taken { TAKEN_DISK_NUMBER, TAKEN_NIC_NUMBER, TAKEN_DISK_SLOT };
 
 // Whether a device has this number or slot in one of the domain's descriptions.
 static bool definition_is_taken(const struct merging *m, enum taken what, unsigned value)
@@ -198,7 +198,7 @@ static bool definition_is_taken(const struct merging *m, enum taken what, unsign
     for (size_t k = 0; k < sizeof(all) / sizeof(all[0]); k++) {
         const struct machine_config *config = all[k] ? &all[k]->config : NULL;
         if ((what == TAKEN_DISK_NUMBER && machine_config_find_disk(config, value)) ||
-            (what == TAKEN_CARD_NUMBER && machine_config_find_net(config, value)))
+            (what == TAKEN_NIC_NUMBER && machine_config_find_net(config, value)))
             return true;
         for (unsigned i = 0; what == TAKEN_DISK_SLOT && config && i < config->disk_count; i++)
             if (config->disks[i].slot == value)
@@ -242,7 +242,7 @@ static void definition_number(const struct merging *m)
     }
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].number == DEVICE_NUMBER_ANY)
-            config->nets[i].number = definition_free_number(m, TAKEN_CARD_NUMBER);
+            config->nets[i].number = definition_free_number(m, TAKEN_NIC_NUMBER);
 }
 
 static void definition_order_boot(const struct merging *m)
@@ -274,7 +274,7 @@ static int definition_begin_devices(const struct domain *domain, struct machine_
     return r;
 }
 
-// Gives the new disks their identities, bases and former slots, and the new cards their addresses.
+// Gives the new disks their identities, bases and former slots, and the new NICs their addresses.
 static int definition_identify(const struct merging *m)
 {
     struct machine_config *config = &m->result->config;

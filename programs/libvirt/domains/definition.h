@@ -4,7 +4,7 @@
 
 #include "programs/libvirt/domains/domain_xml.h"
 
-// ISO images get the last PCI slots. So the cards keep their slots, and their names in the guest,
+// ISO images get the last PCI slots. So the NICs keep their slots, and their names in the guest,
 // when the installer is removed.
 enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
 
@@ -16,8 +16,8 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
 // the machine's name and only that device.
 int definition_complete_device(struct libvirt_call *call, const struct domain *domain,
                                struct domain_xml *xml, struct domain_config *added);
-// Makes the network that libvirt's clients expect to exist, if the card is in it.
-int definition_provide_network(struct libvirt_call *call, const struct net_config *card);
+// Makes the network that libvirt's clients expect to exist, if the NIC is in it.
+int definition_provide_network(struct libvirt_call *call, const struct net_config *nic);
 int definition_provide_networks(struct libvirt_call *call, const struct machine_config *config);
 
 // Checks and saves the description and the labels of a new or an existing domain.

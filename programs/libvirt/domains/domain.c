@@ -139,7 +139,7 @@ int domain_describe(struct domain_config *described, const struct machine_config
     }
     for (const struct disk_config *disk = own->disks; disk < end; disk++)
         domain_choose_target(described, disk);
-    if (own->net_count && !machine_config_card_count(own))
+    if (own->net_count && !machine_config_nic_count(own))
         machine_config_remove_net(own, 0);
     for (unsigned i = 0; i < own->net_count; i++)
         machine_config_net_mac(config, i, own->nets[i].mac);
@@ -169,8 +169,8 @@ const struct disk_config *domain_find_disk(struct libvirt_call *call,
     return disk;
 }
 
-const struct net_config *domain_find_card(const struct domain_config *described,
-                                          const uint8_t mac[6])
+const struct net_config *domain_find_nic(const struct domain_config *described,
+                                         const uint8_t mac[6])
 {
     for (unsigned i = 0; described && i < described->config.net_count; i++)
         if (memcmp(described->config.nets[i].mac, mac, 6) == 0)
@@ -178,9 +178,9 @@ const struct net_config *domain_find_card(const struct domain_config *described,
     return NULL;
 }
 
-const char *domain_card_target(const struct net_config *card, char buffer[DEVICE_ID_SIZE])
+const char *domain_nic_target(const struct net_config *nic, char buffer[DEVICE_ID_SIZE])
 {
-    return card->kind == NET_TAP ? card->interface : device_id_format("net", card->number, buffer);
+    return nic->kind == NET_TAP ? nic->interface : device_id_format("net", nic->number, buffer);
 }
 
 bool domain_has_autostart(const struct domain *domain)

@@ -12,7 +12,7 @@ enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which description a call 
 enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
 
 // A description as clients see it: the disks are in the guest's order, and each has a target, such
-// as "vda". Each card has its MAC address, and the network "none" is left out. Initialise with {0}.
+// as "vda". Each NIC has its MAC address, and the network "none" is left out. Initialise with {0}.
 struct domain_config {
     struct machine_config config;
     char targets[DOMAIN_DISK_NUMBERS][DOMAIN_TARGET_SIZE]; // by the numbers of the disks
@@ -109,11 +109,11 @@ const struct disk_config *domain_find_target(const struct domain_config *describ
 // Finds a disk by its target or path. Returns NULL with a message.
 const struct disk_config *domain_find_disk(struct libvirt_call *call,
                                            const struct domain_config *described, const char *name);
-// Returns the card with this MAC address, or NULL. `described` may be NULL.
-const struct net_config *domain_find_card(const struct domain_config *described,
-                                          const uint8_t mac[6]);
-// Returns the name by which clients know a card, which may be in `buffer`.
-const char *domain_card_target(const struct net_config *card, char buffer[DEVICE_ID_SIZE]);
+// Returns the NIC with this MAC address, or NULL. `described` may be NULL.
+const struct net_config *domain_find_nic(const struct domain_config *described,
+                                         const uint8_t mac[6]);
+// Returns the name by which clients know a NIC, which may be in `buffer`.
+const char *domain_nic_target(const struct net_config *nic, char buffer[DEVICE_ID_SIZE]);
 
 // Returns a new object, which is empty if the machine has no labels.
 json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid);

@@ -25,8 +25,8 @@ struct domain_xml {
     struct disk_source sources[MACHINE_DISKS_LIMIT];
     bool is_cdrom[MACHINE_DISKS_LIMIT];
     uint64_t boot_orders[MACHINE_DISKS_LIMIT]; // 0: none
-    bool is_bridge[MACHINE_NETS_LIMIT];        // the card names a bridge instead of a network
-    bool has_filter[MACHINE_NETS_LIMIT];       // the card has a <filterref>
+    bool is_bridge[MACHINE_NETS_LIMIT];        // the NIC names a bridge instead of a network
+    bool has_filter[MACHINE_NETS_LIMIT];       // the NIC has a <filterref>
     bool leaves_secure_boot_open;              // libvirt would choose the firmware by itself
     bool disables_secure_boot;                 // explicitly, so enrolled keys don't matter
     bool expects_keys;                         // libvirt would enroll keys in a new variable store
@@ -42,7 +42,7 @@ void domain_xml_free(struct domain_xml *xml);
 
 // Reads a domain, and touches no file. Returns 0, or -errno with a message and a code.
 int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_xml *xml);
-// The same for one disk, CD-ROM drive or card, which becomes the only device of the description.
+// The same for one disk, CD-ROM drive or NIC, which becomes the only device of the description.
 int domain_xml_read_device(struct libvirt_call *call, const char *text, struct domain_xml *xml);
 // Adds a sentence to the label "messages".
 #define domain_xml_add_message(xml, ...)                                                           \

@@ -10,7 +10,7 @@
 #include "programs/libvirt/domains/domain_xml.h"
 #include "programs/libvirt/domains/vnc_port.h"
 #include "programs/libvirt/xml_rest.h"
-#include "vmm/config/card_changes.h"
+#include "vmm/config/nic_changes.h"
 
 enum { TEXT_LIMIT = 1 << 20, MIB = 1 << 20 };
 
@@ -244,14 +244,14 @@ static int reading_filter(struct reading *reading, const struct xml_node *filter
         if (nic->rules.address)
             return error_set(reading->err, ENOTSUP,
                              "<filterref>: a filtered NIC has one IP address: remove the others");
-        r = card_rules_set_option(&nic->rules, "ip", xml_take_text(node, "@value"), reading->err);
+        r = nic_rules_set_option(&nic->rules, "ip", xml_take_text(node, "@value"), reading->err);
     }
     return r;
 }
 
 static int reading_nic(struct reading *reading, const struct xml_node *node)
 {
-    static const struct card_kind {
+    static const struct nic_kind {
         const char *type;
         enum net_kind kind;
         const char *source;
@@ -265,7 +265,7 @@ static int reading_nic(struct reading *reading, const struct xml_node *node)
         {0},
     };
     struct machine_config *config = reading->config;
-    const struct card_kind *kind = kinds;
+    const struct nic_kind *kind = kinds;
     while (kind->type && !xml_take_if(node, "@type", kind->type))
         kind++;
     if (!kind->type)

@@ -158,7 +158,7 @@ static void dump_empty_drives(struct xml_writer *xml, const struct domain_config
 
 // ---- other devices ----
 
-static void dump_filter(struct xml_writer *xml, const struct card_rules *rules)
+static void dump_filter(struct xml_writer *xml, const struct nic_rules *rules)
 {
     char address[SUBNET_ADDRESS_SIZE];
     if (rules->is_router)
@@ -196,32 +196,32 @@ static void dump_screen(struct xml_writer *xml, const struct domain *domain, boo
     xml_line(xml, "<video>\n<model type='virtio' heads='1' primary='yes'/>\n</video>");
 }
 
-static void dump_card(struct xml_writer *xml, const struct net_config *card, bool is_live)
+static void dump_nic(struct xml_writer *xml, const struct net_config *nic, bool is_live)
 {
     static const char *const types[] = {
         [NET_TAP] = "ethernet",  [NET_NONE] = "user",     [NET_USER] = "user",
         [NET_SOCKET] = "client", [NET_NAMED] = "network", [NET_MACVTAP] = "direct"};
     char mac[NET_MAC_TEXT_SIZE], id[DEVICE_ID_SIZE];
-    const bool is_named = card->kind == NET_NAMED, is_tap = card->kind == NET_TAP,
-               is_socket = card->kind == NET_SOCKET;
-    xml_line(xml, "<interface type='%s'>", types[card->kind]);
-    xml_line(xml, "<mac address='%s'/>", net_mac_format(card->mac, mac));
-    json_auto_t *network = is_named ? virtual_network_name(card->interface) : NULL;
+    const bool is_named = nic->kind == NET_NAMED, is_tap = nic->kind == NET_TAP,
+               is_socket = nic->kind == NET_SOCKET;
+    xml_line(xml, "<interface type='%s'>", types[nic->kind]);
+    xml_line(xml, "<mac address='%s'/>", net_mac_format(nic->mac, mac));
+    json_auto_t *network = is_named ? virtual_network_name(nic->interface) : NULL;
     if (network)
         xml_line(xml, "<source network='%s'/>", json_string_value(network));
-    if (card->kind == NET_MACVTAP)
-        xml_line(xml, "<source dev='%s' mode='bridge'/>", card->interface);
+    if (nic->kind == NET_MACVTAP)
+        xml_line(xml, "<source dev='%s' mode='bridge'/>", nic->interface);
     if (is_socket)
-        xml_line(xml, "<source path='%s'/>", card->interface);
+        xml_line(xml, "<source path='%s'/>", nic->interface);
     if (is_tap)
-        xml_line(xml, "<target dev='%s' managed='no'/>", domain_card_target(card, id));
+        xml_line(xml, "<target dev='%s' managed='no'/>", domain_nic_target(nic, id));
     else if (is_live)
-        xml_line(xml, "<target dev='%s'/>", domain_card_target(card, id));
+        xml_line(xml, "<target dev='%s'/>", domain_nic_target(nic, id));
     xml_line(xml, "<model type='virtio'/>");
     if (is_named)
-        dump_filter(xml, &card->rules);
+        dump_filter(xml, &nic->rules);
     if (is_live)
-        xml_line(xml, "<alias name='%s'/>", NET_ID(card->number));
+        xml_line(xml, "<alias name='%s'/>", NET_ID(nic->number));
     xml_line(xml, "</interface>");
 }
 
@@ -245,7 +245,7 @@ static void dump_devices(struct xml_writer *xml, const struct domain *domain,
     for (unsigned i = 0; i < config->share_count; i++)
         dump_share(xml, &config->shares[i]);
     for (unsigned i = 0; i < config->net_count; i++)
-        dump_card(xml, &config->nets[i], is_live);
+        dump_nic(xml, &config->nets[i], is_live);
     xml_line(xml, "<serial type='pty'>\n<target type='isa-serial' port='0'/>\n</serial>");
     xml_line(xml, "<console type='pty'>\n<target type='serial' port='0'/>\n</console>");
     if (config->guest_agent)

@@ -167,21 +167,21 @@ static int guest_ask_agent(struct libvirt_call *call, const struct domain *domai
                           call->err);
     agent_client_close(agent);
     for (size_t i = 0, k; i < json_array_size(answer) && i < ADDRESSES_LIMIT; i++) {
-        const json_t *card = json_array_get(answer, i), *address;
-        struct xdr_list addresses = guest_add_interface(interfaces, json_field_text(card, "name"),
-                                                        json_field_text(card, "hardware-address"));
-        json_array_foreach (json_object_get(card, "ip-addresses"), k, address)
+        const json_t *nic = json_array_get(answer, i), *address;
+        struct xdr_list addresses = guest_add_interface(interfaces, json_field_text(nic, "name"),
+                                                        json_field_text(nic, "hardware-address"));
+        json_array_foreach (json_object_get(nic, "ip-addresses"), k, address)
             guest_add_address(&addresses, json_field_text(address, "ip-address"),
                               json_field_number(address, "prefix"));
     }
     return r;
 }
 
-static int guest_add_lease(const struct net_config *card, struct xdr_list *interfaces,
+static int guest_add_lease(const struct net_config *nic, struct xdr_list *interfaces,
                            struct error *err)
 {
     char id[DEVICE_ID_SIZE], text[NET_MAC_TEXT_SIZE];
-    const char *name = card->interface, *mac = net_mac_format(card->mac, text);
+    const char *name = nic->interface, *mac = net_mac_format(nic->mac, text);
     json_auto_t *state = NULL;
     struct network network;
     int r = network_read(&network, name, err) ?: network_inspect(name, &state, err);
@@ -189,7 +189,7 @@ static int guest_add_lease(const struct net_config *card, struct xdr_list *inter
         json_field_text(json_list_find(json_object_get(state, "machines"), "mac", mac), "address");
     if (r || !*address)
         return r;
-    struct xdr_list addresses = guest_add_interface(interfaces, domain_card_target(card, id), mac);
+    struct xdr_list addresses = guest_add_interface(interfaces, domain_nic_target(nic, id), mac);
     guest_add_address(&addresses, address, network.subnet.prefix);
     return 0;
 }

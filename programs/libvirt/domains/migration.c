@@ -152,7 +152,7 @@ static bool transfer_disk_was_edited(const struct domain *domain, const struct d
                                         domain->saved->targets[later->number]) != 0);
 }
 
-static bool transfer_card_was_edited(const struct net_config *now, const struct net_config *later)
+static bool transfer_nic_was_edited(const struct net_config *now, const struct net_config *later)
 {
     return now->kind != later->kind || strcmp(now->interface ?: "", later->interface ?: "") != 0 ||
            now->rules.is_router != later->rules.is_router ||
@@ -186,18 +186,17 @@ static int transfer_check_saved_devices(struct libvirt_call *call, const struct 
         if (now && transfer_disk_was_edited(domain, now, disk))
             return transfer_refuse_edit(call, domain->saved->targets[disk->number]);
     }
-    for (const struct net_config *card = saved->nets; card < saved->nets + saved->net_count;
-         card++) {
-        const struct net_config *now = domain_find_card(domain->running, card->mac);
+    for (const struct net_config *nic = saved->nets; nic < saved->nets + saved->net_count; nic++) {
+        const struct net_config *now = domain_find_nic(domain->running, nic->mac);
         char mac[NET_MAC_TEXT_SIZE];
-        net_mac_format(card->mac, mac);
+        net_mac_format(nic->mac, mac);
         if (!now)
             return libvirt_fail(
                 call, LIBVIRT_WRONG_STATE,
                 "the domain would lose the card %s, which is only in its saved definition: "
                 "restart the domain, or detach that card with --config",
                 mac);
-        if (transfer_card_was_edited(now, card))
+        if (transfer_nic_was_edited(now, nic))
             return transfer_refuse_edit(call, mac);
     }
     if (saved->share_count > running->share_count)
@@ -219,7 +218,7 @@ static json_t *transfer_list_live_devices(const struct domain *domain)
         if (!machine_config_find_path(&domain->saved->config, running->disks[i].path))
             json_array_append_new(ids, json_pack("{s:s}", "id", DISK_ID(running->disks[i].number)));
     for (unsigned i = 0; domain->is_persistent && i < running->net_count; i++)
-        if (!domain_find_card(domain->saved, running->nets[i].mac))
+        if (!domain_find_nic(domain->saved, running->nets[i].mac))
             json_array_append_new(ids, json_pack("{s:s}", "id", NET_ID(running->nets[i].number)));
     return ids;
 }
@@ -460,7 +459,7 @@ static int transfer_check_twin(struct libvirt_call *call, struct domain *other, 
 static int transfer_admit(struct libvirt_call *call, const char *machine, const json_t *request)
 {
     auto_offer struct machine_offer offer = {0};
-    struct net_config card;
+    struct net_config nic;
     int r =
         machine_offer_read(&offer, json_object_get(request, "description"), ORIGIN_PEER, call->err);
     if (r)
@@ -468,9 +467,9 @@ static int transfer_admit(struct libvirt_call *call, const char *machine, const 
     struct domain arriving = {.uuid = offer.uuid};
     snprintf(arriving.machine, sizeof(arriving.machine), "%s", machine);
     r = domain_each(call, transfer_check_twin, &arriving);
-    for (unsigned i = 0; i < offer.hardware.card_count && !r; i++)
-        if (machine_offer_plain_card(&offer, i, &card))
-            r = definition_provide_network(call, &card);
+    for (unsigned i = 0; i < offer.hardware.nic_count && !r; i++)
+        if (machine_offer_plain_nic(&offer, i, &nic))
+            r = definition_provide_network(call, &nic);
     return r;
 }
 

@@ -15,11 +15,11 @@ enum {
     GROUP_CPU = 2,
     GROUP_BALLOON = 4,
     GROUP_VCPUS = 8,
-    GROUP_CARDS = 16,
+    GROUP_NICS = 16,
     GROUP_DISKS = 32
 };
 enum { FILTER_FLAGS = 0xff, NO_WAIT = 1 << 29, WITH_BACKING = 1 << 30, STRINGS_ARE_OKAY = 4 };
-enum { VCPU_RUNNING = 1, PREFIX_SIZE = 32, CARD_COUNTERS = 8 };
+enum { VCPU_RUNNING = 1, PREFIX_SIZE = 32, NIC_COUNTERS = 8 };
 
 // Returns a new object, or NULL if the machine doesn't run or answer. All numbers read as 0 then.
 static json_t *statistics_read(const struct domain *domain)
@@ -248,17 +248,17 @@ static int statistics_get_sizes(struct libvirt_call *call, struct domain *domain
     return libvirt_reply_u64(call, sizes.physical);
 }
 
-// ---- cards ----
+// ---- NICs ----
 
-static const char *const card_counters[CARD_COUNTERS] = {
-    "rx.bytes", "rx.pkts", "rx.errs", "rx.drop", "tx.bytes", "tx.pkts", "tx.errs", "tx.drop"};
+static const char *const nic_counters[NIC_COUNTERS] = {"rx.bytes", "rx.pkts", "rx.errs", "rx.drop",
+                                                       "tx.bytes", "tx.pkts", "tx.errs", "tx.drop"};
 
 // The queues alternate between receiving and sending. A last odd one is for control.
-static uint64_t statistics_count_card(const json_t *stats, const struct net_config *card,
-                                      unsigned counter)
+static uint64_t statistics_count_nic(const json_t *stats, const struct net_config *nic,
+                                     unsigned counter)
 {
     enum { BYTES, PACKETS, ERRORS, DROPS, KINDS };
-    const json_t *device = statistics_of_device(stats, NET_ID(card->number)),
+    const json_t *device = statistics_of_device(stats, NET_ID(nic->number)),
                  *queues = json_object_get(device, "queues");
     const unsigned sends = counter / KINDS, kind = counter % KINDS;
     uint64_t sum = 0;
@@ -270,18 +270,18 @@ static uint64_t statistics_count_card(const json_t *stats, const struct net_conf
     return sum;
 }
 
-static int statistics_get_card(struct libvirt_call *call, struct domain *domain)
+static int statistics_get_nic(struct libvirt_call *call, struct domain *domain)
 {
     const char *name = call->arguments[1].text;
     json_auto_t *stats = statistics_read(domain);
     for (unsigned i = 0; i < domain->running->config.net_count; i++) {
-        const struct net_config *card = &domain->running->config.nets[i];
+        const struct net_config *nic = &domain->running->config.nets[i];
         char id[DEVICE_ID_SIZE], mac[NET_MAC_TEXT_SIZE];
-        if (strcmp(name, domain_card_target(card, id)) != 0 &&
-            strcasecmp(name, net_mac_format(card->mac, mac)) != 0)
+        if (strcmp(name, domain_nic_target(nic, id)) != 0 &&
+            strcasecmp(name, net_mac_format(nic->mac, mac)) != 0)
             continue;
-        for (unsigned k = 0; k < CARD_COUNTERS; k++)
-            xdr_put_u64(call->reply, statistics_count_card(stats, card, k));
+        for (unsigned k = 0; k < NIC_COUNTERS; k++)
+            xdr_put_u64(call->reply, statistics_count_nic(stats, nic, k));
         return 0;
     }
     return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the domain has no interface '%s'", name);
@@ -312,18 +312,18 @@ static void statistics_add_vcpus(struct xdr_list *list, unsigned count, const js
     }
 }
 
-static void statistics_add_cards(struct xdr_list *list, const struct machine_config *config,
-                                 const json_t *stats)
+static void statistics_add_nics(struct xdr_list *list, const struct machine_config *config,
+                                const json_t *stats)
 {
     char prefix[PREFIX_SIZE], id[DEVICE_ID_SIZE];
     xdr_list_add_number(list, "net.", "count", XDR_UINT, config->net_count);
     for (size_t i = 0; i < config->net_count; i++) {
-        const struct net_config *card = &config->nets[i];
+        const struct net_config *nic = &config->nets[i];
         snprintf(prefix, sizeof(prefix), "net.%zu.", i);
-        xdr_list_add_text(list, prefix, "name", domain_card_target(card, id));
-        for (unsigned k = 0; k < CARD_COUNTERS; k++)
-            xdr_list_add_number(list, prefix, card_counters[k], XDR_ULLONG,
-                                statistics_count_card(stats, card, k));
+        xdr_list_add_text(list, prefix, "name", domain_nic_target(nic, id));
+        for (unsigned k = 0; k < NIC_COUNTERS; k++)
+            xdr_list_add_number(list, prefix, nic_counters[k], XDR_ULLONG,
+                                statistics_count_nic(stats, nic, k));
     }
 }
 
@@ -372,8 +372,8 @@ static int statistics_add_domain(struct libvirt_call *call, struct domain *domai
         statistics_add_memory(&list, domain, stats);
     if (groups & GROUP_VCPUS)
         statistics_add_vcpus(&list, statistics_count_cpus(domain), stats);
-    if (groups & GROUP_CARDS && stats)
-        statistics_add_cards(&list, &domain->running->config, stats);
+    if (groups & GROUP_NICS && stats)
+        statistics_add_nics(&list, &domain->running->config, stats);
     if (groups & GROUP_DISKS)
         statistics_add_disks(&list, domain, stats);
     return 0;
@@ -396,7 +396,7 @@ const struct libvirt_procedure libvirt_statistics_procedures[] = {
     {243, "DomainBlockStatsFlags", "Dsuf", .on_domain = statistics_get_disk, .live = true,
      .variant = true, .flags = STRINGS_ARE_OKAY},
     {194, "DomainGetBlockInfo", "Dsf", .on_domain = statistics_get_sizes},
-    {65, "DomainInterfaceStats", "Ds", .on_domain = statistics_get_card, .live = true},
+    {65, "DomainInterfaceStats", "Ds", .on_domain = statistics_get_nic, .live = true},
     {344, "ConnectGetAllDomainStats", "Luf", .run = statistics_get_all,
      .flags = FILTER_FLAGS | NO_WAIT | WITH_BACKING,
      .note = "state, CPU, balloon, vCPUs, interfaces and disks"},

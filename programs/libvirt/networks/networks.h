@@ -12,7 +12,7 @@ json_t *virtual_network_name(const char *own_name);
 bool virtual_network_is_default(const char *name);
 // Whether libvirt's defaults hold in the network: a client has made it, or it doesn't exist yet.
 bool virtual_network_is_libvirts(const char *own_name);
-// Finds the network through which cards reach a bridge, and makes one for a bridge of the host.
+// Finds the network through which NICs reach a bridge, and makes one for a bridge of the host.
 // If `own_name` is NULL, only checks that the bridge is available. Returns 0, or -errno.
 int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIMIT + 1],
                               struct error *err);

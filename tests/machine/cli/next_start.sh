@@ -47,7 +47,7 @@ says "and still is after the restore" 0 "old / new" serials labeled
 require "it is changed after the snapshot" eval 'ferry set labeled --disk disk0,serial=newer && ferry restore labeled one --yes'
 says "a restore keeps that change too" 0 "old / newer" serials labeled
 
-# ---- cards ----
+# ---- NICs ----
 require "a card is connected elsewhere from the next start on" eval 'run wired idle --net "socket=$work/a,listen" &&
     ferry set wired --net "net0=socket=$work/b,listen" && ferry snapshot wired one && ferry restore wired one --yes'
 says "a restore continues with the old connection" 0 "*$work/a*" ferry inspect wired

@@ -17,7 +17,7 @@ def checksum(data):
     return ~(total + (total >> 16)) & 0xFFFF
 
 
-def ask(card, mac, kind, more=b""):
+def ask(nic, mac, kind, more=b""):
     """Returns the offered address and the options of the answer."""
     number = random.randbytes(4)
     options = b"\x63\x82\x53\x63" + bytes([53, 1, kind, 61, len(CLIENT)]) + CLIENT + more + b"\xff"
@@ -26,11 +26,11 @@ def ask(card, mac, kind, more=b""):
     ip = struct.pack("!BBHHHBBH4s4s", 0x45, 0, 20 + len(udp), 0, 0, 64, 17, 0, bytes(4), b"\xff" * 4)
     ip = ip[:10] + struct.pack("!H", checksum(ip)) + ip[12:]
     for _ in range(20):
-        card.send(b"\xff" * 6 + mac + b"\x08\0" + ip + udp)
+        nic.send(b"\xff" * 6 + mac + b"\x08\0" + ip + udp)
         end = time.monotonic() + 1
         while time.monotonic() < end:
             try:
-                answer = card.recv(2000)
+                answer = nic.recv(2000)
             except TimeoutError:
                 break
             if answer[23:24] == b"\x11" and answer[34:36] == b"\0\x43" and answer[46:50] == number:
@@ -39,11 +39,11 @@ def ask(card, mac, kind, more=b""):
 
 
 for interface in sys.argv[1:]:
-    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0800)) as card:
-        card.bind((interface, 0))
-        card.settimeout(1)
-        own = card.getsockname()[4]
-        offer, answer = ask(card, own, 1)
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(0x0800)) as nic:
+        nic.bind((interface, 0))
+        nic.settimeout(1)
+        own = nic.getsockname()[4]
+        offer, answer = ask(nic, own, 1)
         server = answer.index(b"\x36\x04") + 2
-        got, _ = ask(card, own, 3, bytes([50, 4]) + offer + bytes([54, 4]) + answer[server : server + 4])
+        got, _ = ask(nic, own, 3, bytes([50, 4]) + offer + bytes([54, 4]) + answer[server : server + 4])
         print(socket.inet_ntoa(got))

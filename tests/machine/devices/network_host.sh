@@ -8,19 +8,19 @@ chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
 at_exit 'rm -f "$work/data/networks/.watcher"; cat "$work"/data/networks/*/dnsmasq.pid | xargs -r kill'
 quiet() { "$@" >/dev/null 2>&1; }
-card() { ip link add name "$1" up type veth peer name "far-$1" && ip link set "far-$1" up && ip address add "$2" dev "$1"; }
+add_interface() { ip link add name "$1" up type veth peer name "far-$1" && ip link set "far-$1" up && ip address add "$2" dev "$1"; }
 echo 0 >/proc/sys/net/ipv4/ip_forward
 
 # ---- subnets ----
-card eth0 192.168.4.10/22
-card vpn0 100.64.0.2/30
+add_interface eth0 192.168.4.10/22
+add_interface vpn0 100.64.0.2/30
 ip route add default via 192.168.4.1
 ip route add 10.0.0.0/8 via 100.64.0.1 table 52
 says "a part of the LAN is refused" 1 "*192.168.6.0/24 is in use*192.168.4.0/22 at eth0*" ferry net create one --subnet 192.168.6.0/24
 says "and so is a part of a VPN's table" 1 "*10.0.0.0/8 at vpn0, in the routing table 52*" ferry net create one --subnet 10.1.0.0/24
 require "ferry chooses a subnet, with a relative data directory" env -C "$work" FERRY_DATA_DIR=data ferry net create one
 says "outside of both" 0 "*one *up *192.168.0.0/24*" ferry net ls
-card wlan0 192.168.0.77/24
+add_interface wlan0 192.168.0.77/24
 says "a LAN that comes later is reported" 0 "*one *impaired*overlaps*wlan0*" ferry net ls
 ip link delete br-one
 says "and a start doesn't take it away" 1 "*192.168.0.0/24 is in use*wlan0*" run late idle --net one

@@ -7,13 +7,13 @@ chmod 711 "$work" # for dnsmasq's user
 export FERRY_DATA_DIR="$work/data"
 at_exit 'rm -f "$work/data/networks/.watcher"; kill "$(cat "$work/data/networks/lan/dnsmasq.pid")"'
 
-card() { # NETWORK MACHINE
+nic() { # NETWORK MACHINE
     printf '%s,' "$(ferry ps --format json | jq ".[] | select(.name == \"$2\") | .pid")"
     ferry net inspect "$1" --format json | jq -r ".machines[] | select(.name == \"$2\") | .mac + \",\" + (.ip // \"10.0.0.9\")"
 }
 sends() { # KIND NETWORK FROM TO [RULE]...
     local kind="$1" from to
-    from=$(card "$2" "$3") to=$(card "$2" "$4")
+    from=$(nic "$2" "$3") to=$(nic "$2" "$4")
     shift 4
     python3 tests/lib/forge_frames.py "$kind" "$from" "$to" "$@"
 }

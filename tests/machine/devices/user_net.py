@@ -43,7 +43,7 @@ def checksum(data):
 
 
 class Wire:
-    """A guest's network card."""
+    """A guest's NIC."""
 
     def __init__(self, forwards="", allow=""):
         self.process = subprocess.Popen(

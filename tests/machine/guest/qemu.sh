@@ -98,18 +98,18 @@ pattern_case() {
 
 net_case() {
     port=$((20000 + $$ % 20000))
-    card="-device virtio-net-pci,disable-legacy=on,netdev=n,mac=52:54:00:00:00"
-    guest "test=net ip=10.9.9.1 seconds=60" "-netdev socket,id=n,listen=127.0.0.1:$port $card:01" \
+    nic="-device virtio-net-pci,disable-legacy=on,netdev=n,mac=52:54:00:00:00"
+    guest "test=net ip=10.9.9.1 seconds=60" "-netdev socket,id=n,listen=127.0.0.1:$port $nic:01" \
         "-pidfile $work/pid" >"$work/echo" 2>&1 &
     child=$!
     await grep -Eq "net ready" "$work/echo"
     expect "net round trips (UDP)" "test=net mode=rtt .*result=pass" 1 \
         "test=net mode=rtt ip=10.9.9.2 peer=10.9.9.1 seconds=1 lost=2" \
-        "-netdev socket,id=n,connect=127.0.0.1:$port $card:02"
+        "-netdev socket,id=n,connect=127.0.0.1:$port $nic:02"
     kill "$(cat "$work/pid")"
     wait $child 2>/dev/null
     expect "net round trips (ICMP)" "test=net mode=rtt .*result=pass" 1 \
-        "test=net mode=rtt proto=icmp seconds=1 lost=2" "-netdev user,id=n $card:03"
+        "test=net mode=rtt proto=icmp seconds=1 lost=2" "-netdev user,id=n $nic:03"
 }
 
 console_case() {

@@ -50,9 +50,9 @@ require "a domain starts there" start_in few
 check "and gets an address of that range" await has_lease few 10.5.0.40
 virsh destroy web >/dev/null
 
-card() { echo "<interface type='network'><source network='$1'/><mac address='$mac'/>${2:-}</interface>"; }
+nic() { echo "<interface type='network'><source network='$1'/><mac address='$mac'/>${2:-}</interface>"; }
 has_filter() { described "$1" '.nets[0].router | not'; }
-virsh define "$(domain_xml safe idle "$(card default "<filterref filter='clean-traffic'/>")")" >/dev/null
+virsh define "$(domain_xml safe idle "$(nic default "<filterref filter='clean-traffic'/>")")" >/dev/null
 check "<filterref> gives a card ferry's filter" has_filter safe
 virsh dumpxml safe | sed /filterref/d | virsh define /dev/stdin >/dev/null
 check "until it is removed" not has_filter safe
@@ -60,7 +60,7 @@ run own idle --net default >/dev/null
 virsh dumpxml own | sed /filterref/d | virsh define /dev/stdin >/dev/null
 check "a card that ferry has made keeps its filter" eval 'ferry inspect --next own | jq -e ".nets[0].router | not"'
 ferry net create mine >/dev/null
-virsh define "$(domain_xml guest idle "$(card mine)")" >/dev/null
+virsh define "$(domain_xml guest idle "$(nic mine)")" >/dev/null
 check "and so does a network that ferry has made" has_filter guest
 says "an unknown attribute is refused" 1 "*<bridge zone='dmz'>*" \
     sh -c "echo \"<network><name>z</name><bridge zone='dmz'/></network>\" | virsh net-define /dev/stdin"

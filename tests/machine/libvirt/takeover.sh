@@ -61,8 +61,8 @@ else
     skip "an overlay isn't called raw" "the file system has reflinks"
 fi
 
-card_at() { echo "<interface type='user'><mac address='52:54:00:00:00:0$1'/><address type='pci' bus='$1'/></interface>"; }
-define cards idle "$(card_at 5)$(card_at 1)" >/dev/null
+nic_at() { echo "<interface type='user'><mac address='52:54:00:00:00:0$1'/><address type='pci' bus='$1'/></interface>"; }
+define cards idle "$(nic_at 5)$(nic_at 1)" >/dev/null
 check "cards have the order of their addresses, too" described cards '.nets | sort_by(.slot) | .[0].mac == "52:54:00:00:00:01"'
 with_sectors() { define sectors idle "<disk><source file='$work/b'/><target dev='vda'/><blockio logical_block_size='$1'/></disk>" "<uuid>$(printf '%032d' 7)</uuid>"; }
 with_sectors 4096 >/dev/null && with_sectors 512 >/dev/null

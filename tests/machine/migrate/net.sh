@@ -28,7 +28,7 @@ at a ferry run --name web --detach --kernel "$GUEST" --append "test=net ip=10.9.
 check "the guest answers" await echo_answers before
 mac=$(hub ip neighbour show 10.9.0.2 | sed -n 's/.*lladdr \([0-9a-f:]*\).*/\1/p' | tr -d :)
 
-# What leaves the card at b, as a network there sees it.
+# What leaves the NIC at b, as a network there sees it.
 ip netns exec "$net-b" socat -u INTERFACE:tap0,type=3 "CREATE:$work/frames" >/dev/null 2>&1 &
 echo $! >>"$work/receivers"
 touch "$work/talking" "$work/answered" "$work/wrong"

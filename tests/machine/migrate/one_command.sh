@@ -138,7 +138,7 @@ check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry sta
 says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
 
-# ---- a card of which the host has no record ----
+# ---- a NIC of which the host has no record ----
 run old idle --net user >/dev/null
 jq -c '.description.nets = []' "$work/a/.run-old" >"$work/record" && cp "$work/record" "$work/a/.run-old"
 says "the process can't choose its network" 1 "*--net net0=KIND*" move old b

@@ -1,4 +1,4 @@
-"""Memory of the hypervisor's process without the guest's RAM: 1 vCPU, 128 MiB, disk, network card, console."""
+"""Memory of the hypervisor's process without the guest's RAM: 1 vCPU, 128 MiB, disk, NIC, console."""
 
 import os
 import subprocess

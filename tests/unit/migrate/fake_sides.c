@@ -155,12 +155,12 @@ int machine_forwarding_request(struct machine *machine, const struct user_reques
     return -ENODEV;
 }
 
-void machine_forwarding_take_frames(struct machine *machine, unsigned card,
+void machine_forwarding_take_frames(struct machine *machine, unsigned nic,
                                     struct byte_writer *frames, size_t limit)
 {
 }
 
-void machine_forwarding_inject_frames(struct machine *machine, unsigned card,
+void machine_forwarding_inject_frames(struct machine *machine, unsigned nic,
                                       struct byte_reader *frames)
 {
 }

@@ -1,4 +1,4 @@
-// A machine's disks, network cards and addresses.
+// A machine's disks, NICs and addresses.
 import { html } from '../html.js';
 import { path } from '../http.js';
 import { hosts } from '../live.js';
@@ -140,31 +140,31 @@ function Disks({ machine, list }) {
 const wordsOf = (text) => text.split(/[\s,]+/).filter(Boolean);
 const portsOf = ({ open }) => (open ? open.join(' ') || 'none' : 'all');
 
-const ports = (machine, card) => ({
-    title: `Open ports of ${card.id}`,
+const ports = (machine, nic) => ({
+    title: `Open ports of ${nic.id}`,
     text: `Others reach only these ports of ${machine.name}. Connections that exist go on.`,
     verb: 'Save',
     done: 'The ports are changed.',
-    fields: [{ key: 'rules', label: 'Rules', hint: 'Such as tcp:22 tcp:5432@10.80.0.0/24, or all, or none', initial: portsOf(card), check: isFilled }],
-    command: ({ rules }) => ferry('vm', 'set', fullName(machine), '--net', [card.id, ...wordsOf(rules)].join(',open=')),
-    run: ({ rules }) => change(machine, 'ports', { id: card.id, ...(rules.trim() !== 'all' && { open: wordsOf(rules) }) }),
+    fields: [{ key: 'rules', label: 'Rules', hint: 'Such as tcp:22 tcp:5432@10.80.0.0/24, or all, or none', initial: portsOf(nic), check: isFilled }],
+    command: ({ rules }) => ferry('vm', 'set', fullName(machine), '--net', [nic.id, ...wordsOf(rules)].join(',open=')),
+    run: ({ rules }) => change(machine, 'ports', { id: nic.id, ...(rules.trim() !== 'all' && { open: wordsOf(rules) }) }),
 });
 
-// What a card has in a network of the cluster.
-function InCluster({ machine, card }) {
+// What a NIC has in a network of the cluster.
+function InCluster({ machine, nic }) {
     return html`<p class="hint">
-        ${card.ip && `${card.ip}, `}open ports: ${portsOf(card)}${' '}
-        ${may('operator') && html`<${Ask} class="quiet" label=${`Change the ports of ${card.id}`} dialog=${() => ports(machine, card)}>Change<//>`}
+        ${nic.ip && `${nic.ip}, `}open ports: ${portsOf(nic)}${' '}
+        ${may('operator') && html`<${Ask} class="quiet" label=${`Change the ports of ${nic.id}`} dialog=${() => ports(machine, nic)}>Change<//>`}
     </p>`;
 }
 
 const networkOf = (net) => (net.kind === 'user' ? 'shares the address of its host' : net.network || `${net.kind} ${net.interface || net.path}`);
 
 function Nets({ machine, list }) {
-    const cardOf = ({ id }) => machine.cards?.find((card) => card.id === id);
+    const nicOf = ({ id }) => machine.cards?.find((nic) => nic.id === id);
     const row = (net) => [
         net.id,
-        html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>${cardOf(net) && html`<${InCluster} machine=${machine} card=${cardOf(net)} />`}`,
+        html`${networkOf(net)}<p class="hint">${notesOf(net)}</p>${nicOf(net) && html`<${InCluster} machine=${machine} nic=${nicOf(net)} />`}`,
         html`<code>${net.mac || net.live?.mac || '–'}</code>`,
         buttonsOf(machine, net, [net.live && [net.live.link === 'down' ? 'Connect' : 'Disconnect', cable], net.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];

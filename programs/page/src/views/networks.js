@@ -49,7 +49,7 @@ const summaryOf = ({ tenant, subnet, nat, encrypted, uplink, vlan, mtu }) =>
 function Machines({ name }) {
     const { answer, error, read } = useAnswer(path('networks', name));
     if (!answer) return error ? html`<${Problem} error=${error} again=${read} />` : html`<${Loading} />`;
-    const row = (card) => [card.name, html`<code>${card.ip || card.mac}</code>`, card.host || '–', card.open ? card.open.join(' ') || 'none' : 'all'];
+    const row = (nic) => [nic.name, html`<code>${nic.ip || nic.mac}</code>`, nic.host || '–', nic.open ? nic.open.join(' ') || 'none' : 'all'];
     return html`<${Table} label=${`Machines in ${name}`} columns=${['Machine', 'Address', 'Host', 'Open ports']} rows=${answer.machines.map(row)} none="It has no machines." />`;
 }
 

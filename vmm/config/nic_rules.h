@@ -1,4 +1,4 @@
-// What a network card may send and receive in a named network. The host enforces these rules
+// What a NIC may send and receive in a named network. The host enforces these rules
 // (host/networks/network_rules.h). Addresses are IPv4 addresses in host byte order.
 #pragma once
 
@@ -9,7 +9,7 @@
 #include "base/error.h"
 #include "devices/net/net_addressing.h"
 
-enum { CARD_OPEN_LIMIT = 16 };
+enum { NIC_OPEN_LIMIT = 16 };
 
 // Ports of the guest that others may reach: "tcp:22", "udp:5000-5010@10.1.0.0/16".
 struct open_ports {
@@ -20,37 +20,37 @@ struct open_ports {
 };
 
 // All zero is the default: the network chooses the address, and all ports are open.
-struct card_rules {
+struct nic_rules {
     uint32_t address;
     bool is_router;    // the guest may use any address, and answer DHCP
     bool limits_ports; // only the ports in `open` can be reached
     uint8_t open_count;
-    struct open_ports open[CARD_OPEN_LIMIT];
+    struct open_ports open[NIC_OPEN_LIMIT];
 };
 
-static inline bool card_rules_are_default(const struct card_rules *rules)
+static inline bool nic_rules_are_default(const struct nic_rules *rules)
 {
     return !rules->address && !rules->is_router && !rules->limits_ports;
 }
 
 // Takes those of the three settings that `given` has. So another address opens no ports.
-void card_rules_override(struct card_rules *rules, const struct card_rules *given);
+void nic_rules_override(struct nic_rules *rules, const struct nic_rules *given);
 
 // Whether `key` is "ip", "router" or "open". Options of --net and members in JSON have these names.
-bool card_rules_have_key(const char *key);
+bool nic_rules_have_key(const char *key);
 // Set one of these keys from an option, or from a member. Return 0, or -EINVAL with a message.
-int card_rules_set_option(struct card_rules *rules, const char *key, const char *value,
-                          struct error *err);
-int card_rules_set_member(struct card_rules *rules, const char *key, const json_t *value,
-                          struct error *err);
+int nic_rules_set_option(struct nic_rules *rules, const char *key, const char *value,
+                         struct error *err);
+int nic_rules_set_member(struct nic_rules *rules, const char *key, const json_t *value,
+                         struct error *err);
 // Reads the rules among the members of an object. Returns 0, or -EINVAL with a message.
-int card_rules_from_json(struct card_rules *rules, const json_t *object, struct error *err);
+int nic_rules_from_json(struct nic_rules *rules, const json_t *object, struct error *err);
 // Adds the rules that differ from the default to an object.
-void card_rules_to_json(const struct card_rules *rules, json_t *object);
+void nic_rules_to_json(const struct nic_rules *rules, json_t *object);
 // Appends them to a list of options with commas, which has `size` bytes.
-void card_rules_format(const struct card_rules *rules, char *list, size_t size);
+void nic_rules_format(const struct nic_rules *rules, char *list, size_t size);
 
-// Returns a card's addressing as a new object, for another process of ferry.
-json_t *card_addressing_to_json(const struct net_addressing *addressing);
+// Returns a NIC's addressing as a new object, for another process of ferry.
+json_t *nic_addressing_to_json(const struct net_addressing *addressing);
 // Reads such an object. Anything else, also NULL, gives NET_ADDRESSING_UNKNOWN.
-struct net_addressing card_addressing_from_json(const json_t *object);
+struct net_addressing nic_addressing_from_json(const json_t *object);

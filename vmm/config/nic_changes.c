@@ -1,4 +1,4 @@
-#include "vmm/config/card_changes.h"
+#include "vmm/config/nic_changes.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -25,7 +25,7 @@ int machine_config_set_net(struct machine_config *config, const char *text, stru
     return r;
 }
 
-static bool card_same_lists(const char *a, const char *b)
+static bool nic_same_lists(const char *a, const char *b)
 {
     return port_forwards_cover(a, b) && port_forwards_cover(b, a);
 }
@@ -34,11 +34,11 @@ bool net_config_same_connection(const struct net_config *a, const struct net_con
 {
     return a->kind == b->kind && a->listens == b->listens && a->queues == b->queues &&
            strcmp(a->interface ?: "", b->interface ?: "") == 0 &&
-           card_same_lists(a->forwards, b->forwards) && card_same_lists(a->allow, b->allow);
+           nic_same_lists(a->forwards, b->forwards) && nic_same_lists(a->allow, b->allow);
 }
 
 // Appends those entries of `forwards` that are for `ferry ssh`, or all others.
-static void card_copy_forwards(const char *forwards, bool of_login, char out[NET_FORWARDS_SIZE])
+static void nic_copy_forwards(const char *forwards, bool of_login, char out[NET_FORWARDS_SIZE])
 {
     for (const char *at = forwards; at && *at;) {
         char entry[PORT_FORWARD_SIZE + 8];
@@ -53,16 +53,16 @@ static void card_copy_forwards(const char *forwards, bool of_login, char out[NET
 void net_forwards_without_login(const char *forwards, char out[NET_FORWARDS_SIZE])
 {
     *out = 0;
-    card_copy_forwards(forwards, false, out);
+    nic_copy_forwards(forwards, false, out);
 }
 
 int net_config_reconnect(struct net_config *net, const struct net_config *like, struct error *err)
 {
     char forwards[NET_FORWARDS_SIZE] = "";
     if (like->kind == NET_USER)
-        card_copy_forwards(net->forwards, true, forwards);
+        nic_copy_forwards(net->forwards, true, forwards);
     if (*forwards)
-        card_copy_forwards(like->forwards, false, forwards);
+        nic_copy_forwards(like->forwards, false, forwards);
     net->kind = like->kind;
     net->listens = like->listens;
     net->queues = like->queues;
@@ -73,7 +73,7 @@ int net_config_reconnect(struct net_config *net, const struct net_config *like, 
     return 0;
 }
 
-void card_rules_take_ports(struct card_rules *rules, const struct card_rules *ports)
+void nic_rules_take_ports(struct nic_rules *rules, const struct nic_rules *ports)
 {
     rules->limits_ports = ports->limits_ports;
     rules->open_count = ports->open_count;

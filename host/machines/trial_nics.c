@@ -1,4 +1,4 @@
-#include "host/machines/trial_cards.h"
+#include "host/machines/trial_nics.h"
 
 #include <arpa/inet.h>
 #include <ifaddrs.h>
@@ -256,9 +256,9 @@ int trial_check_distinct(const struct machine_config *config, struct error *err)
     return trial_check_distinct_ports(config, err);
 }
 
-// ---- cards ----
+// ---- NICs ----
 
-void trial_close_card(int fds[MACHINE_NET_QUEUES_LIMIT])
+void trial_close_nic(int fds[MACHINE_NET_QUEUES_LIMIT])
 {
     for (unsigned i = 0; i < MACHINE_NET_QUEUES_LIMIT; i++)
         cleanup_close(&fds[i]);
@@ -287,7 +287,7 @@ static int trial_open_held_tap(const struct net_config *net, int fds[MACHINE_NET
         return r;
     }
     if (!r)
-        trial_close_card(fds);
+        trial_close_nic(fds);
     return 1;
 }
 
@@ -330,7 +330,7 @@ static int trial_open_socket_net(const struct machine_trial *trial, const struct
 static bool trial_network_comes_later(const struct machine_trial *trial, unsigned index,
                                       const char *name)
 {
-    return trial->cluster_cards & 1u << index &&
+    return trial->cluster_nics & 1u << index &&
            network_read(&(struct network){0}, name, NULL) == -ENOENT;
 }
 
@@ -338,18 +338,18 @@ static int trial_open_named_net(const struct machine_trial *trial, unsigned inde
                                 const struct net_config *net, int fds[MACHINE_NET_QUEUES_LIMIT],
                                 struct error *err)
 {
-    struct network_card card = machine_files_describe_card(trial->config, index);
-    card.rules = net->rules;
-    card.forwards = net->forwards;
-    card.is_successor = trial->predecessor != NULL;
-    int r = network_check_card(net->interface, &card, err);
+    struct network_nic nic = machine_files_describe_nic(trial->config, index);
+    nic.rules = net->rules;
+    nic.forwards = net->forwards;
+    nic.is_successor = trial->predecessor != NULL;
+    int r = network_check_nic(net->interface, &nic, err);
     if (r && trial_network_comes_later(trial, index, net->interface))
-        r = network_check_unpublished(net->forwards, card.mac, err);
+        r = network_check_unpublished(net->forwards, nic.mac, err);
     if (r)
         return r;
     if (trial_try_ports(trial, net, NULL, err) != 0)
         return error_prefix(err, "network '%s'", net->interface);
-    r = network_try_connect(net->interface, &card, net->queues, fds, err);
+    r = network_try_connect(net->interface, &nic, net->queues, fds, err);
     if (!r || !trial_network_comes_later(trial, index, net->interface))
         return r;
     *err = (struct error){0};
@@ -371,8 +371,8 @@ static int trial_open_net(const struct machine_trial *trial, unsigned index,
     return machine_files_open_net(net, NULL, true, fds, err);
 }
 
-int trial_open_card(const struct machine_trial *trial, unsigned index, const struct net_config *net,
-                    int fds[MACHINE_NET_QUEUES_LIMIT], struct net_facts *facts, struct error *err)
+int trial_open_nic(const struct machine_trial *trial, unsigned index, const struct net_config *net,
+                   int fds[MACHINE_NET_QUEUES_LIMIT], struct net_facts *facts, struct error *err)
 {
     uint8_t mac[6];
     memset(fds, 0xff, MACHINE_NET_QUEUES_LIMIT * sizeof(*fds));
@@ -386,7 +386,7 @@ int trial_open_card(const struct machine_trial *trial, unsigned index, const str
         r = macvtap_set_address(net->interface, fds[0], mac, err);
     }
     if (r)
-        trial_close_card(fds);
+        trial_close_nic(fds);
     unsigned mtu = machine_files_find_mtu(net);
     if (!mtu && net->kind == NET_NAMED) // it is down, but a saved guest has negotiated an MTU
         mtu = ETH_DATA_LEN;
