@@ -33,7 +33,7 @@ struct execution_trace_slot {
     _Atomic uint32_t kind; // written last
     uint32_t index, pid, unused;
     uint64_t epoch;
-    _Atomic uint64_t first_ns, last_begun_ns, last_ended_ns, count;
+    _Atomic uint64_t first_ns, last_begun_ns, last_finished_ns, count;
     uint64_t process; // identifies the process; a PID is not unique across PID namespaces
 };
 
@@ -68,5 +68,5 @@ static inline void execution_trace_begin(struct execution_trace_slot *slot, uint
 }
 static inline void execution_trace_end(struct execution_trace_slot *slot, uint64_t now)
 {
-    atomic_store_explicit(&slot->last_ended_ns, now, memory_order_relaxed);
+    atomic_store_explicit(&slot->last_finished_ns, now, memory_order_relaxed);
 }

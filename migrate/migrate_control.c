@@ -175,8 +175,8 @@ static void on_done(void *opaque, int result, const struct error *err)
     struct migrate_control *mc = opaque;
     mc->busy = false;
     control_event(mc->control, "migration", migration_source_status(mc->source));
-    if (mc->listener.ended)
-        mc->listener.ended(mc->listener.opaque);
+    if (mc->listener.finished)
+        mc->listener.finished(mc->listener.opaque);
 }
 
 static void ask_arbiter(struct migrate_control *mc, const char *role, const uint8_t *id,
@@ -311,8 +311,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc < 0) {
         control_request_fail_error(request, &err);
         // An earlier migration that is still under way reports its own end.
-        if (!mc->busy && mc->listener.ended)
-            mc->listener.ended(mc->listener.opaque);
+        if (!mc->busy && mc->listener.finished)
+            mc->listener.finished(mc->listener.opaque);
         return;
     }
     mc->busy = true;
@@ -383,8 +383,8 @@ static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
                               json_pack("{s:I, s:I, s:b, s:O}", "bytes", (json_int_t)result->bytes,
                                         "paused_ns", (json_int_t)result->paused_ns, "running",
                                         result->was_running, "files", files));
-    if (mc->listener.ended)
-        mc->listener.ended(mc->listener.opaque);
+    if (mc->listener.finished)
+        mc->listener.finished(mc->listener.opaque);
 }
 
 // Takes the descriptors of the copies.

@@ -16,7 +16,7 @@ struct migrate_control;
 struct migrate_control_listener {
     // A migration or snapshot has ended, or could not start, whatever the result. On the main
     // thread. May be NULL.
-    void (*ended)(void *opaque);
+    void (*finished)(void *opaque);
     void *opaque;
     struct migration_recorder recorder;
 };

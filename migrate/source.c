@@ -243,7 +243,7 @@ static void *source_main(void *opaque)
     if (s->log_started)
         dirty_log_stop(&s->log);
     pthread_mutex_lock(&s->lock);
-    s->ended_ns = now;
+    s->finished_ns = now;
     if (rc == 0 && s->was_running) // the guest ran while STARTED was on its way
         s->downtime_ns = now - s->frozen_ns - MIN(s->round_trip_ns, now - s->frozen_ns) / 2;
     pthread_mutex_unlock(&s->lock);

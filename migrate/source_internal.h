@@ -94,7 +94,7 @@ struct migration_source {
     enum phase phase;
     atomic_bool cancelled; // written under the lock
     bool timed_out;
-    uint64_t started_ns, rounds_ns, ended_ns, frozen_ns, downtime_ns;
+    uint64_t started_ns, rounds_ns, finished_ns, frozen_ns, downtime_ns;
     uint64_t clock_read_ns; // when the guest's clock was read for the state; CLOCK_BOOTTIME
     uint64_t loaded_ns;     // when LOADED arrived; CLOCK_BOOTTIME, like the target's limit
     uint64_t bandwidth, dirty_rate;

@@ -112,7 +112,7 @@ static struct migration_result source_result(const struct migration_source *s, u
 void source_send_result(struct migration_source *s)
 {
     pthread_mutex_lock(&s->lock);
-    const struct migration_result result = source_result(s, s->ended_ns);
+    const struct migration_result result = source_result(s, s->finished_ns);
     pthread_mutex_unlock(&s->lock);
     struct byte_writer w = {0};
     migration_result_encode(&result, &w);
@@ -124,7 +124,7 @@ void source_send_result(struct migration_source *s)
 json_t *migration_source_status(struct migration_source *s)
 {
     pthread_mutex_lock(&s->lock);
-    uint64_t end = s->ended_ns ? s->ended_ns : clock_monotonic_ns();
+    uint64_t end = s->finished_ns ? s->finished_ns : clock_monotonic_ns();
     json_t *status = json_pack("{s:s, s:s}", "phase", source_phase_names[s->phase], "target",
                                s->params.target.text);
     if (*s->params.new_name)

@@ -293,7 +293,7 @@ static void on_ram_failed(void *opaque, const struct error *err)
     struct migration_target *t = opaque;
     pthread_mutex_lock(&t->err_lock);
     t->ram_err = *err;
-    pthread_cond_signal(&t->round_ended);
+    pthread_cond_signal(&t->round_finished);
     pthread_mutex_unlock(&t->err_lock);
 }
 
@@ -314,7 +314,7 @@ static void on_round_done(void *opaque, uint32_t round)
     target_send(t, MIGRATE_ROUND_DONE, &w); // a failure shows on the control connection
     pthread_mutex_lock(&t->err_lock);
     t->confirmed_round = round;
-    pthread_cond_signal(&t->round_ended);
+    pthread_cond_signal(&t->round_finished);
     pthread_mutex_unlock(&t->err_lock);
 }
 
@@ -364,7 +364,7 @@ static int wait_last_round(struct migration_target *t, uint32_t round, struct er
     for (;;) {
         pthread_mutex_lock(&t->err_lock);
         if (round > t->confirmed_round && !t->ram_err.code)
-            wait_condition(&t->round_ended, &t->err_lock,
+            wait_condition(&t->round_finished, &t->err_lock,
                            clock_monotonic_ns() + DECISION_POLL_MS * NSEC_PER_MSEC);
         const uint32_t confirmed = t->confirmed_round;
         pthread_mutex_unlock(&t->err_lock);
@@ -845,7 +845,7 @@ void migration_target_free(struct migration_target *t)
     pthread_mutex_destroy(&t->send_lock);
     arbiter_destroy(&t->arbiter);
     pthread_mutex_destroy(&t->err_lock);
-    pthread_cond_destroy(&t->round_ended);
+    pthread_cond_destroy(&t->round_finished);
     free(t);
 }
 

@@ -126,7 +126,7 @@ static struct migration_target *new_target(const struct migration_target_params 
     pthread_mutex_init(&t->accepted_lock, NULL);
     pthread_mutex_init(&t->send_lock, NULL);
     pthread_mutex_init(&t->err_lock, NULL);
-    pthread_cond_init(&t->round_ended, NULL);
+    pthread_cond_init(&t->round_finished, NULL);
     arbiter_init(&t->arbiter);
     return t;
 }

@@ -68,11 +68,11 @@ struct migration_target {
     uint32_t confirmed_round; // the last one whose ROUND_DONE was sent
     bool has_result;
     struct migration_result result;
-    pthread_cond_t round_ended; // by ROUND_DONE or a failure
-    uint64_t accepted_ns;       // when the source connected
-    struct machine_gap gap;     // how long the guest's clock has been stopped
-    bool loaded;                // LOADED may have been sent: the source may come to be in doubt
-    bool source_notified;       // the source knows how the attempt has ended
+    pthread_cond_t round_finished; // by ROUND_DONE or a failure
+    uint64_t accepted_ns;          // when the source connected
+    struct machine_gap gap;        // how long the guest's clock has been stopped
+    bool loaded;                   // LOADED may have been sent: the source may come to be in doubt
+    bool source_notified;          // the source knows how the attempt has ended
     struct arbiter arbiter;
     bool undecided;       // LOADED was sent, and only COMMIT or the arbiter decides what follows
     bool asked;           // in that time a source that had lost its connection asked

@@ -28,7 +28,7 @@ struct write_back {
     atomic_bool is_ending;
 
     pthread_mutex_t lock; // guards `is_busy`. While that is true, the rest belongs to the pass
-    pthread_cond_t ended;
+    pthread_cond_t finished;
     bool is_busy;
     struct convergence_storage last; // without `remaining`
     uint64_t total_bytes, total_ns;  // of all passes but the first
@@ -44,7 +44,7 @@ int write_back_create(struct write_back **write_back, struct machine *machine, u
         return error_set_errno(err, ENOMEM, "preparing to flush the machine's disks");
     w->machine = machine;
     pthread_mutex_init(&w->lock, NULL);
-    pthread_cond_init(&w->ended, NULL);
+    pthread_cond_init(&w->finished, NULL);
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         const bool is_always_flushed = disk->base || disk_config_is_served(disk);
@@ -114,7 +114,7 @@ static void *write_back_main(void *opaque)
     write_back_measure(w, clock_monotonic_ns() - start);
     pthread_mutex_lock(&w->lock);
     w->is_busy = false;
-    pthread_cond_signal(&w->ended);
+    pthread_cond_signal(&w->finished);
     pthread_mutex_unlock(&w->lock);
     return NULL;
 }
@@ -150,7 +150,7 @@ int write_back_wait(struct write_back *w, uint64_t ns, struct error *err)
     if (!w->has_thread)
         return 1;
     pthread_mutex_lock(&w->lock);
-    while (w->is_busy && wait_condition(&w->ended, &w->lock, deadline))
+    while (w->is_busy && wait_condition(&w->finished, &w->lock, deadline))
         continue;
     const bool is_busy = w->is_busy;
     pthread_mutex_unlock(&w->lock);
@@ -183,7 +183,7 @@ void write_back_free(struct write_back *w)
     }
     if (w->has_thread)
         pthread_join(w->thread, NULL);
-    pthread_cond_destroy(&w->ended);
+    pthread_cond_destroy(&w->finished);
     pthread_mutex_destroy(&w->lock);
     free(w);
 }

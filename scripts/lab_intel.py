@@ -149,7 +149,7 @@ def follow(bochs, work, options, boot_limit):
     with open(work / "output", "rb") as output, open(work / "console", encoding="utf-8", errors="replace") as kernel:
         while True:
             time.sleep(0.2)
-            ended, news, elapsed = bochs.poll() is not None, kernel.read(), time.monotonic() - started
+            exited, news, elapsed = bochs.poll() is not None, kernel.read(), time.monotonic() - started
             console += news
             if options.verbose:
                 sys.stderr.write(news)
@@ -159,7 +159,7 @@ def follow(bochs, work, options, boot_limit):
                 return int(status.group(1))
             if options.timeout and elapsed > options.timeout:
                 raise TimeoutError(f"stopped after {options.timeout} s (--timeout)")
-            if ended or "end Kernel panic" in console or ("lab: ready" not in console and cpu_seconds(bochs) > boot_limit):
+            if exited or "end Kernel panic" in console or ("lab: ready" not in console and cpu_seconds(bochs) > boot_limit):
                 tail = console.splitlines()[-60:] + (work / "messages").read_text(errors="replace").splitlines()[-6:]
                 raise ChildProcessError("\nlab: lab1 console: ".join(["lab1 died; the last of its console:", *tail]))
 

@@ -87,7 +87,7 @@ static void machine_end_by_guest(struct machine *m, enum machine_stop_reason rea
         machine_halt(m);
     machine_space_forget(m);
     m->state = MACHINE_PAUSED;
-    m->guest_has_ended = true;
+    m->guest_has_stopped = true;
     log_warning("the guest has ended (%s), but the machine stays paused: it has the only copy of "
                 "'%s', of which a file was deleted or replaced",
                 machine_stop_reason_name(reason), deleted->path);
@@ -100,9 +100,9 @@ bool machine_has_booted(const struct machine *m)
     return m->has_booted;
 }
 
-bool machine_guest_has_ended(const struct machine *m)
+bool machine_guest_has_stopped(const struct machine *m)
 {
-    return m->guest_has_ended;
+    return m->guest_has_stopped;
 }
 
 static void crash(struct machine *m, const struct vcpu *v)
@@ -158,7 +158,7 @@ static int reset_halted(struct machine *m, struct error *err)
 static int vmm_machine_reset(struct machine *m, const char *why, struct error *err)
 {
     m->button.left_ns = 0;
-    m->guest_has_ended = false;
+    m->guest_has_stopped = false;
     free(m->crash_report);
     m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;
@@ -280,7 +280,7 @@ static void serve_requests(struct machine *m)
         return; // keeps the requests, because the lease may be reinstated
     struct vcpu *failed = atomic_exchange(&m->failed_vcpu, NULL);
     uint64_t request = atomic_exchange(&m->request, 0);
-    if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED || m->guest_has_ended)
+    if (m->state == MACHINE_STOPPED || m->state == MACHINE_CREATED || m->guest_has_stopped)
         return;
     if (request) {
         // The vCPU that made the request has asked all to park, but may not be parked yet.
@@ -745,7 +745,7 @@ int machine_resume(struct machine *m, bool force, struct error *err)
         return error_set(
             err, EBUSY,
             "can't resume: a migration or snapshot has stopped the machine for a moment");
-    if (m->guest_has_ended)
+    if (m->guest_has_stopped)
         return error_set(err, EBUSY,
                          "can't resume: the guest has ended, and the machine only keeps a deleted "
                          "disk: `ferry stop` saves it");
@@ -818,7 +818,7 @@ void machine_kill(struct machine *m)
 
 void machine_finish(struct machine *m)
 {
-    if (m->guest_has_ended)
+    if (m->guest_has_stopped)
         return;
     if (!m->frozen && (m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED))
         machine_end_by_guest(m, MACHINE_STOP_KILLED);

@@ -123,7 +123,7 @@ int machine_pause(struct machine *machine, struct error *err);
 bool machine_has_booted(const struct machine *machine);
 // Whether the guest has shut down or crashed, and the machine is only paused because it has the
 // only copy of a disk whose file was deleted.
-bool machine_guest_has_ended(const struct machine *machine);
+bool machine_guest_has_stopped(const struct machine *machine);
 // Resumes the machine for a user. If a migration left it in doubt, this needs `force`: the user
 // then confirms that the machine does not run on the other host. A guest that has suspended itself
 // in a running machine wakes up.

@@ -137,7 +137,7 @@ struct machine {
     bool guest_needs_time;       // ferry-guest is to set the guest's clock
     bool clock_is_wrong;         // restored from a snapshot: the guest's clock was set by dates
     struct machine_space *space; // while the machine waits for space on its host; else NULL
-    bool guest_has_ended;        // the machine is paused instead, because it has a deleted disk
+    bool guest_has_stopped;      // the machine is paused instead, because it has a deleted disk
     bool in_doubt; // after a migration whose outcome is unknown: it may run on the target
 
     struct lease lease;            // without a deadline unless a cluster manages the machine

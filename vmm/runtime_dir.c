@@ -740,7 +740,7 @@ void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *na
         utimensat(machine, "stop-request", NULL, AT_SYMLINK_NOFOLLOW);
 }
 
-bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name)
+bool runtime_dir_has_stopped_on_request(const struct runtime_dir *dir, const char *name)
 {
     struct stat request, end;
     auto_close int machine = open_machine_dir(dir, name);

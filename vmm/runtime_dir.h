@@ -135,7 +135,7 @@ bool runtime_dir_read_start_error(const struct runtime_dir *dir, const char *nam
 // next start.
 void runtime_dir_note_stop_request(const struct runtime_dir *dir, const char *name);
 // Whether the machine stopped within five minutes of such a note.
-bool runtime_dir_has_ended_on_request(const struct runtime_dir *dir, const char *name);
+bool runtime_dir_has_stopped_on_request(const struct runtime_dir *dir, const char *name);
 // Describes how a machine without exit.json died, in `out` of RUNTIME_DEATH_SIZE bytes: "died: "
 // with the fatal signal that its log contains (base/process/fatal_signal.h), or the likely reasons
 // if the log contains none.

@@ -37,10 +37,10 @@ struct connection {
     struct control_request *requests; // requests without an answer
     unsigned request_count;
     bool subscribed;
-    bool is_handling; // its poll callback runs, and sends the answers at its end
-    bool input_ended; // the peer closed its writing half
-    bool broken;      // close it after the queued output was sent
-    bool dead;        // close it now
+    bool is_handling;  // its poll callback runs, and sends the answers at its end
+    bool input_closed; // the peer closed its writing half
+    bool broken;       // close it after the queued output was sent
+    bool dead;         // close it now
 };
 
 struct control_request {
@@ -104,7 +104,7 @@ static void connection_watch(struct connection *connection)
     int events = UV_PRIORITIZED;
     if (connection->output.length > connection->output_sent)
         events |= UV_WRITABLE;
-    if (!connection->input_ended && !connection->broken &&
+    if (!connection->input_closed && !connection->broken &&
         connection->request_count < CONTROL_REQUESTS_LIMIT)
         events |= UV_READABLE;
     // libuv would take the socket out of its epoll set, and put it in again.
@@ -127,7 +127,7 @@ static void control_connection_send(struct connection *connection)
     }
     connection->output_sent = connection->output.length = 0;
     if (connection->broken ||
-        (connection->input_ended && !connection->requests && !connection->subscribed))
+        (connection->input_closed && !connection->requests && !connection->subscribed))
         connection->dead = true;
 }
 
@@ -496,7 +496,7 @@ static void connection_receive(struct connection *connection)
     }
     take_fds(connection, &message);
     connection->input_length += (size_t)n;
-    connection->input_ended = n == 0;
+    connection->input_closed = n == 0;
 }
 
 static void control_server_drain_check(struct control_server *server);

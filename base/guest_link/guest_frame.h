@@ -28,7 +28,7 @@ enum guest_frame_type {
     GUEST_FRAME_CRASHED = 36,
     GUEST_FRAME_RESET = 37,
     GUEST_FRAME_MIGRATED = 38, // the connection continues to the new host
-    GUEST_FRAME_ENDED = 39,    // the bytes are the reason
+    GUEST_FRAME_STOPPED = 39,  // the bytes are the reason
     // Another process takes over the machine's end. The client answers with the same frame, and
     // sends nothing more until GUEST_FRAME_MIGRATED.
     GUEST_FRAME_SWITCH = 40,

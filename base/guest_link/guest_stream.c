@@ -14,7 +14,7 @@ static size_t guest_stream_span(uint64_t from, uint64_t to)
 
 struct pollfd guest_stream_poll(const struct guest_stream *s)
 {
-    const int events = (!s->has_ended && s->taken < s->acknowledged + WINDOW ? POLLIN : 0) |
+    const int events = (!s->has_closed && s->taken < s->acknowledged + WINDOW ? POLLIN : 0) |
                        (s->delivered < s->received ? POLLOUT : 0);
     return (struct pollfd){.fd = events ? s->fd : -1, .events = (short)events};
 }
@@ -32,13 +32,13 @@ void guest_stream_transfer(struct guest_stream *s)
         s->owes_ack = true;
     }
     length = guest_stream_span(s->taken, s->acknowledged + WINDOW);
-    if (!length || s->has_ended)
+    if (!length || s->has_closed)
         return;
     n = recv(s->fd, s->out + s->taken % WINDOW, length, MSG_DONTWAIT);
     if (n > 0)
         s->taken += (size_t)n;
     else
-        s->has_ended = n == 0 || errno != EAGAIN;
+        s->has_closed = n == 0 || errno != EAGAIN;
 }
 
 void guest_stream_receive(struct guest_stream *s, const struct guest_frame *frame)

@@ -16,7 +16,7 @@ struct guest_stream { // initially zero, apart from the first two members
     int fd;
     uint64_t taken, sent, acknowledged; // of the bytes from `fd`
     uint64_t received, delivered;       // of the bytes for `fd`
-    bool has_ended;                     // `fd` has no more bytes
+    bool has_closed;                    // `fd` has no more bytes
     bool owes_ack;
     uint8_t out[GUEST_STREAM_WINDOW], in[GUEST_STREAM_WINDOW]; // rings
 };

@@ -23,7 +23,7 @@ struct flow {
 };
 
 // What a step has done. WAITS: nothing now.
-enum step { WAITS, MOVED, ENDED };
+enum step { WAITS, MOVED, CLOSED };
 
 static bool byte_pump_is_ready(int fd, short events)
 {
@@ -52,9 +52,9 @@ static ssize_t byte_pump_transfer(const struct byte_pump_end *end, void *in, con
 static enum step step_of(const struct byte_pump_end *end, ssize_t n)
 {
     if (n >= 0)
-        return n ? MOVED : ENDED;
+        return n ? MOVED : CLOSED;
     bool waits = end->session ? !gnutls_error_is_fatal((int)n) : errno == EAGAIN || errno == EINTR;
-    return waits ? WAITS : ENDED;
+    return waits ? WAITS : CLOSED;
 }
 
 static bool flow_is_empty(const struct flow *f)
@@ -68,7 +68,7 @@ static enum step byte_pump_finish(const struct byte_pump_end *end, struct flow *
 {
     f->over = true;
     bool is_closed = end->in == end->out ? byte_pump_is_ready(end->in, 0) : flow_is_empty(back);
-    return is_closed ? ENDED : WAITS;
+    return is_closed ? CLOSED : WAITS;
 }
 
 // `back` is what goes to this end.
@@ -133,7 +133,7 @@ void byte_pump_run(const struct byte_pump_end ends[2], int stop)
         for (int i = 0; i < 2; i++)
             steps[i] = flow_is_empty(&flows[i]) ? byte_pump_read(&ends[i], &flows[i], &flows[!i])
                                                 : byte_pump_write(&ends[!i], &flows[i]);
-        if (steps[0] == ENDED || steps[1] == ENDED ||
+        if (steps[0] == CLOSED || steps[1] == CLOSED ||
             (steps[0] == WAITS && steps[1] == WAITS && !byte_pump_wait(ends, flows, stop)))
             break;
     }

@@ -107,9 +107,9 @@ bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct m
     size_t boot = strcspn(owner->pid_ns, "/");
     // The exit of a receiver that never ran proves nothing: the receiver of a later migration can
     // have the same epoch, and may be running.
-    bool ended = local->epoch == owner->epoch && local->end != END_NOT_STARTED;
+    bool stopped = local->epoch == owner->epoch && local->end != END_NOT_STARTED;
     if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->pid_ns[0] ||
-        strcmp(owner->host, self->host) != 0 || ended)
+        strcmp(owner->host, self->host) != 0 || stopped)
         return false;
     // A reboot has ended all processes of the previous boot.
     return strncmp(owner->pid_ns, self->pid_ns, boot + 1) == 0 &&
@@ -189,7 +189,7 @@ static enum guest_end agent_describe_end(const struct step *s)
         return s->owner->last_end;
     if (!is_clean)
         return GUEST_POWER_CUT;
-    return agent_guest_may_go_on(s->entry) ? GUEST_ENDED_UNASKED : GUEST_SHUT_DOWN;
+    return agent_guest_may_go_on(s->entry) ? GUEST_STOPPED_UNASKED : GUEST_SHUT_DOWN;
 }
 
 static enum agent_action commit_release(struct step *s, bool stop_desired)
@@ -560,7 +560,7 @@ static enum agent_action step_without_process(struct step *s)
         return commit_start(s, 0); // no process was started
     // The stop was withdrawn while the guest shut down, or `ferry cluster shutdown` couldn't reach
     // the store. So the machine is still to run.
-    if (s->local->has_ended_on_request && s->local->epoch == s->owner->epoch)
+    if (s->local->has_stopped_on_request && s->local->epoch == s->owner->epoch)
         return commit_release(s, false);
     // The snapshot couldn't be restored. A start from the disks isn't what the user has asked for.
     if (s->entry->machine.restore[0])
@@ -570,7 +570,7 @@ static enum agent_action step_without_process(struct step *s)
     if (policy == CLUSTER_RESTART_NEVER || (clean && policy == CLUSTER_RESTART_ON_FAILURE))
         return commit_release(s, true);
     // Wait briefly, because the signal may be the first sign that this host is shutting down.
-    if (s->local->is_unexpected_shutdown && s->now < s->machine->ended_at + 2 * NSEC_PER_SEC)
+    if (s->local->is_unexpected_shutdown && s->now < s->machine->exited_at + 2 * NSEC_PER_SEC)
         return AGENT_WAIT;
     agent_count_failure(s);
     if (agent_starts_keep_failing(s))
@@ -762,18 +762,18 @@ static void follow_usage(const struct step *s)
         return;
     }
     struct usage_report report = {
-        .ended = (local->process == LOCAL_NONE || local->process == LOCAL_LOST) &&
-                 !agent_machine_is_out_of_sight(s->self, s->entry, local),
+        .stopped = (local->process == LOCAL_NONE || local->process == LOCAL_LOST) &&
+                   !agent_machine_is_out_of_sight(s->self, s->entry, local),
         .knows_disks = local->ran,
         .disk_mib = local->disk_mib,
         .disks = local->disks,
     };
     uint64_t stopped = local->stopped_at && s->owner && local->epoch == s->owner->epoch
                            ? local->stopped_at
-                           : s->machine->ended_at;
+                           : s->machine->exited_at;
     // If the owner's incarnation is over, usage_follow() takes the time from the host's status
     // record.
-    if (report.ended && s->owner && !record_view_owner_is_over(s->view, s->owner))
+    if (report.stopped && s->owner && !record_view_owner_is_over(s->view, s->owner))
         report.stopped_ms = s->view->time_ms - (s->now - stopped) / NSEC_PER_MSEC;
     usage_follow(s->view, s->change, &report);
 }
@@ -806,9 +806,9 @@ enum agent_action agent_machine_step(const struct agent_self *self, const struct
         machine->unseen_at = 0;
     if ((local->process != LOCAL_NONE && local->process != LOCAL_LOST) ||
         (entry && agent_machine_is_out_of_sight(self, entry, local)))
-        machine->ended_at = 0;
-    else if (!machine->ended_at)
-        machine->ended_at = now;
+        machine->exited_at = 0;
+    else if (!machine->exited_at)
+        machine->exited_at = now;
     enum agent_action action = agent_step_machine(&s);
     if (action == AGENT_COMMIT)
         follow_usage(&s);
@@ -840,7 +840,7 @@ void agent_machine_started(struct agent_machine *machine, uint64_t now)
     machine->to_start = machine->to_continue = 0;
     machine->started_at = now;
     machine->has_run = false;
-    machine->ended_at = 0;
+    machine->exited_at = 0;
 }
 
 void agent_machine_failed(struct agent_machine *machine, uint64_t now)

@@ -71,7 +71,7 @@ struct local_view {
     enum local_end end; // with LOCAL_NONE
     // With LOCAL_NONE: this host has pressed the power button, so the end wasn't the guest's
     // choice.
-    bool has_ended_on_request;
+    bool has_stopped_on_request;
     bool is_unexpected_shutdown; // with END_CLEAN: the restart policy treats it as a crash
     // When the guest of this epoch stopped, with LOCAL_NONE and LOCAL_LOST (CLOCK_BOOTTIME). 0: not
     // known.
@@ -95,7 +95,7 @@ struct agent_machine {
     // this epoch or a later one.
     uint64_t not_started;
     uint64_t started_at;
-    uint64_t ended_at;      // when this agent first saw that the process had ended; 0: it hasn't
+    uint64_t exited_at;     // when this agent first saw that the process had ended; 0: it hasn't
     uint64_t not_before;    // earliest time for the next start
     uint64_t unseen_at;     // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;      // consecutive failures

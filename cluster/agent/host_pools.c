@@ -79,12 +79,12 @@ void host_pools_poll(struct host_pools *pools, const struct record_view *view, c
     struct error err = {0};
     uint64_t now = clock_boottime_ns();
     if (pools->process.pid) {
-        bool ended = waitpid(pools->process.pid, NULL, WNOHANG) == pools->process.pid;
-        if (!ended && now - pools->started_at <= PATIENCE_NS)
+        bool exited = waitpid(pools->process.pid, NULL, WNOHANG) == pools->process.pid;
+        if (!exited && now - pools->started_at <= PATIENCE_NS)
             return;
         const size_t count = json_array_size(json_object_get(facts, "pools"));
         host_pools_take_output(pools, facts);
-        if (ended)
+        if (exited)
             worker_close(&pools->process);
         else if (pools->has_failed && now - pools->started_at > count * PATIENCE_NS)
             kill(pools->process.pid, SIGKILL); // only a new worker would notice a remount

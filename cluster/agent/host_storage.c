@@ -472,11 +472,11 @@ static bool host_storage_read_worker(struct host_storage *storage)
             storage->killed[i] = 0;
     if (!storage->process.pid)
         return false;
-    const bool has_ended = waitpid(storage->process.pid, NULL, WNOHANG) == storage->process.pid;
+    const bool has_exited = waitpid(storage->process.pid, NULL, WNOHANG) == storage->process.pid;
     free(storage->output);
     storage->output = NULL;
     bounded_read(storage->process.output, OUTPUT_LIMIT, &storage->output, NULL);
-    if (has_ended)
+    if (has_exited)
         worker_close(&storage->process);
     return true;
 }

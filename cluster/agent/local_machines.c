@@ -237,8 +237,9 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
             }
         const enum button_reason press = button_reason_parse(json_field_text(end, "power_button"));
         // Any client can give `stop` as the reason, so only the note proves that the agent did.
-        report->view.has_ended_on_request =
-            press == BUTTON_HOST_SHUTDOWN || runtime_dir_has_ended_on_request(&machines->dir, uuid);
+        report->view.has_stopped_on_request =
+            press == BUTTON_HOST_SHUTDOWN ||
+            runtime_dir_has_stopped_on_request(&machines->dir, uuid);
         report->view.is_unexpected_shutdown =
             report->view.end == END_CLEAN && button_reason_is_crash(press);
         if (report->view.is_unexpected_shutdown)

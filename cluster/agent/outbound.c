@@ -46,7 +46,7 @@ struct outbound {
     bool has_warned;
     int listener, stop;
     pthread_t thread;
-    atomic_bool ended;
+    atomic_bool finished;
     struct outbound_pump pumps[PUMPS];
 };
 
@@ -233,7 +233,7 @@ static void *outbound_main(void *opaque)
         poll(fds, 2,
              d->action == OUTBOUND_ASK || d->action == OUTBOUND_WITHDRAW ? ASK_MS : POLL_MS);
     }
-    atomic_store(&d->ended, true);
+    atomic_store(&d->finished, true);
     return NULL;
 }
 
@@ -301,7 +301,7 @@ bool outbound_follow(struct outbound_slot *slot, const struct agent_driver *driv
     bool is_new = owner && host_is_cluster(owner->migration.target) &&
                   strcmp(owner->migration.id, slot->id) != 0 &&
                   strcmp(owner_responsible_host(owner), driver->host) == 0;
-    if (slot->running && (is_new || atomic_load(&slot->running->ended)))
+    if (slot->running && (is_new || atomic_load(&slot->running->finished)))
         outbound_stop(slot);
     if (!is_new)
         return false;

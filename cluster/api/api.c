@@ -45,9 +45,9 @@ TAILQ_HEAD(job_list, job);
 struct api_jobs {
     struct job_list waiting, limited; // limited jobs (is_limited()): waiting, and started
     struct change_waiters waiters;
-    pthread_mutex_t lock; // guards `running`
-    pthread_cond_t ended; // signalled when a job ends
-    unsigned running;     // started jobs whose method hasn't returned
+    pthread_mutex_t lock;    // guards `running`
+    pthread_cond_t finished; // signalled when a job ends
+    unsigned running;        // started jobs whose method hasn't returned
     _Atomic bool is_stopping;
 };
 
@@ -55,7 +55,7 @@ static void api_jobs_count(struct api_jobs *jobs, int change)
 {
     pthread_mutex_lock(&jobs->lock);
     jobs->running += (unsigned)change;
-    pthread_cond_signal(&jobs->ended);
+    pthread_cond_signal(&jobs->finished);
     pthread_mutex_unlock(&jobs->lock);
 }
 
@@ -569,7 +569,7 @@ int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *
     TAILQ_INIT(&api->jobs->waiting);
     TAILQ_INIT(&api->jobs->limited);
     pthread_mutex_init(&api->jobs->lock, NULL);
-    pthread_cond_init(&api->jobs->ended, NULL);
+    pthread_cond_init(&api->jobs->finished, NULL);
     token_cache_init(api->tokens, &api->records);
     audit_init(api->audit);
     tenant_budgets_init(api->budgets);
@@ -611,7 +611,7 @@ void api_await_end(const struct api *api)
     jobs->is_stopping = true;
     pthread_mutex_lock(&jobs->lock);
     while (jobs->running)
-        pthread_cond_wait(&jobs->ended, &jobs->lock);
+        pthread_cond_wait(&jobs->finished, &jobs->lock);
     pthread_mutex_unlock(&jobs->lock);
 }
 

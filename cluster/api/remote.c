@@ -52,7 +52,7 @@ static void control_gone(void *opaque)
     remote_release(client);
 }
 
-static void remote_bridge_ended(void *context, const char *reason)
+static void remote_bridge_closed(void *context, const char *reason)
 {
     struct remote_client *client = context;
     LIST_REMOVE(client, link);
@@ -102,7 +102,7 @@ static int remote_connect_client(struct remote *remote, struct remote_client *cl
     }
     // The bridge comes first, because it can be undone.
     int r = bridge_create(&client->bridge, remote->api->loop, connection, pair[1], NULL, 0,
-                          remote_bridge_ended, client);
+                          remote_bridge_closed, client);
     if (r) {
         close(pair[0]);
         close(pair[1]);

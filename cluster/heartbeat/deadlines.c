@@ -106,9 +106,9 @@ bool deadlines_send(struct deadlines *deadlines, const char *boot_id, uint64_t d
     return all_exist;
 }
 
-bool deadlines_all_have_ended(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns)
+bool deadlines_all_have_stopped(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns)
 {
-    bool have_ended = deadlines->count;
+    bool have_stopped = deadlines->count;
     for (size_t i = 0; i < deadlines->count; i++) {
         struct deadline_link *link = &deadlines->links[i];
         deadline_link_refresh(link);
@@ -116,9 +116,9 @@ bool deadlines_all_have_ended(struct deadlines *deadlines, uint64_t now, uint64_
             link->gone_since = 0;
         else if (!link->gone_since)
             link->gone_since = now;
-        have_ended = have_ended && link->gone_since && now - link->gone_since >= patience_ns;
+        have_stopped = have_stopped && link->gone_since && now - link->gone_since >= patience_ns;
     }
-    return have_ended;
+    return have_stopped;
 }
 
 const struct lease_target *deadlines_newest(const struct deadlines *deadlines)

@@ -24,7 +24,7 @@ bool deadlines_send(struct deadlines *deadlines, const char *boot_id, uint64_t d
                     uint64_t revision);
 // Whether no machine has listened at its sockets for `patience_ns`, as far as the calls of this
 // function have seen. A machine with a deadline has ended then, or has paused itself.
-bool deadlines_all_have_ended(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns);
+bool deadlines_all_have_stopped(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns);
 // Returns the machine with the newest owner record, or NULL.
 const struct lease_target *deadlines_newest(const struct deadlines *deadlines);
 void deadlines_close(struct deadlines *deadlines);

@@ -228,10 +228,10 @@ static uint64_t renewer_step(struct heartbeat *heartbeat)
     renewal->stalled = atomic_load(&heartbeat->page->stalled);
     renewal->disk_full = atomic_load(&heartbeat->page->disk_full);
     // Without ferryd, nothing restarts a machine here. So other hosts must, once none is left.
-    heartbeat->is_empty =
-        !heartbeat->has_machines ||
-        (renewal->unattended && deadlines_all_have_ended(&heartbeat->deadlines, clock_boottime_ns(),
-                                                         renewal->times.deadline_ns));
+    heartbeat->is_empty = !heartbeat->has_machines ||
+                          (renewal->unattended &&
+                           deadlines_all_have_stopped(&heartbeat->deadlines, clock_boottime_ns(),
+                                                      renewal->times.deadline_ns));
     heartbeat->rests = reported && renewal->unattended && heartbeat->is_empty;
     if (heartbeat->confirmations.view)
         renewal_take_times(renewal, &heartbeat->confirmations.view->times);

@@ -56,7 +56,7 @@ struct image_server {
     bool (*migrates)(void *context, const char *host);
     void *context;
     pthread_mutex_t lock; // guards the rest
-    pthread_cond_t ended;
+    pthread_cond_t finished;
     LIST_HEAD(, image_sender) senders;
     uint64_t tickets;
     uint64_t last_ns; // when the last turn began
@@ -291,7 +291,7 @@ static void image_sender_free(struct image_sender *sender)
     if (sender->sent && --sender->sent->users == 0)
         free(sender->sent);
     image_server_call_next(server);
-    pthread_cond_signal(&server->ended);
+    pthread_cond_signal(&server->finished);
     pthread_mutex_unlock(&server->lock);
     piece_source_close(&sender->source);
     tls_stream_end(&sender->stream);
@@ -384,7 +384,7 @@ struct image_server *image_server_create(bool (*migrates)(void *context, const c
         *server = (struct image_server){.migrates = migrates,
                                         .context = context,
                                         .lock = PTHREAD_MUTEX_INITIALIZER,
-                                        .ended = PTHREAD_COND_INITIALIZER};
+                                        .finished = PTHREAD_COND_INITIALIZER};
     return server;
 }
 
@@ -397,7 +397,7 @@ void image_server_destroy(struct image_server *server)
     LIST_FOREACH (sender, &server->senders, link)
         shutdown(sender->stream.fd, SHUT_RDWR);
     while (!LIST_EMPTY(&server->senders))
-        pthread_cond_wait(&server->ended, &server->lock);
+        pthread_cond_wait(&server->finished, &server->lock);
     pthread_mutex_unlock(&server->lock);
     free(server);
 }

@@ -94,7 +94,7 @@ static struct operation_status operations_check_superseded(const struct machine_
                              machine->desired_version == operation->desired_version + 1;
     if (has_stopped && machine_is_given_up(entry))
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
-    if (has_stopped && entry->owner.last_end == GUEST_ENDED_UNASKED)
+    if (has_stopped && entry->owner.last_end == GUEST_STOPPED_UNASKED)
         return done();
     return operations_say(OPERATION_CANCELLED,
                           "after another request, the machine's desired state is now %s",
@@ -270,13 +270,13 @@ enum change_outcome operation_end(struct record_client *records, const struct re
     uint64_t revision;
     change_clear(&change);
     change_compare(&change, RECORD_OPERATION, record->key.name, record->value.mod);
-    struct operation_record *ended =
+    struct operation_record *finished =
         &change_put(&change, RECORD_OPERATION, record->key.name)->operation;
-    *ended = record->value.operation;
-    ended->state = status->state;
-    ended->has_cut_power = status->has_cut_power;
-    ended->ended_ms = clock_realtime_ns() / NSEC_PER_MSEC;
-    snprintf(ended->reason, sizeof(ended->reason), "%s", status->text);
+    *finished = record->value.operation;
+    finished->state = status->state;
+    finished->has_cut_power = status->has_cut_power;
+    finished->finished_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+    snprintf(finished->reason, sizeof(finished->reason), "%s", status->text);
     return record_client_commit(records, &change, &revision, err);
 }
 
@@ -284,8 +284,8 @@ enum change_outcome operation_end(struct record_client *records, const struct re
 
 struct open_operation {
     struct record record;
-    bool ended;
-    struct operation_status status; // with `ended`
+    bool finished;
+    struct operation_status status; // with `finished`
 };
 
 static size_t operations_find(const struct open_operations *operations, const char *id)
@@ -352,21 +352,21 @@ void open_operations_check(struct open_operations *operations, const struct reco
         if (one->record.value.mod > view->revision)
             continue;
         one->status = operation_check(view, &one->record.value.operation);
-        one->ended = one->status.state != OPERATION_RUNNING;
+        one->finished = one->status.state != OPERATION_RUNNING;
     }
     pthread_mutex_unlock(&operations->lock);
 }
 
 // Copies the next operation that has ended.
-static bool next_ended(struct open_operations *operations, struct open_operation *out)
+static bool next_finished(struct open_operations *operations, struct open_operation *out)
 {
     size_t i = 0;
     pthread_mutex_lock(&operations->lock);
-    while (i < operations->count && !operations->open[i].ended)
+    while (i < operations->count && !operations->open[i].finished)
         i++;
     bool found = i < operations->count;
     if (found) {
-        operations->open[i].ended = false;
+        operations->open[i].finished = false;
         *out = operations->open[i];
         found = record_copy_texts(RECORD_OPERATION, &out->record.value) == 0;
     }
@@ -379,7 +379,7 @@ static void end_all(struct open_operations *operations, struct record_client *re
 {
     struct open_operation one;
     struct error err;
-    while (clock_boottime_ns() < limit && next_ended(operations, &one)) {
+    while (clock_boottime_ns() < limit && next_finished(operations, &one)) {
         // If this doesn't succeed, the next step tries it again.
         operation_end(records, &one.record, &one.status, &err);
         record_free(RECORD_OPERATION, &one.record.value);

@@ -15,12 +15,12 @@ static bool restart_host_is_back(const struct host_entry *host)
 const char *restart_former_host(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
-    const bool has_ended = owner->stage == OWNER_STARTED
-                               ? !owner->offline && record_view_owner_is_over(view, owner)
-                               : owner->stage == OWNER_NONE && owner->stopped_with_cluster;
+    const bool has_stopped = owner->stage == OWNER_STARTED
+                                 ? !owner->offline && record_view_owner_is_over(view, owner)
+                                 : owner->stage == OWNER_NONE && owner->stopped_with_cluster;
     const char *last = owner_last_host(owner);
-    return has_ended && owner->ran && restart_host_is_back(record_view_host(view, last)) ? last
-                                                                                         : NULL;
+    return has_stopped && owner->ran && restart_host_is_back(record_view_host(view, last)) ? last
+                                                                                           : NULL;
 }
 
 void restart_observe(struct restart *restart, const struct record_view *view, uint64_t now)

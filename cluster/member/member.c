@@ -27,7 +27,7 @@ void member_end(struct member *member, int error, const char *format, ...)
 {
     char text[600];
     va_list args;
-    if (member->ended || member->stopping)
+    if (member->stopped || member->stopping)
         return;
     va_start(args, format);
     vsnprintf(text, sizeof(text), format, args);
@@ -36,9 +36,9 @@ void member_end(struct member *member, int error, const char *format, ...)
         log_error("member stops: %s", text);
     else
         log_info("%s", text);
-    member->ended = true;
-    if (member->options.ended)
-        member->options.ended(member->options.context, error);
+    member->stopped = true;
+    if (member->options.stopped)
+        member->options.stopped(member->options.context, error);
 }
 
 uint64_t member_ticks_of(const struct member *member, unsigned seconds)
@@ -170,7 +170,7 @@ static void member_timer_fired(uv_timer_t *timer)
     struct member *member = timer->data;
     unsigned passed = member->ticks_at_once;
     member->ticks_at_once = member_clients_are_idle(member) ? MEMBER_IDLE_TICKS : 1;
-    for (; passed && !member->ended && !member->stopping; passed--) {
+    for (; passed && !member->stopped && !member->stopping; passed--) {
         member->ticks++;
         member->backend->tick(member);
         member_clients_tick(member);

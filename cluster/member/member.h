@@ -84,7 +84,7 @@ struct member_options {
     struct files *files;
     // Called when the member ends by itself. `error` is 0 if it was removed from the cluster,
     // otherwise an errno. May be NULL.
-    void (*ended)(void *context, int error);
+    void (*stopped)(void *context, int error);
     // Called when another computer was refused, because it runs with a copy of a member's disk.
     // `name` is the member's. May be NULL.
     void (*copied)(void *context, const char *name, const char *address);

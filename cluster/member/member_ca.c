@@ -104,7 +104,7 @@ static void member_ca_worked(uv_work_t *request, int status)
     member->ca->key = member->ca->writing;
     member->ca->writing = NULL;
     member->ca->no_voter_since = member->ticks;
-    if (!member->stopping && !member->ended)
+    if (!member->stopping && !member->stopped)
         report_held(member);
     log_info("the CA's key is %s this host's disk", wrote ? "on" : "no longer on");
 }
@@ -121,7 +121,7 @@ static void start_work(struct member *member)
 // Takes a key that another member has sent, if it is the CA's.
 static void member_ca_take_key(struct member *member, const void *bytes, size_t length)
 {
-    if (member->ca->working || member->stopping || member->ended)
+    if (member->ca->working || member->stopping || member->stopped)
         return;
     char *text = strndup(bytes, length);
     if (text && certificate_key_is_of(member->options.tls_ca, text)) {

@@ -428,7 +428,7 @@ static bool client_frame(void *owner, struct connection *connection, uint16_t ty
     client->active = member->ticks;
     uint64_t began = clock_monotonic_ns();
     enum store_status status = STORE_BUSY;
-    if (!member->ended && client->requests < REQUESTS_MAX)
+    if (!member->stopped && client->requests < REQUESTS_MAX)
         status = handle_request(member, &request, &r);
     if (status != STORE_OK)
         member_answer_status(&request, status);

@@ -62,7 +62,7 @@ struct member {
     uint64_t ticks;
     bool is_client_host; // the result of joining is a client host, not a member
     bool timer_open, async_open, poll_open;
-    bool stopping, ended;
+    bool stopping, stopped;
     uint64_t copied_at;      // when a client last got a complete copy of the store; 0: never
     uint64_t refusal_logged; // don't log another refused connection before this tick
     // Reused buffers.

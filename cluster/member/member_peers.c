@@ -608,7 +608,7 @@ static bool inbound_frame(void *owner, struct connection *connection, uint16_t t
 {
     struct inbound *inbound = owner;
     struct member *member = inbound->member;
-    if (member->ended)
+    if (member->stopped)
         return true;
     if (type == PROTOCOL_HELLO)
         return member_peers_take_hello(inbound, payload, length);

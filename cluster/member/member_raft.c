@@ -486,16 +486,16 @@ bool member_hash_matches(const struct member *member, uint64_t index, uint64_t c
 void member_pump(struct member *member)
 {
     struct raft_ready ready;
-    if (member->driver->in_pump || member->stopping || member->ended)
+    if (member->driver->in_pump || member->stopping || member->stopped)
         return;
     member->driver->in_pump = true;
-    while (!member->ended && raft_ready(member->raft, &ready)) {
+    while (!member->stopped && raft_ready(member->raft, &ready)) {
         bool fine = handle_ready(member, &ready);
         raft_advance(member->raft);
         if (!fine)
             break;
     }
-    if (!member->ended) {
+    if (!member->stopped) {
         check_leadership(member);
         if (!member_reads_answer(member, member->state_machine->applied))
             uv_async_send(&member->wal_event); // continues after other events of the loop
@@ -521,7 +521,7 @@ void member_wal_events(struct member *member)
 {
     struct wal_event event;
     struct raft_position last;
-    while (!member->ended && wal_thread_next_event(member->wal_thread, &event)) {
+    while (!member->stopped && wal_thread_next_event(member->wal_thread, &event)) {
         if (event.kind == WAL_EVENT_SNAPSHOT) {
             member_snapshot_written(member, &event);
         } else if (event.error) {

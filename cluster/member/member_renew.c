@@ -77,7 +77,7 @@ static void member_renew_worked(uv_work_t *request, int status)
     member->renewal->working = false;
     free(member->renewal->writing);
     member->renewal->writing = NULL;
-    if (status || member->renewal->failed || member->stopping || member->ended)
+    if (status || member->renewal->failed || member->stopping || member->stopped)
         return;
     member->renewal->known = false;
     if (member_reload_tls(member, &err))

@@ -220,7 +220,7 @@ static void decode_done(uv_work_t *work, int status)
     struct snapshots *s = member->snapshots;
     struct wal_batch *batch = s->installing;
     s->installing = NULL;
-    if (member->stopping || member->ended || s->decode_error) {
+    if (member->stopping || member->stopped || s->decode_error) {
         wal_batch_abandon(batch);
         if (!s->decode_error)
             state_machine_destroy(s->decoded);

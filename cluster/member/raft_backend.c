@@ -55,7 +55,7 @@ static void wal_became_readable(uv_poll_t *poll, int status, int events)
     struct member *member = poll->data;
     // Once the member has stopped, nothing consumes the outcome of the write, so the descriptor
     // would stay readable and the loop would spin.
-    if (member->stopping || member->ended)
+    if (member->stopping || member->stopped)
         uv_poll_stop(poll);
     else
         member_wal_events(member);
@@ -163,7 +163,7 @@ static void raft_backend_tick(struct member *member)
     member_peers_tick(member);
     member_snapshot_tick(member);
     member_ca_tick(member);
-    if (!member->ended)
+    if (!member->stopped)
         membership_tick(member);
 }
 

@@ -395,7 +395,7 @@ static const struct field operation_fields[] = {
     {"state", FIELD_NAME, offsetof(struct operation_record, state), sizeof(enum operation_state),
      .optional = true, .names = operation_states},
     FIELD("begun_ms", operation_record, begun_ms, FIELD_NUMBER, true),
-    FIELD("ended_ms", operation_record, ended_ms, FIELD_NUMBER, true),
+    FIELD("ended_ms", operation_record, finished_ms, FIELD_NUMBER, true),
     FIELD("reason", operation_record, reason, FIELD_TEXT, true),
     {0},
 };
@@ -690,7 +690,7 @@ static const struct owned {
     {RECORD_TENANT, "limits", offsetof(union record_value, tenant.limits)},
     {RECORD_OPERATION, "result", offsetof(union record_value, operation.result)},
     {RECORD_IMAGE_JOB, "version", offsetof(union record_value, image_job.version)},
-    {RECORD_BACKUP, "ended", offsetof(union record_value, backup.ended)},
+    {RECORD_BACKUP, "ended", offsetof(union record_value, backup.finished)},
     {RECORD_BACKUP, "histories", offsetof(union record_value, backup.histories)},
 };
 enum { OWNED_TEXTS = sizeof(owned_texts) / sizeof(owned_texts[0]) };

@@ -383,7 +383,7 @@ struct disk_holder {
 };
 
 // How a machine's last guest has ended. Version 0.3.0 doesn't record that.
-enum guest_end { GUEST_END_UNKNOWN, GUEST_SHUT_DOWN, GUEST_POWER_CUT, GUEST_ENDED_UNASKED };
+enum guest_end { GUEST_END_UNKNOWN, GUEST_SHUT_DOWN, GUEST_POWER_CUT, GUEST_STOPPED_UNASKED };
 
 struct owner_record {
     uint64_t mod;
@@ -589,7 +589,7 @@ struct backup_record {
     char failure[3 * RECORD_TEXT_SIZE]; // of the last job that has ended, or ""
     // For the commands that wait: the jobs that have ended last, as in vm.backup.status. A JSON
     // array; owned, may be NULL.
-    char *ended;
+    char *finished;
     // By repository: a struct backup_history, and the "id" of the last good backup. A JSON object;
     // owned, may be NULL.
     char *histories;
@@ -634,9 +634,9 @@ struct operation_record {
     bool had_guest;              // a guest ran when the operation began
     bool has_cut_power;          // once it has ended: that guest was killed, and didn't shut down
     enum operation_state state;
-    uint64_t begun_ms, ended_ms;   // CLOCK_REALTIME
-    char reason[RECORD_TEXT_SIZE]; // why it has failed or was cancelled
-    char *result;                  // of the method: a JSON object; owned, may be NULL
+    uint64_t begun_ms, finished_ms; // CLOCK_REALTIME
+    char reason[RECORD_TEXT_SIZE];  // why it has failed or was cancelled
+    char *result;                   // of the method: a JSON object; owned, may be NULL
 };
 
 struct tombstone_record {

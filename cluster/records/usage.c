@@ -85,7 +85,7 @@ void usage_follow(const struct record_view *view, struct change *change,
     uint64_t now = MAX(view->time_ms, MAX(usage.since_ms, usage.stopped_ms));
     bool deleted = put->remove || entry->tombstone.mod || find_put(change, RECORD_TOMBSTONE);
     bool runs = !deleted && put->value.owner.stage == OWNER_STARTED && !put->value.owner.offline;
-    if (usage.since_ms && !usage.stopped_ms && (report->ended || !runs))
+    if (usage.since_ms && !usage.stopped_ms && (report->stopped || !runs))
         usage_stop(&usage, report->stopped_ms ? report->stopped_ms : lost_at(view, &entry->owner),
                    now);
     bool starts = runs && put->value.owner.epoch != entry->owner.epoch;

@@ -28,7 +28,7 @@
 
 // What the agent knows about the process of a machine.
 struct usage_report {
-    bool ended;          // the machine has stopped running
+    bool stopped;        // the machine has stopped running
     uint64_t stopped_ms; // when; 0: unknown
     bool knows_disks;
     uint64_t disk_mib;  // size of its writable disks

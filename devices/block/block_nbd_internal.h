@@ -62,8 +62,8 @@ struct block_nbd {
     unsigned in_flight;                         // requests that were sent
     // Requests whose last command has ended. They are handled outside of libnbd, which holds a lock
     // during its callbacks.
-    struct nbd_request *ended[NBD_IN_FLIGHT_LIMIT];
-    unsigned ended_count;
+    struct nbd_request *finished[NBD_IN_FLIGHT_LIMIT];
+    unsigned finished_count;
     bool completing; // completions are being reported: this does not nest
 
     struct unflushed unflushed;

@@ -22,17 +22,17 @@ struct own_request {
     enum { OWN_READ, OWN_WRITE, OWN_ZERO, OWN_FLUSH, OWN_STATUS } operation;
     void *buffer;
     uint64_t length, offset;
-    bool ended;
+    bool finished;
     int error;
     // The result of OWN_STATUS: the first extent of the range.
     uint64_t extent;
     bool is_zero;
 };
 
-static int own_request_ended(void *opaque, int *error)
+static int own_request_finished(void *opaque, int *error)
 {
     struct own_request *own = opaque;
-    own->ended = true;
+    own->finished = true;
     own->error = *error == ENOSPC ? -ENOSPC : -EIO;
     if (!*error)
         own->error = 0;
@@ -53,21 +53,23 @@ static int own_request_take_extent(void *opaque, const char *context, uint64_t o
 static int64_t own_request_send(struct own_request *own)
 {
     struct nbd_handle *handle = own->nbd->handle;
-    const nbd_completion_callback ended = {.callback = own_request_ended, .user_data = own};
+    const nbd_completion_callback finished = {.callback = own_request_finished, .user_data = own};
     const nbd_extent_callback extent = {.callback = own_request_take_extent, .user_data = own};
     switch (own->operation) {
     case OWN_READ:
-        return nbd_library.nbd_aio_pread(handle, own->buffer, own->length, own->offset, ended, 0);
+        return nbd_library.nbd_aio_pread(handle, own->buffer, own->length, own->offset, finished,
+                                         0);
     case OWN_WRITE:
-        return nbd_library.nbd_aio_pwrite(handle, own->buffer, own->length, own->offset, ended, 0);
+        return nbd_library.nbd_aio_pwrite(handle, own->buffer, own->length, own->offset, finished,
+                                          0);
     case OWN_ZERO:
-        return nbd_library.nbd_aio_zero(handle, own->length, own->offset, ended, 0);
+        return nbd_library.nbd_aio_zero(handle, own->length, own->offset, finished, 0);
     case OWN_FLUSH:
-        return nbd_library.nbd_aio_flush(handle, ended, 0);
+        return nbd_library.nbd_aio_flush(handle, finished, 0);
     case OWN_STATUS:
         break;
     }
-    return nbd_library.nbd_aio_block_status(handle, own->length, own->offset, extent, ended,
+    return nbd_library.nbd_aio_block_status(handle, own->length, own->offset, extent, finished,
                                             LIBNBD_CMD_FLAG_REQ_ONE);
 }
 
@@ -88,7 +90,7 @@ static void own_request_run(void *opaque)
         return;
     if (writes)
         n->own_writes = NBD_OWN_WRITTEN;
-    while (!own->ended && n->phase == NBD_READY) // a lost connection has no callback
+    while (!own->finished && n->phase == NBD_READY) // a lost connection has no callback
         nbd_wait_for_answers(n, end);
     if (own->operation == OWN_FLUSH && !own->error)
         n->own_writes = NBD_OWN_FLUSHED;
@@ -193,7 +195,7 @@ struct own_ping {
     uint64_t answers;
 };
 
-static int own_ping_ended(void *opaque, int *error)
+static int own_ping_finished(void *opaque, int *error)
 {
     struct block_nbd *n = opaque;
     n->is_pinging = false;
@@ -205,13 +207,13 @@ static void own_ping_run(void *opaque)
 {
     struct own_ping *ping = opaque;
     struct block_nbd *n = ping->nbd;
-    const nbd_completion_callback ended = {.callback = own_ping_ended, .user_data = n};
+    const nbd_completion_callback finished = {.callback = own_ping_finished, .user_data = n};
     const size_t length = MIN(sizeof(n->ping_buffer), n->backend.size);
     ping->answers = n->ping_answers;
     if (n->phase != NBD_READY || n->is_pinging)
         return;
     n->is_pinging = true;
-    if (nbd_library.nbd_aio_pread(n->handle, n->ping_buffer, length, 0, ended, 0) < 0)
+    if (nbd_library.nbd_aio_pread(n->handle, n->ping_buffer, length, 0, finished, 0) < 0)
         n->is_pinging = false;
     nbd_watch_connection(n);
 }

@@ -50,7 +50,7 @@ static bool nbd_requests_note_space(struct block_nbd *n, int error)
     return n->is_full;
 }
 
-static int nbd_requests_command_ended(void *opaque, int *error)
+static int nbd_requests_command_finished(void *opaque, int *error)
 {
     struct nbd_request *r = opaque;
     if (!nbd_requests_is_answer(r->nbd, *error) ||
@@ -59,11 +59,11 @@ static int nbd_requests_command_ended(void *opaque, int *error)
     else if (*error)
         r->error = -*error;
     if (--r->commands == 0)
-        r->nbd->ended[r->nbd->ended_count++] = r;
+        r->nbd->finished[r->nbd->finished_count++] = r;
     return 1; // libnbd may forget the command
 }
 
-static int own_flush_ended(void *opaque, int *error)
+static int own_flush_finished(void *opaque, int *error)
 {
     struct block_nbd *n = opaque;
     n->flushing = false;
@@ -75,7 +75,7 @@ static int own_flush_ended(void *opaque, int *error)
     return 1;
 }
 
-static int repeat_ended(void *opaque, int *error)
+static int repeat_finished(void *opaque, int *error)
 {
     struct unflushed_write *write = opaque;
     struct block_nbd *n = write->owner;
@@ -101,7 +101,7 @@ static bool was_sent(struct block_nbd *n, int64_t cookie)
 static void note(struct nbd_request *r, int64_t cookie)
 {
     if (was_sent(r->nbd, cookie))
-        return; // nbd_requests_command_ended() follows
+        return; // nbd_requests_command_finished() follows
     r->commands--;
     if (r->nbd->ending)
         r->unanswered = true;
@@ -109,10 +109,10 @@ static void note(struct nbd_request *r, int64_t cookie)
         r->error = -EIO;
 }
 
-static nbd_completion_callback ended(struct nbd_request *r)
+static nbd_completion_callback finished(struct nbd_request *r)
 {
     r->commands++;
-    return (nbd_completion_callback){.callback = nbd_requests_command_ended, .user_data = r};
+    return (nbd_completion_callback){.callback = nbd_requests_command_finished, .user_data = r};
 }
 
 // Sends the commands for a range of memory.
@@ -123,9 +123,9 @@ static void nbd_requests_transfer(struct nbd_request *r, uint8_t *buffer, size_t
     while (length > 0 && r->error == 0 && !r->unanswered) {
         size_t piece = length < PIECE_LIMIT ? length : PIECE_LIMIT;
         if (r->request->operation == BLOCK_READ)
-            note(r, nbd_library.nbd_aio_pread(handle, buffer, piece, offset, ended(r), 0));
+            note(r, nbd_library.nbd_aio_pread(handle, buffer, piece, offset, finished(r), 0));
         else
-            note(r, nbd_library.nbd_aio_pwrite(handle, buffer, piece, offset, ended(r), 0));
+            note(r, nbd_library.nbd_aio_pwrite(handle, buffer, piece, offset, finished(r), 0));
         buffer += piece;
         offset += piece;
         length -= piece;
@@ -190,7 +190,7 @@ static void nbd_requests_begin_flush(struct nbd_request *r)
         return;
     r->is_flushing = n->flushing = true;
     r->covered = n->unflushed.answered;
-    note(r, nbd_library.nbd_aio_flush(n->handle, ended(r), 0));
+    note(r, nbd_library.nbd_aio_flush(n->handle, finished(r), 0));
 }
 
 // Whether a server that dies could lose this request after it has answered it. What a discard has
@@ -240,11 +240,12 @@ static void send_commands(struct nbd_request *r)
             nbd_requests_begin_flush(r);
         break;
     case BLOCK_DISCARD:
-        note(r, nbd_library.nbd_aio_trim(n->handle, request->length, request->offset, ended(r), 0));
+        note(r,
+             nbd_library.nbd_aio_trim(n->handle, request->length, request->offset, finished(r), 0));
         break;
     case BLOCK_WRITE_ZEROES:
         note(r, nbd_requests_send_zeroes(n, request->offset, request->length, request->may_unmap,
-                                         ended(r)));
+                                         finished(r)));
         break;
     }
 }
@@ -258,7 +259,7 @@ static void nbd_requests_begin(struct nbd_request *r, void (*send)(struct nbd_re
     r->nbd->in_flight++;
     send(r);
     if (--r->commands == 0)
-        r->nbd->ended[r->nbd->ended_count++] = r;
+        r->nbd->finished[r->nbd->finished_count++] = r;
 }
 
 // ---- requests ----
@@ -289,7 +290,7 @@ static void flush_or_enqueue(struct nbd_request *r)
 
 void nbd_requests_flush(struct block_nbd *n)
 {
-    const nbd_completion_callback callback = {.callback = own_flush_ended, .user_data = n};
+    const nbd_completion_callback callback = {.callback = own_flush_finished, .user_data = n};
     if (n->flushing || !n->unflushed.first || !nbd_may_send(n))
         return;
     if (!n->can_flush) { // the new server has no flush, so its answered writes are durable
@@ -353,7 +354,7 @@ static void nbd_requests_complete(struct nbd_request *r, int result)
     n->backend.completed(n->backend.opaque, request);
 }
 
-static void handle_ended(struct nbd_request *r)
+static void handle_finished(struct nbd_request *r)
 {
     struct block_nbd *n = r->nbd;
     n->in_flight--;
@@ -390,8 +391,8 @@ bool nbd_requests_serve(struct block_nbd *n)
         return false; // the outer call continues
     n->completing = true;
     do {
-        while (n->ended_count > 0) {
-            handle_ended(n->ended[--n->ended_count]);
+        while (n->finished_count > 0) {
+            handle_finished(n->finished[--n->finished_count]);
             any = true;
         }
         if (n->waiting && n->given_up && !n->paused) {
@@ -399,7 +400,7 @@ bool nbd_requests_serve(struct block_nbd *n)
             any = true;
         }
         send_waiting(n);
-    } while (n->ended_count > 0);
+    } while (n->finished_count > 0);
     n->completing = false;
     return any;
 }
@@ -427,7 +428,7 @@ void nbd_requests_disconnected(struct block_nbd *n)
             continue;
         r->commands = 0;
         r->unanswered = true;
-        n->ended[n->ended_count++] = r;
+        n->finished[n->finished_count++] = r;
     }
 }
 
@@ -435,7 +436,7 @@ bool nbd_requests_repeat(struct block_nbd *n)
 {
     struct unflushed_write *write;
     while (!n->ending && has_lease(n) && (write = unflushed_next(&n->unflushed))) {
-        const nbd_completion_callback callback = {.callback = repeat_ended, .user_data = write};
+        const nbd_completion_callback callback = {.callback = repeat_finished, .user_data = write};
         int64_t cookie = write->zeroes
                              ? nbd_requests_send_zeroes(n, write->offset, write->length,
                                                         write->may_unmap, callback)

@@ -299,10 +299,10 @@ static int fs_start(struct virtio_device *d)
 static void virtio_fs_drain(struct virtio_fs *fs)
 {
     uint64_t end = clock_monotonic_ns() + DRAIN_SECONDS * NSEC_PER_SEC;
-    bool ended = false;
+    bool exited = false;
     while (fs->server.in_flight) {
         struct pollfd fds[] = {{.fd = fs->server.files.helper, .events = POLLIN},
-                               {.fd = ended ? -1 : fs->server.files.call, .events = POLLIN}};
+                               {.fd = exited ? -1 : fs->server.files.call, .events = POLLIN}};
         uint64_t now = clock_monotonic_ns();
         if (now >= end) {
             virtio_fs_disconnect(fs, "virtiofsd has not answered for a minute");
@@ -310,7 +310,7 @@ static void virtio_fs_drain(struct virtio_fs *fs)
         }
         if (poll(fds, 2, clock_poll_ms(end - now)) <= 0)
             continue;
-        ended = ended || (fds[1].revents & (POLLHUP | POLLIN)) == POLLHUP;
+        exited = exited || (fds[1].revents & (POLLHUP | POLLIN)) == POLLHUP;
         if (fds[1].revents & POLLIN)
             on_answers(fs);
         else if (fds[0].revents)

@@ -73,7 +73,7 @@ uint32_t vsock_credit(const struct vsock_connection *c)
 
 static bool has_data(const struct vsock_connection *c)
 {
-    return c->state == VSOCK_OPEN && c->readable && !c->host_ended &&
+    return c->state == VSOCK_OPEN && c->readable && !c->host_closed &&
            !(c->guest_shutdown & VIRTIO_VSOCK_SHUTDOWN_RCV);
 }
 
@@ -154,7 +154,7 @@ static bool deliver_data(struct vsock_connection *c)
     }
     c->readable = false;
     if (n == 0) {
-        c->host_ended = true;
+        c->host_closed = true;
         vsock_queue_operation(c, VIRTIO_VSOCK_OP_SHUTDOWN);
     } else if (errno != EAGAIN) {
         vsock_queue_operation(c, VIRTIO_VSOCK_OP_RST);

@@ -259,7 +259,7 @@ int vsock_connection_watch(struct vsock_connection *c)
     if (c->fd < 0)
         return 0;
     bool reads = c->state == VSOCK_READING_CONNECT ||
-                 (c->state == VSOCK_OPEN && !c->readable && !c->host_ended &&
+                 (c->state == VSOCK_OPEN && !c->readable && !c->host_closed &&
                   !(c->guest_shutdown & VIRTIO_VSOCK_SHUTDOWN_RCV));
     bool writes = c->kept_length > 0;
     if (c->due_operations >> VIRTIO_VSOCK_OP_RST & 1)

@@ -52,7 +52,7 @@ struct vsock_connection {
     // The host's side.
     uint32_t forwarded, forwarded_reported;
     bool readable;     // there may be something to read
-    bool host_ended;   // the host's end of file was seen
+    bool host_closed;  // the host's end of file was seen
     bool asked_credit; // credit was requested since it ran out
     uint8_t line_length;
     char line[VSOCK_LINE];

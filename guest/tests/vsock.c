@@ -48,7 +48,7 @@ static struct virtqueue receive, transmit, events;
 static uint64_t cid;
 // The state of the only connection. There is one at a time.
 static uint32_t host_port, own_port, host_capacity, host_forwarded, sent, forwarded;
-static bool open, host_ended;
+static bool open, host_closed;
 static uint64_t echoed, connections;
 static uint32_t event;
 static bool reset_seen; // since the last check
@@ -102,9 +102,9 @@ static void echo_what_fits(void)
         waiting_count--;
         offer(packet);
     }
-    if (host_ended && open) {
+    if (host_closed && open) {
         send_packet(SHUTDOWN, ALL, 0, 0);
-        host_ended = false;
+        host_closed = false;
     }
 }
 
@@ -120,7 +120,7 @@ static void event_offer(void)
 static void connections_forget(void)
 {
     console_line("vsock reset open=%u", open);
-    open = host_ended = false;
+    open = host_closed = false;
     virtio_config_read(&device, 0, &cid, sizeof(cid));
     reset_seen = true;
 }
@@ -166,7 +166,7 @@ static void packet_take(struct packet *packet)
     if (known && h->operation == CREDIT_REQUEST)
         send_packet(CREDIT_UPDATE, 0, 0, 0);
     if (known && h->operation == SHUTDOWN)
-        host_ended = true;
+        host_closed = true;
     if (known && h->operation == RST)
         open = false;
     offer(packet);

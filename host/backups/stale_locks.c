@@ -40,7 +40,7 @@ void stale_locks_name_host(char name[RESTIC_LOCK_HOST_SIZE])
     text_list_add(name, RESTIC_LOCK_HOST_SIZE, "", "%s", host.nodename);
 }
 
-static bool stale_locks_owner_has_ended(const json_t *lock, const char *prefix)
+static bool stale_locks_owner_has_exited(const json_t *lock, const char *prefix)
 {
     const uint64_t pid = json_field_number(lock, "pid");
     return *prefix && strncmp(json_field_text(lock, "hostname"), prefix, strlen(prefix)) == 0 &&
@@ -68,7 +68,7 @@ json_t *stale_locks_choose(const char *location, json_t *locks)
         if (!stale_at)
             stale_at = now + UNRENEWED_NS;
         json_object_set_new(seen, id, json_integer((json_int_t)stale_at));
-        if (now >= stale_at || stale_locks_owner_has_ended(lock, prefix))
+        if (now >= stale_at || stale_locks_owner_has_exited(lock, prefix))
             json_array_append_new(stale, json_string(id));
     }
     if (!has_notes)

@@ -118,9 +118,10 @@ static void client_take_end(struct guest_client *c, const struct guest_frame *fr
 {
     struct guest_state *state = &c->state;
     snprintf(state->reason, sizeof(state->reason), "%.*s", (int)frame->length, frame->bytes);
-    state->has_ended = strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_MIGRATED)) != 0;
+    state->has_stopped =
+        strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_MIGRATED)) != 0;
     state->has_crashed |= strcmp(state->reason, machine_stop_reason_name(MACHINE_STOP_CRASH)) == 0;
-    state->has_migrated |= !state->has_ended;
+    state->has_migrated |= !state->has_stopped;
     c->socket.is_broken = true;
 }
 
@@ -193,7 +194,7 @@ static void client_take_frame(struct guest_client *c, const struct guest_frame *
     case GUEST_FRAME_TAKEN:
         c->is_taken = true;
         break;
-    case GUEST_FRAME_ENDED:
+    case GUEST_FRAME_STOPPED:
         client_take_end(c, frame);
         break;
     default:
@@ -220,7 +221,7 @@ static void client_attach(struct guest_client *c, int fd)
 static void client_reconnect(struct guest_client *c)
 {
     struct retry retry = retry_begin(GUEST_RECONNECT_MS, REDIAL_MS);
-    int fd = c->dial && !c->state.has_ended ? -EAGAIN : -ESRCH;
+    int fd = c->dial && !c->state.has_stopped ? -EAGAIN : -ESRCH;
     user_stream_close(&c->socket);
     for (bool has_time = true; fd < 0 && fd != -ESRCH && !c->is_closing && has_time;) {
         pthread_mutex_unlock(&c->lock);
@@ -455,11 +456,11 @@ static int client_explain_panic(const struct guest_client *c, struct error *err)
 static int client_check_machine(const struct guest_client *c, struct error *err)
 {
     const struct guest_state *state = &c->state;
-    if (c->panic[0] && (state->has_crashed || state->has_ended))
+    if (c->panic[0] && (state->has_crashed || state->has_stopped))
         return client_explain_panic(c, err);
     if (state->has_crashed)
         return error_set(err, ECONNRESET, "the guest has crashed");
-    if (state->has_ended)
+    if (state->has_stopped)
         return error_set(err, ECONNRESET, "the machine has ended (%s)", state->reason);
     if (state->is_lost)
         return error_set(err, ECONNRESET, "the connection to the machine%s is lost",
@@ -653,9 +654,9 @@ void guest_client_own_machine(struct guest_client *c, int shutdown_lock)
     pthread_mutex_unlock(&c->lock);
 }
 
-static bool client_has_ended(const struct guest_client *c)
+static bool client_has_closed(const struct guest_client *c)
 {
-    return c->state.has_ended;
+    return c->state.has_stopped;
 }
 
 bool guest_client_kill_machine(struct guest_client *c, bool has_succeeded, int timeout_ms)
@@ -665,8 +666,8 @@ bool guest_client_kill_machine(struct guest_client *c, bool has_succeeded, int t
     c->has_succeeded = has_succeeded;
     client_send(c, GUEST_FRAME_KILL, c->has_succeeded);
     pthread_mutex_unlock(&c->lock);
-    client_await(c, client_has_ended, timeout_ms, -1);
-    return guest_client_state(c).has_ended;
+    client_await(c, client_has_closed, timeout_ms, -1);
+    return guest_client_state(c).has_stopped;
 }
 
 bool guest_program_can_answer(const json_t *summary)

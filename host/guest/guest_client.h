@@ -37,10 +37,10 @@ void guest_client_limit(struct guest_client *client, int stop_fd, uint64_t deadl
 struct guest_state {
     bool program_runs;
     bool has_crashed;
-    bool was_reset;  // since the last session has begun
-    unsigned resets; // since the connection was opened
-    bool has_ended;  // the machine has reported its end
-    bool is_lost;    // the connection has ended for good
+    bool was_reset;   // since the last session has begun
+    unsigned resets;  // since the connection was opened
+    bool has_stopped; // the machine has reported its end
+    bool is_lost;     // the connection has ended for good
     bool has_migrated;
     bool is_moving;  // the session was interrupted for guest_client_hand_over()
     char reason[32]; // of the machine's end, such as "killed"

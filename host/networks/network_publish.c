@@ -94,7 +94,7 @@ int network_check_unpublished(const char *forwards, const char *mac, struct erro
     auto_close int lock = forwards ? network_lock_if_any() : -1;
     if (lock < 0)
         return 0;
-    port_relay_await_ended();
+    port_relay_await_exited();
     return network_visit(publish_search_network,
                          &(struct publish_search){.forwards = forwards, .mac = mac, .err = err});
 }
@@ -135,7 +135,7 @@ int network_publish_check(const struct network *network, const struct network_ni
                                     .err = err,
                                     .predecessor = nic->is_successor ? nic->uuid : NULL};
     int r = network_visit(publish_search_network, &search);
-    port_relay_await_ended();
+    port_relay_await_exited();
     for (const char *rest = nic->forwards; !r && network_publish_next(&rest, &one);) {
         r = port_forward_check_allowed(&one.ports, one.is_tcp, err);
         if (!r && !nic->is_successor)

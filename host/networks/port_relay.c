@@ -528,7 +528,7 @@ static void port_relay_await_range(int locks, unsigned first, unsigned last, str
     }
 }
 
-void port_relay_await_ended(void)
+void port_relay_await_exited(void)
 {
     auto_close int locks = port_relay_open_locks(O_RDONLY);
     struct retry retry = retry_begin(RELEASE_MS, POLL_MS);

@@ -19,4 +19,4 @@ bool port_relay_is_missing(const json_t *port);
 int port_relay_start(const struct network *network, const json_t *port, struct error *err);
 // Waits, for a few seconds at most, until the helpers whose taps are gone have released their
 // ports.
-void port_relay_await_ended(void);
+void port_relay_await_exited(void);

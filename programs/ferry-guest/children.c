@@ -32,11 +32,11 @@ static const char *living_child_name(pid_t parent, const char *pid, char *line, 
 
 void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE])
 {
-    pid_t ended;
+    pid_t exited;
     *names = 0;
-    while ((ended = waitpid(-1, NULL, WNOHANG)) > 0)
+    while ((exited = waitpid(-1, NULL, WNOHANG)) > 0)
         continue;
-    if (ended < 0)
+    if (exited < 0)
         return;
     auto_free char **entries = directory_names(AT_FDCWD, "/proc");
     for (char **entry = entries; entry && *entry; entry++) {

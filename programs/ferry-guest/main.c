@@ -135,7 +135,7 @@ static void server_serve_sessions(struct server *s)
         guest_stream_transfer(stream);
         while (guest_stream_next(stream, &frame))
             guest_port_put(&s->output, &frame);
-        if (stream->has_ended && stream->acknowledged == stream->taken)
+        if (stream->has_closed && stream->acknowledged == stream->taken)
             server_end_session(s, i);
     }
 }

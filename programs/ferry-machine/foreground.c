@@ -335,7 +335,7 @@ void foreground_stop(struct foreground *f)
     struct timespec limit;
     clock_gettime(CLOCK_MONOTONIC, &limit);
     limit.tv_sec++;
-    bool ended = pthread_clockjoin_np(f->reader, NULL, CLOCK_MONOTONIC, &limit) == 0;
-    ended = pthread_clockjoin_np(f->writer, NULL, CLOCK_MONOTONIC, &limit) == 0 && ended;
-    uv_close((uv_handle_t *)&f->wake, ended ? foreground_on_closed : on_closed_with_threads);
+    bool exited = pthread_clockjoin_np(f->reader, NULL, CLOCK_MONOTONIC, &limit) == 0;
+    exited = pthread_clockjoin_np(f->writer, NULL, CLOCK_MONOTONIC, &limit) == 0 && exited;
+    uv_close((uv_handle_t *)&f->wake, exited ? foreground_on_closed : on_closed_with_threads);
 }

@@ -33,7 +33,7 @@ struct process {
     uv_timer_t timeout_timer, term_timer, client_timer, reader_timer, arrival_timer;
     unsigned client_checks;
     bool has_timed_out;
-    uv_async_t ended;
+    uv_async_t stopped;
     int log_fd;
     struct machine_saving saving;
     struct incoming_files incoming_files; // a copy from the request, once the new disks are created

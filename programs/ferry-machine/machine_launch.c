@@ -132,12 +132,12 @@ static int await_report(int fd, pid_t child, const struct start_request *request
 static void machine_launch_await_trial(void)
 {
     const struct timespec limit = {.tv_sec = TRIAL_HELPERS_SECONDS};
-    sigset_t child_ended;
-    sigemptyset(&child_ended);
-    sigaddset(&child_ended, SIGCHLD);
-    sigprocmask(SIG_BLOCK, &child_ended, NULL);
-    for (pid_t ended; (ended = waitpid(-1, NULL, WNOHANG | __WALL)) >= 0;)
-        if (!ended && sigtimedwait(&child_ended, NULL, &limit) < 0 && errno == EAGAIN)
+    sigset_t child_exited;
+    sigemptyset(&child_exited);
+    sigaddset(&child_exited, SIGCHLD);
+    sigprocmask(SIG_BLOCK, &child_exited, NULL);
+    for (pid_t exited; (exited = waitpid(-1, NULL, WNOHANG | __WALL)) >= 0;)
+        if (!exited && sigtimedwait(&child_exited, NULL, &limit) < 0 && errno == EAGAIN)
             return;
 }
 

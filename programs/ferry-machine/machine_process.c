@@ -73,9 +73,9 @@ static bool process_awaits_client(const struct process *p)
            p->client_checks < CLIENT_CHECKS;
 }
 
-static void on_ended(uv_async_t *ended)
+static void on_stopped(uv_async_t *stopped)
 {
-    struct process *p = ended->data;
+    struct process *p = stopped->data;
     if (process_awaits_client(p))
         return;
     uv_timer_stop(&p->client_timer);
@@ -90,7 +90,7 @@ static void process_check_client(uv_timer_t *timer)
         return;
     uv_timer_stop(timer);
     if (p->ending && !migrate_control_is_busy(p->migrate))
-        uv_async_send(&p->ended);
+        uv_async_send(&p->stopped);
     else if (p->client_checks == CLIENT_CHECKS)
         machine_kill(p->machine);
 }
@@ -128,7 +128,7 @@ static void on_machine_event(void *opaque, enum machine_event event)
         machine_saving_record_resume(&p->saving);
     if (p->control)
         control_machine_event(p->control, event);
-    if (event == MACHINE_EVENT_PAUSED && machine_guest_has_ended(p->machine))
+    if (event == MACHINE_EVENT_PAUSED && machine_guest_has_stopped(p->machine))
         notify(p, "`ferry stop` saves the deleted disk, and `ferry kill` gives it up");
     // Without the lease, an unfinished migration can't be completed.
     if (event == MACHINE_EVENT_LEASE_LOST)
@@ -141,7 +141,7 @@ static void on_machine_event(void *opaque, enum machine_event event)
     if (migrate_control_is_busy(p->migrate))
         return;
     // Continue in a later turn of the loop, because the machine is still in the middle of stopping.
-    uv_async_send(&p->ended);
+    uv_async_send(&p->stopped);
 }
 
 static void on_device_event(void *opaque, const char *event, const char *id, const char *reason)
@@ -179,12 +179,12 @@ static void end_offline(const struct process *p)
         machine_kill(p->machine);
 }
 
-static void on_migration_ended(void *opaque)
+static void on_migration_finished(void *opaque)
 {
     struct process *p = opaque;
     end_offline(p);
     if (p->ending)
-        uv_async_send(&p->ended);
+        uv_async_send(&p->stopped);
 }
 
 // ---- a machine from another host ----
@@ -395,10 +395,10 @@ static int start_handles(struct process *p, struct error *err)
     signal(SIGPIPE, SIG_IGN);
     signal(SIGXFSZ, SIG_IGN); // a write beyond the caller's file size limit fails, and the guest
                               // gets an I/O error
-    int r = uv_async_init(&p->loop, &p->ended, on_ended);
+    int r = uv_async_init(&p->loop, &p->stopped, on_stopped);
     if (r)
         return error_set_errno(err, -r, "preparing the event loop");
-    p->ended.data = p;
+    p->stopped.data = p;
     for (int i = 0; i < MACHINE_SIGNALS; i++) {
         uv_signal_init(&p->loop, &p->signals[i]);
         p->signals[i].data = p;
@@ -546,7 +546,7 @@ static int create_control(struct process *p, struct error *err)
     if (p->request->lease)
         p->way_in = runtime_machine_open(&p->runtime, "control.sock", O_PATH, NULL);
     const struct migrate_control_listener listener = {
-        .ended = on_migration_ended,
+        .finished = on_migration_finished,
         .opaque = p,
         .recorder = {
             .switching = on_migration_switching, .settled = on_migration_settled, .opaque = p}};

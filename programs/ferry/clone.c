@@ -73,7 +73,7 @@ struct clone_batch {
     struct runtime_dir dir;
     struct clone_template from;
     struct clone_job *jobs;
-    unsigned begun, ended;
+    unsigned begun, finished;
     json_t *notes;
 };
 
@@ -183,7 +183,7 @@ static int clone_begin_job(struct clone_batch *b, struct error *err)
 
 static int clone_end_job(struct clone_batch *b, struct error *err)
 {
-    struct clone_job *job = &b->jobs[b->ended++];
+    struct clone_job *job = &b->jobs[b->finished++];
     struct clone_outcome *outcome = &job->outcome;
     if (read(job->pipe, outcome, sizeof(*outcome)) != sizeof(*outcome)) {
         outcome->owns_name = true;
@@ -216,14 +216,14 @@ static int clone_make_all(struct clone_batch *b, unsigned count, struct error *e
     sigaddset(&interruptions, SIGTERM);
     sigprocmask(SIG_BLOCK, &interruptions, NULL);
     int r = 0;
-    while (!r && b->ended < count) {
-        r = b->begun < count && b->begun - b->ended < CLONES_AT_ONCE ? clone_begin_job(b, err)
-                                                                     : clone_end_job(b, err);
+    while (!r && b->finished < count) {
+        r = b->begun < count && b->begun - b->finished < CLONES_AT_ONCE ? clone_begin_job(b, err)
+                                                                        : clone_end_job(b, err);
         if (!r && sigtimedwait(&interruptions, NULL, &(struct timespec){0}) > 0)
             r = error_set(err, EINTR, "the command was interrupted");
     }
     sigprocmask(SIG_UNBLOCK, &interruptions, NULL);
-    while (b->ended < b->begun)
+    while (b->finished < b->begun)
         clone_end_job(b, NULL);
     for (unsigned i = 0; r && i < b->begun; i++)
         if (b->jobs[i].outcome.owns_name)

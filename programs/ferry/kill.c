@@ -54,7 +54,7 @@ static int kill_in_cluster(const char *name, void *opaque, struct error *err)
         fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
                 json_string_value(json_array_get(deleted, i)) ?: "");
     if (!r)
-        output_ended(name, how, o->common.format);
+        output_stopped(name, how, o->common.format);
     return r;
 }
 

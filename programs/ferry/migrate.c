@@ -282,8 +282,8 @@ static int migrate_send_start(struct control_client *client, const char *name,
 // free again.
 static void await_process(int pid_fd)
 {
-    struct pollfd ended = {.fd = pid_fd, .events = POLLIN};
-    poll(&ended, 1, END_MS); // if the process is still there, the next step reports it
+    struct pollfd exited = {.fd = pid_fd, .events = POLLIN};
+    poll(&exited, 1, END_MS); // if the process is still there, the next step reports it
 }
 
 // Prepares a migration to an address of `ferry receive`. Names are resolved here, so that the
@@ -447,7 +447,7 @@ static int migrate_report_death(const char *name, int record, const struct commo
     if (migration_record_read_state(record) != SAVED_MIGRATED)
         return machine_location_require(common->runtime_dir, name, NEED_GUEST, err)
                    ?: error_prefix(err, "the machine ended during its migration");
-    output_ended(name, "migrated", common->format);
+    output_stopped(name, "migrated", common->format);
     return 0;
 }
 

@@ -123,17 +123,17 @@ static void screen_accept_tcp(struct screen_server *s)
 // Reaps a child that has ended. Returns its ID, or 0 if there is none.
 static pid_t screen_reap(struct screen_server *s)
 {
-    siginfo_t ended = {0};
+    siginfo_t exited = {0};
     struct error err = {0};
-    if (waitid(P_ALL, 0, &ended, WEXITED | WNOHANG | WNOWAIT) != 0 || !ended.si_pid)
+    if (waitid(P_ALL, 0, &exited, WEXITED | WNOHANG | WNOWAIT) != 0 || !exited.si_pid)
         return 0;
-    struct screen_login *login = screen_find_login(s, ended.si_pid);
+    struct screen_login *login = screen_find_login(s, exited.si_pid);
     if (!login)
-        return waitpid(ended.si_pid, NULL, 0);
+        return waitpid(exited.si_pid, NULL, 0);
     if (helper_child_wait(&login->helper, &err) != 0)
         screen_report_login(login, &err);
     helper_child_close(&login->helper);
-    return ended.si_pid;
+    return exited.si_pid;
 }
 
 // Serves viewers until a signal arrives, or until the command's own viewer has ended.

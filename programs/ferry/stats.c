@@ -140,7 +140,7 @@ static int stats_one(struct machine_link *link, void *opaque, struct error *err)
 }
 
 // Returns the last counters of an ended machine of this host as a new object, or NULL.
-static json_t *stats_of_ended(const struct common_options *common, const char *name)
+static json_t *stats_of_stopped(const struct common_options *common, const char *name)
 {
     struct runtime_dir dir;
     if (!name_is_valid(name) || runtime_dir_open(&dir, common->runtime_dir, &(struct error){0}))
@@ -155,7 +155,7 @@ static int stats_act(const struct subcommand *command, void *values, struct erro
 {
     struct stats_options *o = values;
     const char *name = o->common.arguments[0];
-    json_auto_t *stats = stats_of_ended(&o->common, name);
+    json_auto_t *stats = stats_of_stopped(&o->common, name);
     if (stats && machine_access_find(command, &o->common, name, NEED_GUEST, err))
         return -err->code;
     if (!stats || o->common.in_cluster)

@@ -191,8 +191,8 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
 }
 
 // Whether the machine is on this host, has no process, and won't get one from its restart policy.
-static bool stop_finds_ended(const struct runtime_dir *dir, const char *runtime_dir,
-                             const char *name)
+static bool stop_finds_stopped(const struct runtime_dir *dir, const char *runtime_dir,
+                               const char *name)
 {
     auto_config struct machine_config config = {0};
     if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
@@ -207,13 +207,13 @@ static bool stop_finds_ended(const struct runtime_dir *dir, const char *runtime_
 int stop_report(const struct runtime_dir *dir, const struct common_options *common,
                 const char *name, int r, const char *how)
 {
-    const bool had_ended =
-        (r == -ESRCH || r == -ENOENT) && stop_finds_ended(dir, common->runtime_dir, name);
-    if (r && !had_ended)
+    const bool had_stopped =
+        (r == -ESRCH || r == -ENOENT) && stop_finds_stopped(dir, common->runtime_dir, name);
+    if (r && !had_stopped)
         return r;
-    if (!had_ended)
+    if (!had_stopped)
         forwarding_text_dismiss(dir->path, name);
-    output_ended(name, had_ended ? "stopped" : how, common->format);
+    output_stopped(name, had_stopped ? "stopped" : how, common->format);
     return 0;
 }
 
@@ -253,7 +253,7 @@ static int stop_in_cluster(const char *name, void *opaque, struct error *err)
     if (!r)
         r = stop_by_cluster(&o->vm, name, "vm.stop", &how, err);
     if (!r)
-        output_ended(name, how, o->vm.common.format);
+        output_stopped(name, how, o->vm.common.format);
     return r;
 }
 
@@ -299,7 +299,7 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
     saved_machine_forget_stop(runtime_dir, name);
     if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
         return command_fail(&command_stop, &err);
-    output_ended(name, how, o->vm.common.format);
+    output_stopped(name, how, o->vm.common.format);
     fflush(stdout);
     return STATUS_OK;
 }

@@ -44,13 +44,13 @@ static int stop_forwarding_in(const char *directory, char **names, int format, s
     }
     json_object_foreach (chosen, name, known) {
         char text[FORWARDING_TEXT_SIZE];
-        json_auto_t *ended = forwarding_list(directory, name);
+        json_auto_t *closed = forwarding_list(directory, name);
         int r = forwarding_end(directory, name, false, err);
         if (r)
             return r;
-        if (stop_forwarding_affects_others(ended))
+        if (stop_forwarding_affects_others(closed))
             fprintf(stderr, "note: %s: this host no longer forwards %s\n", output_text(known),
-                    forwarding_text_format(ended, text));
+                    forwarding_text_format(closed, text));
         output_name(output_text(known), "ended", format);
     }
     return 0;

@@ -133,8 +133,8 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     const bool has_exit = status != NULL;
     if (!has_exit) // --rm may have removed the machine
         status = json_pack("{s:s, s:s}", "name", name, "reason", "killed");
-    const bool has_command_ended = command_record_describe(command, status);
-    if (!has_exit && !has_command_ended) {
+    const bool has_command_exited = command_record_describe(command, status);
+    if (!has_exit && !has_command_exited) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(dir, name, death);
         return error_set(err, ESRCH, "the process of '%s' %s", name, death);
@@ -147,8 +147,8 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     const char *reason = output_reason_of(status, text);
     const struct machine_location location = machine_location_at_exit(status);
     const bool has_migrated =
-        !has_command_ended && (machine_client_has_migrated(dir, name, err) ||
-                               machine_location_admit(&location, name, NEED_GUEST, err) != 0);
+        !has_command_exited && (machine_client_has_migrated(dir, name, err) ||
+                                machine_location_admit(&location, name, NEED_GUEST, err) != 0);
     o->has_lost_command |= has_migrated && command >= 0;
     if (o->common.format == OUTPUT_JSON)
         output_json_line(status);

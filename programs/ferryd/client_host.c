@@ -72,7 +72,7 @@ struct client_host {
     int proxy_fd;
     bool proxy_open;
     uv_timer_t timer;
-    bool timer_open, stopping, ended;
+    bool timer_open, stopping, stopped;
     LIST_HEAD(, proxied) proxied;
     LIST_HEAD(, caller) callers;
     struct client_host_poll poll;
@@ -198,7 +198,7 @@ static void proxied_free(struct proxied *one)
     free(one);
 }
 
-static void client_host_bridge_ended(void *context, const char *reason)
+static void client_host_bridge_closed(void *context, const char *reason)
 {
     struct proxied *one = context;
     one->bridge = NULL;
@@ -259,7 +259,7 @@ static void member_reached(void *owner, struct connection *connection)
         return;
     }
     if (bridge_create(&one->bridge, one->host->loop, connection, one->fd, NULL, 0,
-                      client_host_bridge_ended, one) == 0) {
+                      client_host_bridge_closed, one) == 0) {
         one->fd = -1;
         return;
     }
@@ -447,10 +447,10 @@ struct connection *client_host_dial_host(struct client_host *host, const char *a
 
 static void client_host_end(struct client_host *host, int error)
 {
-    if (host->ended || host->stopping)
+    if (host->stopped || host->stopping)
         return;
-    host->ended = true;
-    host->options->ended(host->options->context, error);
+    host->stopped = true;
+    host->options->stopped(host->options->context, error);
 }
 
 static void take_lists(struct client_host *host)
@@ -486,7 +486,7 @@ static void poll_done(uv_work_t *work, int status)
     struct client_host_poll *poll = &host->poll;
     struct error err = {0};
     host->polling = false;
-    if (status || host->stopping || host->ended)
+    if (status || host->stopping || host->stopped)
         return;
     bool gone = poll->status == STORE_MEMBER_NOT_FOUND || poll->status == STORE_DENIED;
     host->denials = gone ? host->denials + 1 : 0;
@@ -515,7 +515,7 @@ static void client_host_tick(uv_timer_t *timer)
 {
     struct client_host *host = timer->data;
     uint64_t now = clock_monotonic_ns();
-    if (host->ended || host->stopping)
+    if (host->stopped || host->stopping)
         return;
     proxy_tick(host, now);
     callers_tick(host, now);

@@ -440,7 +440,7 @@ void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, prom
         visit(opaque, NULL, clock_boottime_ns(), OWNER_CLAIM_UNKNOWN);
 }
 
-void host_daemon_member_ended(struct host_daemon *daemon, int error)
+void host_daemon_member_stopped(struct host_daemon *daemon, int error)
 {
     // A failure of the member's own disk is no reason to stop machines.
     if (error && abs(error) != ENOTUNIQ && !etcd_file_exists(daemon->options.data))

@@ -75,7 +75,7 @@ void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, prom
                                 void *opaque);
 // Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was
 // removed (`error` is 0) or is a copy, or etcd has lost changes.
-void host_daemon_member_ended(struct host_daemon *daemon, int error);
+void host_daemon_member_stopped(struct host_daemon *daemon, int error);
 // Applies `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while the daemon runs.
 int host_daemon_update(struct host_daemon *daemon, const struct host_daemon_options *options,
                        struct error *err);

@@ -190,14 +190,14 @@ static void prepare_signals(void)
     signal(SIGXFSZ, SIG_IGN); // writing beyond the limit for file sizes then fails with an error
 }
 
-static void member_ended(void *context, int error)
+static void member_stopped(void *context, int error)
 {
     struct daemon *daemon = context;
     const char *data = daemon->host_options.data;
     struct error err = {0};
     daemon->exit_code = error ? 1 : 0;
     if (daemon->host)
-        host_daemon_member_ended(daemon->host, error);
+        host_daemon_member_stopped(daemon->host, error);
     // If this host was leaving and its member was removed, record that it has left. The lease's
     // thread, which requested the removal, may have missed the answer.
     if (!error && daemon->host && host_file_exists(data, HOST_LEAVING_FILE) &&
@@ -617,7 +617,7 @@ static int ferryd_serve(struct daemon *daemon, struct member_options *options,
     if (uv_loop_init(&daemon->loop))
         return 1;
     daemon->host_options.route = &daemon->route;
-    options->ended = member_ended;
+    options->stopped = member_stopped;
     options->copied = member_copied;
     options->disk_state = ferryd_take_disk_state;
     options->promises = ferryd_visit_promises;

@@ -49,8 +49,8 @@ host_boot 2 --join "$token@$(member_address 1)"
 check "another host joins, and gets the login from the first one" await hosts_alive 2
 
 # Who has its token can't join in its name. It ends when the host is at work.
-token_has_ended() { [ "$(count_tokens)" -lt "$tokens" ]; }
-check "its token ends" await token_has_ended
+token_has_expired() { [ "$(count_tokens)" -lt "$tokens" ]; }
+check "its token ends" await token_has_expired
 network_add 3
 members=3
 mkdir "$work/data3"

@@ -70,13 +70,13 @@ check "h1 notices that etcd has lost this" await notices 1
 check "so does h2" await notices 2
 
 # The service manager starts them again and again.
-has_ended() { # HOST
+has_exited() { # HOST
     ! ferryd_runs "$1"
 }
 stays_away() {
     for again in 1 2 3; do
         for one in 1 2; do
-            await has_ended "$one" || return 1
+            await has_exited "$one" || return 1
             : >"$work/log$one"
             ferryd_start "$one"
         done
@@ -84,7 +84,7 @@ stays_away() {
     await notices 1 && await notices 2
 }
 check "they don't forget it when they start again" stays_away
-await has_ended 1
+await has_exited 1
 rm "$work/data1/etcd-revision" # so h1 is like a host that has seen none of the lost changes
 : >"$work/log1"
 ferryd_start 1

@@ -30,10 +30,10 @@ check "it gets a new one nevertheless" await other_end 2
 check "for the same key" cmp -s "$work/data2/tls/host.key" "$work/old2/host.key"
 check "and so does the client host" await other_end 3
 check "which says again what it is" sh -c "openssl x509 -noout -subject -in '$work/data3/tls/host.pem' | grep -q client-host"
-old_has_ended() {
+old_has_exited() {
     ! openssl x509 -noout -checkend 0 -in "$work/old2/host.pem" >/dev/null
 }
-check "the old one ends" await old_has_ended
+check "the old one ends" await old_has_exited
 ferryd_kill 2
 ferryd_start 2
 check "a host that is started then is let in by the new one" await hosts_alive_at 2 3

@@ -63,8 +63,8 @@ check "with the machine" runs_on "h$other" 1
 host_boot 3
 on 1 vm delete web --wait >/dev/null
 check "one of the hosts leaves" await quiet on 1 cluster leave
-has_ended() { ! ferryd_runs 1; }
-check "and ends" await has_ended
+has_exited() { ! ferryd_runs 1; }
+check "and ends" await has_exited
 check "a witness says how it is removed" refuses "ferry cluster remove h3" on 3 cluster leave
 check "the other one can't leave the witness alone" refuses "this is the last host.*join another host" on 2 cluster leave
 check "the witness is removed in that way" await quiet on 2 cluster remove h3

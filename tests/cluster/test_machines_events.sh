@@ -126,8 +126,8 @@ check "also for the API" answers "beat=" on 1 cluster api vm.log name=web previo
 on 1 vm delete web --wait >/dev/null
 check "a deletion is an event" await stream_has ".event == \"gone\" and .uuid == \"$uuid\""
 daemons_kill 2
-ended() { ! kill -0 "$events_pid" 2>/dev/null; }
-check "a stream ends with its ferryd" await ended
+has_exited() { ! kill -0 "$events_pid" 2>/dev/null; }
+check "a stream ends with its ferryd" await has_exited
 host_events() { # EVENT HOST
     on 1 vm events --since 1 --once --format json | jq -e -s "map(select(.event == \"$1\" and .host == \"$2\")) | length > 0" >/dev/null
 }

@@ -140,10 +140,10 @@ ferryd_start 3
 check "a ferryd comes back" await hosts_alive_at 3 3
 signal CONT "$a"
 signal CONT "$b"
-moves_have_ended() {
+moves_have_finished() {
     ! has_begun a && ! has_begun b && machine_is a running && machine_is b running
 }
-check "the migrations end when they answer" await moves_have_ended
+check "the migrations end when they answer" await moves_have_finished
 wait "$waiter"
 check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|its migration to .* failed" "$work/waited"
 

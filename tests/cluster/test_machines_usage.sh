@@ -35,18 +35,18 @@ ask=$((lost % 3 + 1))
 power_off "$lost"
 check "and runs elsewhere when its host is lost" await machine_runs_off web "h$lost" "$ask"
 on "$ask" vm delete web --wait >/dev/null
-ended=$(now)
+finished=$(now)
 hours=$(used web machine_hours)
 disk=$(used web disk_gib_hours)
 # "ran FROM to TO" of each start, in nanoseconds
 ran=$("$build/tests/cluster/trace_check" "$work/traces/$uuid.trace" | awk '$5 == "ran" { sum += $8 - $6 } END { printf "%d", sum / 1e6 }')
-echo "# it ran for $ran ms of $((ended - began)), and $hours hours are counted, $(used web vcpu_hours) of vCPUs, and $disk of its disk"
+echo "# it ran for $ran ms of $((finished - began)), and $hours hours are counted, $(used web vcpu_hours) of vCPUs, and $disk of its disk"
 holds() { jq -en "$*" >/dev/null; }
 check "all the time in which it ran is counted" holds "$hours * 3600000 + 600 >= $ran and $ran > 0"
-check "and none twice" holds "$hours * 3600000 <= $ended - $began"
+check "and none twice" holds "$hours * 3600000 <= $finished - $began"
 check "the vCPUs are counted" holds "($(used web vcpu_hours) - 2 * $hours) | fabs < 0.00001"
 # The disk counts only once a start has succeeded.
-check "so is the disk" holds "$disk * 3600000 + 600 >= $ran and $disk * 3600000 <= $ended - $began"
+check "so is the disk" holds "$disk * 3600000 + 600 >= $ran and $disk * 3600000 <= $finished - $began"
 check "ended intervals are added to their month" await all_are_summed_up
 check "which changes nothing" test "$(used web machine_hours) $(used web disk_gib_hours)" = "$hours $disk"
 check "there is nothing left in the store that could still be counted" test \

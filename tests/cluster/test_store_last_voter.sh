@@ -19,8 +19,8 @@ check "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")"
 check "the store goes on" await store put after refusal
 join 3 member 1
 check "it leaves when a member can take over" await on 1 cluster leave
-has_ended() { ! ferryd_runs "$1"; }
-check "its ferryd ends" await has_ended 1
+has_exited() { ! ferryd_runs "$1"; }
+check "its ferryd ends" await has_exited 1
 leads() { [ "$(store members --format json 2>/dev/null | jq -r '.[] | select(.role == "leader") | .name')" = "$1" ]; }
 check "that member leads" await leads h3
 check "and has all changes" test "$(store get after)" = refusal
@@ -43,8 +43,8 @@ remove_separately() {
     wait "$first" && wait "$second"
 }
 check "two of them are removed at the same moment" remove_separately
-check "one ends" await has_ended 4
-check "and the second" await has_ended 5
+check "one ends" await has_exited 4
+check "and the second" await has_exited 5
 check "the other one goes on" await store put after removal
 
 join 6 member 3
@@ -61,7 +61,7 @@ wait "$first"
 check "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
 check "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
 grep -q "has left" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
-check "the dead one doesn't delay that" await has_ended "$gone"
+check "the dead one doesn't delay that" await has_exited "$gone"
 check "the last voter stays in the cluster" await is_alive "$stays" "$stays"
 desires_vote() { store members --format json | jq -e ".[] | select(.name == \"h$stays\") | .desired_role != \"learner\"" >/dev/null; }
 check "and keeps its role" desires_vote

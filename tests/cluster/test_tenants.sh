@@ -267,10 +267,10 @@ refused() {
     web "$viewer" GET /v1/machines | grep -q "401$"
 }
 check "and soon refused on all hosts" await refused
-ended() {
+has_closed() {
     ! kill -0 "$follower" 2>/dev/null
 }
-check "its open streams end, too" await ended
+check "its open streams end, too" await has_closed
 check "an unknown token is refused" answers "401$" web "ferry_0123456789abcdef_$(printf '%064d' 0)" GET /v1/machines
 
 # ---- certificates ----

@@ -88,7 +88,7 @@ check "machines migrate meanwhile" await more_than migrated 0
 # ---- host by host ----
 upgrade() { # HOST: as the package does it: the machines run on
     kill "$(ferryd_pid "$1")"
-    await ferryd_has_ended "$1"
+    await ferryd_has_exited "$1"
     ferryd_start "$1"
 }
 restores_among_old_hosts() (
@@ -96,7 +96,7 @@ restores_among_old_hosts() (
     create brief --host h1 --disk "$work/brief.img,size=1M" && quiet on 3 snapshot brief first &&
         quiet on 3 restart brief && quiet on 3 restore brief first --yes && quiet on 3 rm --force --yes brief
 )
-ferryd_has_ended() {
+ferryd_has_exited() {
     ! ferryd_runs "$1"
 }
 for i in 3 2 1; do

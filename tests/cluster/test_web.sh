@@ -352,8 +352,8 @@ request viewer /v1/events -N >"$work/events" 2>/dev/null &
 check "a client follows the events" await grep -q "^id: " "$work/events"
 
 kill -TERM "$(ferryd_pid 1)"
-ended() {
+has_closed() {
     ! ferryd_runs 1
 }
-check "ferryd ends with its clients" await ended
+check "ferryd ends with its clients" await has_closed
 finish

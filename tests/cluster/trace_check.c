@@ -50,14 +50,14 @@ static void grow(uint64_t *from, uint64_t *to, uint64_t first, uint64_t last)
 static void add(struct tenure *t, const struct execution_trace_slot *slot, uint32_t kind)
 {
     uint64_t first = atomic_load(&slot->first_ns), begun = atomic_load(&slot->last_begun_ns);
-    uint64_t ended = atomic_load(&slot->last_ended_ns);
+    uint64_t finished = atomic_load(&slot->last_finished_ns);
     if (first == 0)
         return;
     if (kind == EXECUTION_TRACE_VCPU) {
         grow(&t->ran_from, &t->ran_to, first, begun);
         t->runs += atomic_load(&slot->count);
     } else { // a write is under way until its end, and the lock is held for as long
-        grow(&t->wrote_from, &t->wrote_to, first, ended > begun ? ended : begun);
+        grow(&t->wrote_from, &t->wrote_to, first, finished > begun ? finished : begun);
         t->writes += atomic_load(&slot->count);
     }
 }

@@ -13,7 +13,7 @@ pixel_is() { # FILE WIDTH X Y RRGGBB: of a screenshot as a PPM, which must have 
 }
 exits() { at "$1" ferry stats "$2" --format json | jq '.vcpus[0].exits_total'; }
 exits_reach() { [ "$(exits "$1" "$2")" -gt "$3" ]; }
-ended() { ! at "$1" is_state "$2" running; }
+has_stopped() { ! at "$1" is_state "$2" running; }
 move() { # NAME FROM TO [OPTION of receive]...
     move_name=$1 move_from=$2
     shift 2

@@ -11,8 +11,8 @@ stream_open() {
     echo $! >"$work/stream.$name.pid"
     await test -s "$work/stream.$name" && grep -q ^open "$work/stream.$name"
 }
-stream_has_ended() { grep -q '^broken\|^differs' "$work/stream.$1"; }
-stream_close() { stream_has_ended "$1" || kill "$(cat "$work/stream.$1.pid")"; rm "$work/stream.$1.pid"; }
+stream_has_closed() { grep -q '^broken\|^differs' "$work/stream.$1"; }
+stream_close() { stream_has_closed "$1" || kill "$(cat "$work/stream.$1.pid")"; rm "$work/stream.$1.pid"; }
 streams_close() {
     local file
     for file in "$work"/stream.*.pid; do
@@ -22,13 +22,13 @@ streams_close() {
 }
 at_exit streams_close
 
-stream_has_answered() { [ "$(wc -l <"$work/stream.$1")" -gt "$2" ] || stream_has_ended "$1"; }
+stream_has_answered() { [ "$(wc -l <"$work/stream.$1")" -gt "$2" ] || stream_has_closed "$1"; }
 # streams_work NAME...: new data comes back, and no byte has differed.
 streams_work() {
     local name lines
     for name; do
         lines=$(wc -l <"$work/stream.$name")
-        stream_has_ended "$name" || kill -USR1 "$(cat "$work/stream.$name.pid")"
+        stream_has_closed "$name" || kill -USR1 "$(cat "$work/stream.$name.pid")"
         await stream_has_answered "$name" "$lines" || return
         ! grep -H '^broken\|^differs' "$work/stream.$name" || return
     done

@@ -77,9 +77,9 @@ etcd_start() { # I
 }
 
 etcd_kill() { # I
-    ended=$(cat "$work/etcd-pid$1" 2>/dev/null) || return 0
-    kill -KILL "$ended" 2>/dev/null
-    wait "$ended" 2>/dev/null # until its ports are free
+    killed=$(cat "$work/etcd-pid$1" 2>/dev/null) || return 0
+    kill -KILL "$killed" 2>/dev/null
+    wait "$killed" 2>/dev/null # until its ports are free
     rm -f "$work/etcd-pid$1"
 }
 
@@ -150,13 +150,13 @@ ferryd_pid() {
 
 # With nsenter, which may only be about to start it, and stops with it, perhaps only now.
 ferryd_kill() {
-    ended=$(cat "$work/nsenter$1" 2>/dev/null) || return 0
+    killed=$(cat "$work/nsenter$1" 2>/dev/null) || return 0
     while ferryd_runs "$1"; do
-        pkill -KILL -P "$ended"
-        kill -CONT "$ended" 2>/dev/null
+        pkill -KILL -P "$killed"
+        kill -CONT "$killed" 2>/dev/null
         sleep 0.02
     done
-    wait "$ended" 2>/dev/null
+    wait "$killed" 2>/dev/null
     rm -f "$work/nsenter$1"
 }
 

@@ -34,10 +34,10 @@ has() {
 }
 
 has_lines() { [ "$(log "$1" | grep -cE -- "$2")" -ge "$3" ]; }
-has_lines_or_ended() { has_lines "$@" || ! ferry ps | grep -q "^$1 "; }
+has_lines_or_stopped() { has_lines "$@" || ! ferry ps | grep -q "^$1 "; }
 
 # wait_line NAME PATTERN [TIMES]: waits until that many lines match, or the machine has ended.
-wait_line() { await has_lines_or_ended "$1" "$2" "${3:-1}" && has_lines "$1" "$2" "${3:-1}"; }
+wait_line() { await has_lines_or_stopped "$1" "$2" "${3:-1}" && has_lines "$1" "$2" "${3:-1}"; }
 
-# ended NAME: waits for the end; true when its exit status is 0.
-ended() { ferry wait "$1"; }
+# wait_stopped NAME: waits for the end; true when its exit status is 0.
+wait_stopped() { ferry wait "$1"; }

@@ -56,11 +56,11 @@ check "other CPUs" has vcpu1/cpuset.cpus 0
 # ---- the end of machines ----
 dead=$(pid_of c)
 # It stays a zombie until its parent reaps it, and the threads of its vCPUs can end after the first thread.
-has_ended() {
+has_exited() {
     [ ! -e "/proc/$dead" ] || { [ "$(ls "/proc/$dead/task")" = "$dead" ] && grep -q '^State:.Z' "/proc/$dead/status"; }
 }
 kill -9 "$dead"
-check "it is dead" await has_ended
+check "it is dead" await has_exited
 check "the next one" spin d --cpu-backend cgroup2 --cpu-weight 100
 check "removes what the dead one left" [ ! -e "$group" ]
 ferry kill d >/dev/null

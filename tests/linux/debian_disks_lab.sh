@@ -69,9 +69,9 @@ on lab2 ferry resume web >/dev/null
 step "they work on there" lab2 works_on lab2
 
 # ---- the end ----
-has_ended() { sleep 10 && [ "$(console lab2 | grep -c 'work: .* \(ended\|failed\)')" = 2 ]; }
+has_finished() { sleep 10 && [ "$(console lab2 | grep -c 'work: .* \(ended\|failed\)')" = 2 ]; }
 step "the guest agent answers" lab2 await on lab2 ferry exec web touch /run/enough
-step "the work ends without an error" lab2 eval 'await has_ended && ! has_failed lab2'
+step "the work ends without an error" lab2 eval 'await has_finished && ! has_failed lab2'
 on lab2 sh -c 'ferry logs web >/srv/data/results/console'
 step "power off" lab2 on lab2 ferry stop web --timeout 1200s
 on lab2 ln "$new" /srv/data/results/disk

@@ -29,7 +29,7 @@ ferry.peer=10.78.0.1 ferry.scratch=vda,vdb ferry.hvc=$([ "$console" = ttyS0 ] &&
     else
         talker=
     fi
-    check "$cpus vCPU: powers off by itself" ended $guest
+    check "$cpus vCPU: powers off by itself" wait_stopped $guest
     [ -z "$talker" ] || wait $talker
     check "$cpus vCPU: the report says ok" has $guest '^ferry-guest: report ok$'
     check "$cpus vCPU: all CPUs run" has $guest "^ferry-guest: cpus=$cpus\$"

@@ -19,7 +19,7 @@ fi
 
 # reboot=k: by the keyboard controller, as instructions for other small hypervisors recommend.
 if check "reboot as exit: starts" linux once "console=ttyS0 reboot=k ferry.mode=reboot" --on-reboot exit; then
-    check "reboot as exit: ends with 0" ended once
+    check "reboot as exit: ends with 0" wait_stopped once
     check "reboot as exit: booted once" test "$(log once | grep -c '^ferry-guest: rebooting$')" = 1
 fi
 
@@ -27,7 +27,7 @@ if check "stop: starts" linux button "console=ttyS0 ferry.mode=wait" --cpus 2; t
     check "stop: the guest is up" wait_line button '^ferry-guest: ready$'
     check "stop: ends it in time" stop button
     check "stop: the guest heard the power button" has button '^ferry-guest: power button$'
-    check "stop: the exit status is that of a guest that switched itself off" ended button
+    check "stop: the exit status is that of a guest that switched itself off" wait_stopped button
 fi
 
 # What a user types who has read that the shell's end, or poweroff, ends the guest.
@@ -36,12 +36,12 @@ for last in poweroff exit; do
     check "$last: starts" linux $last "console=ttyS0" || continue
     check "$last: there is a shell" wait_line $last "'exit' or Ctrl-D"
     types $last $last
-    check "$last: ends the guest" ended $last
+    check "$last: ends the guest" wait_stopped $last
 done
 
 # No program in the guest listens yet.
 if check "stop at once: starts" linux early "console=ttyS0 ferry.mode=wait"; then
     check "stop at once: ends it in time" stop early
-    check "stop at once: by the power button" ended early
+    check "stop at once: by the power button" wait_stopped early
 fi
 finish

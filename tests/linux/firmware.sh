@@ -55,7 +55,7 @@ check "firmware runs again" await exits_reach b uefi $((before + 2000))
 check "the machine migrates in the firmware" move uefi b a --firmware-vars "$work/a.vars"
 check "it starts the boot loader again" await presses_enter a uefi
 check "the variable was kept" await shows a uefi 'ferry-guest: variable: kept'
-check "the machine switches itself off" await ended a uefi
+check "the machine switches itself off" await has_stopped a uefi
 check "its file has the variable" grep -q kept "$work/a.vars"
 explain a uefi
 
@@ -76,6 +76,6 @@ check "the snapshot of the boot loader is restored" \
     at b ferry restore --detach --allow-dir "$work" "$work/loader.snapshot" bios
 check "which continues" await presses_enter b bios
 check "it starts Linux" await shows b bios 'ferry-guest: booted by BIOS'
-check "which switches the machine off" await ended b bios
+check "which switches the machine off" await has_stopped b bios
 explain b bios
 finish

@@ -7,7 +7,7 @@ download_cache=${XDG_CACHE_HOME:-$HOME/.cache}
 XDG_CACHE_HOME=$download_cache
 await_seconds=900
 disk=$work/images/debian.qcow2
-has_ended() { sleep 2 && domain_is debian "shut off"; }
+has_stopped() { sleep 2 && domain_is debian "shut off"; }
 
 cat >"$work/trip" <<'END'
 mount -o remount,rw /
@@ -35,7 +35,7 @@ libvirtd_serve
 require "a Debian is in a qcow2 file" make_disk
 require "virt-install starts it with QEMU" virt-install --name debian --memory 512 --vcpus 1 --virt-type qemu --import \
     --osinfo debian11 --disk "$disk" --network none --graphics none --serial "pty,log.file=$work/console" --noautoconsole
-require "the guest powers off" await has_ended
+require "the guest powers off" await has_stopped
 require "after its first boot" grep "booted by QEMU so far" "$work/console"
 virsh dumpxml debian >"$work/images/debian.xml"
 
@@ -58,7 +58,7 @@ debugfs -R "dump debian.qcow2 $disk" "$work/lab.img" 2>/dev/null
 invariant "qemu-img check finds nothing" qemu-img check "$disk"
 
 require "libvirtd starts it again" virsh start debian
-require "the guest powers off again" await has_ended
+require "the guest powers off again" await has_stopped
 invariant "and has found all its data" grep "booted by QEMU ferry QEMU so far" "$work/console"
 invariant "qemu-img check still finds nothing" qemu-img check "$disk"
 finish

@@ -8,7 +8,7 @@ XDG_CACHE_HOME=$download_cache
 await_seconds=1500
 images=$work/images nvram=$work/libvirtd/var/lib/libvirt/qemu/nvram
 disk=$images/debian.qcow2
-has_ended() { sleep 2 && domain_is debian "shut off"; }
+has_stopped() { sleep 2 && domain_is debian "shut off"; }
 
 # Each boot adds its host to a file and to a UEFI variable. With ferry, the guest then waits for a listener on its host.
 cat >"$work/visit" <<'END'
@@ -46,7 +46,7 @@ require "a Debian is the backing file of a qcow2 disk" make_disk
 require "virt-install starts it with QEMU" virt-install --name debian --memory 512 --vcpus 1 --virt-type qemu --import \
     --osinfo debian11 --boot uefi --tpm none --disk "$disk" --network bridge=virbr0 --graphics none \
     --serial "pty,log.file=$work/console" --noautoconsole
-require "the guest powers off" await has_ended
+require "the guest powers off" await has_stopped
 require "after its first boot" grep "disk: QEMU variable: QEMU,[.]" "$work/console"
 virsh dumpxml debian --inactive >"$images/debian.xml"
 require "ferry's check accepts the domain" ferry libvirt check "$images/debian.xml"
@@ -93,6 +93,6 @@ invariant "qemu-img check finds nothing" qemu-img check "$disk"
 says "the disk has kept its backing file" 0 "*backing file: $images/base.qcow2*" qemu-img info "$disk"
 
 require "libvirtd starts it again" virsh start debian
-require "the guest powers off again" await has_ended
+require "the guest powers off again" await has_stopped
 invariant "and has found its data and variables" grep "disk: QEMU ferry QEMU variable: QEMU,ferry,QEMU,[.]" "$work/console"
 finish

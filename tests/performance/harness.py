@@ -135,7 +135,7 @@ class Guest:
             (os.POSIX_SPAWN_DUP2, theirs, 1), (os.POSIX_SPAWN_DUP2, their_errors, 2)])
         os.close(theirs)
         os.close(their_errors)
-        self.ended, self.status, self.usage = None, None, None
+        self.exited, self.status, self.usage = None, None, None
 
     def read(self, limit=LIMIT):
         """More output; False at its end."""
@@ -164,9 +164,9 @@ class Guest:
             raise RuntimeError(f"{' '.join(self.command)}: failed: {self.what_it_said()}")
 
     def wait(self):
-        if self.ended is None:
+        if self.exited is None:
             _, self.status, self.usage = os.wait4(self.pid, 0)
-            self.ended = time.monotonic_ns()
+            self.exited = time.monotonic_ns()
             try:
                 self.complaint = os.read(self.errors, 65536)
             except BlockingIOError:
@@ -175,7 +175,7 @@ class Guest:
             os.close(self.errors)
 
     def kill(self):
-        if self.ended is None:
+        if self.exited is None:
             os.kill(self.pid, signal.SIGKILL)
             self.wait()
 

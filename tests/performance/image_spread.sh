@@ -48,13 +48,13 @@ measure_libtorrent() { # LAST-HOST
     begun=$(date +%s%N)
     touch "$work/torrent/file.go"
     await all_say done $(($1 - 1))
-    ended=$?
+    exit_status=$?
     kill $pids
     wait $pids
     ms=$((($(awk '$1 == "done" { print $2 }' "$work"/torrent/said* | sort -n | tail -n 1) - begun) / 1000000))
     sent=$(awk '$1 == "sent" { print $2 }' "$work/torrent/said2")
     rm -r "$work/torrent"
-    return "$ended"
+    return "$exit_status"
 }
 
 for hosts_wanted in "$@"; do

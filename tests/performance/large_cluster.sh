@@ -74,8 +74,8 @@ time_of() { # TIMES COMMAND...
         "$@" >"$work/out" 2>&1 || { echo "$*: $(head -c 200 "$work/out")" && return; }
         i=$((i + 1))
     done
-    ended=$(date +%s%N)
-    echo "$*: $(((ended - began) / times / 1000)) us, $((($(used_us) - used) / times)) us of ferryd's CPU, $(wc -l <"$work/out") lines"
+    finished=$(date +%s%N)
+    echo "$*: $(((finished - began) / times / 1000)) us, $((($(used_us) - used) / times)) us of ferryd's CPU, $(wc -l <"$work/out") lines"
 }
 time_of 20 on 1 vm show m77
 time_of 20 on 1 vm start --no-wait m77

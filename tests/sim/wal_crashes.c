@@ -204,7 +204,7 @@ static void housekeeper_begin(struct world *world)
 }
 
 // On the member's own thread, after the housekeeper's end.
-static void housekeeper_ended(struct world *world)
+static void housekeeper_finished(struct world *world)
 {
     struct wal_status before, after;
     uint64_t index = world->snapshot.last.index;
@@ -229,7 +229,7 @@ static bool housekeeper_step(struct world *world)
         fiber_go_on(world, &world->housekeeper);
     if (!world->housekeeper.active && world->housekeeper.run) {
         world->housekeeper.run = NULL;
-        housekeeper_ended(world);
+        housekeeper_finished(world);
     }
     return world->housekeeper.active;
 }
@@ -312,7 +312,7 @@ static void stop(struct world *world)
     world->batch = NULL;
     wal_close(world->wal);
     world->wal = NULL;
-    wal_model_ended(&world->model);
+    wal_model_finished(&world->model);
 }
 
 static bool create(struct world *world)

@@ -215,7 +215,7 @@ void wal_model_done(struct wal_model *model)
     model->under_way = false;
 }
 
-void wal_model_ended(struct wal_model *model)
+void wal_model_finished(struct wal_model *model)
 {
     model->receiving = false;
 }

@@ -50,7 +50,7 @@ bool wal_model_plan(struct wal_model *model);
 // The write under way was acknowledged.
 void wal_model_done(struct wal_model *model);
 // The member ended: a write under way may have been done, and nothing is being received.
-void wal_model_ended(struct wal_model *model);
+void wal_model_finished(struct wal_model *model);
 
 // Whether an opened log shows what was acknowledged, and of the write under way a prefix. What it
 // shows counts as acknowledged from now on.

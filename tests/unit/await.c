@@ -11,7 +11,7 @@ enum { STEP_MS = 100 };
 struct await {
     const char *file, *message;
     int line, limit_ms;
-    sem_t ended;
+    sem_t finished;
     pthread_t watcher;
 };
 
@@ -21,7 +21,7 @@ static void *await_watch(void *opaque)
     struct await *await = opaque;
     for (int waited_ms = 0; waited_ms < await->limit_ms; waited_ms += STEP_MS) {
         struct timespec until = clock_timespec(clock_monotonic_ns() + STEP_MS * NSEC_PER_MSEC);
-        if (sem_clockwait(&await->ended, CLOCK_MONOTONIC, &until) == 0)
+        if (sem_clockwait(&await->finished, CLOCK_MONOTONIC, &until) == 0)
             return NULL;
     }
     ck_abort_msg("%s:%d: after %d s, %s", await->file, await->line, await->limit_ms / 1000,
@@ -48,7 +48,7 @@ struct await *await_begin(const char *file, int line, const char *message)
                             .line = line,
                             .message = message,
                             .limit_ms = AWAIT_LIMIT_MS * await_multiplier};
-    sem_init(&await->ended, 0, 0);
+    sem_init(&await->finished, 0, 0);
     // The watcher must not take signals that are meant for the test's threads.
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &before);
@@ -61,8 +61,8 @@ struct await *await_begin(const char *file, int line, const char *message)
 
 void await_end(struct await **await)
 {
-    sem_post(&(*await)->ended);
+    sem_post(&(*await)->finished);
     pthread_join((*await)->watcher, NULL);
-    sem_destroy(&(*await)->ended);
+    sem_destroy(&(*await)->finished);
     free(*await);
 }

@@ -505,7 +505,7 @@ static void query_receiver(const char *script, struct local_report *report)
     const struct local_start start = {.uuid = UUID, .name = "a", .description = "{}"};
     struct error err = {0};
     struct local_machines machines;
-    siginfo_t ended;
+    siginfo_t exited;
     ck_assert_ptr_nonnull(mkdtemp(root));
     snprintf(program, sizeof(program), "%s/ferry", root);
     FILE *file = fopen(program, "w");
@@ -516,7 +516,7 @@ static void query_receiver(const char *script, struct local_report *report)
     ck_assert_int_eq(local_open(&machines, root, program, "a-boot", &err), 0);
     machines.listen = "tcp://127.0.0.1:0";
     ck_assert_int_eq(local_receive(&machines, &start, "one", "", &err), 0);
-    ck_assert_int_eq(waitid(P_ALL, 0, &ended, WEXITED | WNOWAIT), 0);
+    ck_assert_int_eq(waitid(P_ALL, 0, &exited, WEXITED | WNOWAIT), 0);
     local_reap(&machines);
     local_query(&machines, UUID, report);
     local_close(&machines);

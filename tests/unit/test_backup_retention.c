@@ -202,12 +202,12 @@ END_TEST
 START_TEST(only_a_lock_that_is_proven_stale_is_removed)
 {
     char host[RESTIC_LOCK_HOST_SIZE], boot[40], notes[32], text[100];
-    const pid_t ended = INT_MAX; // above the kernel's limit
+    const pid_t exited = INT_MAX; // above the kernel's limit
     stale_locks_name_host(host);
     json_auto_t *locks = json_pack(
         "{s:{s:s, s:i}, s:{s:s, s:i}, s:{s:s, s:i}, s:{s:s, s:I}}", "ended", "hostname", host,
-        "pid", ended, "running", "hostname", host, "pid", 1, "far", "hostname", "ferry-other",
-        "pid", ended, "huge", "hostname", host, "pid", (json_int_t)ended + (INT64_C(1) << 32));
+        "pid", exited, "running", "hostname", host, "pid", 1, "far", "hostname", "ferry-other",
+        "pid", exited, "huge", "hostname", host, "pid", (json_int_t)exited + (INT64_C(1) << 32));
     ck_assert_int_eq(machine_lease_boot_id(boot, sizeof(boot)), 0);
     snprintf(notes, sizeof(notes), ".locks-%08x", crc32c(0, "/repo", strlen("/repo")));
     enum { DAMAGED, OF_ANOTHER_BOOT, EXPIRED };

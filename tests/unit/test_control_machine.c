@@ -68,7 +68,7 @@ bool machine_has_booted(const struct machine *machine)
     return true;
 }
 
-bool machine_guest_has_ended(const struct machine *machine)
+bool machine_guest_has_stopped(const struct machine *machine)
 {
     return false;
 }

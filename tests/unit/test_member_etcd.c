@@ -30,7 +30,7 @@ struct test {
     uv_async_t stop;
     struct member *member;
     pthread_t thread;
-    atomic_int ended; // the error with which the member has ended by itself, or -1
+    atomic_int stopped; // the error with which the member has ended by itself, or -1
     struct store_client *client;
 };
 
@@ -46,7 +46,7 @@ static void on_stop(uv_async_t *async)
 
 static void on_end(void *context, int error)
 {
-    atomic_store(&test.ended, error);
+    atomic_store(&test.stopped, error);
 }
 
 static void *run(void *opaque)
@@ -70,8 +70,8 @@ static int try_start(struct error *err)
     options.bootstrap = true;
     options.etcd = etcd;
     options.history = 100;
-    options.ended = on_end;
-    atomic_store(&test.ended, -1);
+    options.stopped = on_end;
+    atomic_store(&test.stopped, -1);
     ck_assert_int_eq(uv_loop_init(&test.loop), 0);
     int r = member_start(&test.member, &test.loop, &options, err);
     json_decref(etcd);
@@ -186,7 +186,7 @@ static unsigned delayed_ranges(void)
 
 static void await_member_end(void)
 {
-    AWAIT(atomic_load(&test.ended) >= 0);
+    AWAIT(atomic_load(&test.stopped) >= 0);
 }
 
 // ---- answers ----
@@ -457,7 +457,7 @@ static void refuses_for_good(void)
 {
     struct error err = {0};
     await_member_end();
-    ck_assert_int_eq(atomic_load(&test.ended), EUCLEAN);
+    ck_assert_int_eq(atomic_load(&test.stopped), EUCLEAN);
     stop_member();
     ck_assert_int_eq(try_start(&err), -EUCLEAN);
     ck_assert_ptr_nonnull(strstr(err.message, "has lost changes"));

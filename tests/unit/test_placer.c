@@ -172,7 +172,7 @@ START_TEST(test_the_next_sizes_count_from_the_next_start_on)
     const struct machine_record none = {0};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2},
                               starts = {.stage = OWNER_ASSIGNED, .host = "a", .incarnation = 2},
-                              ended = {STARTED, .incarnation = 1};
+                              stopped = {STARTED, .incarnation = 1};
     set_machine("new", &none, &nowhere);
     set_machine("old", &grows, &runs);
     ck_assert_str_eq(hosts_without(PLACEMENT_MEMORY), "");
@@ -182,7 +182,7 @@ START_TEST(test_the_next_sizes_count_from_the_next_start_on)
         .memory = 2000, .next_memory = 600, .next_cpus = 1, .next = (char *)(uintptr_t)"{}"};
     set_machine("new", &shrinks, &nowhere);
     ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
-    set_machine("new", &shrinks, &ended);
+    set_machine("new", &shrinks, &stopped);
     ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
     set_machine("new", &shrinks, &runs);
     ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_MEMORY);

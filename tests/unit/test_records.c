@@ -89,7 +89,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                         .machines = 2,
                                         .state = OPERATION_FAILED,
                                         .begun_ms = 1,
-                                        .ended_ms = 2,
+                                        .finished_ms = 2,
                                         .reason = "no",
                                         .result = "{\"to\":\"b\"}"}},
     [RECORD_AUDIT] = {.audit = {.who = "token 'ci'",

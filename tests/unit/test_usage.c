@@ -17,7 +17,7 @@
 // A store with one machine. Ended intervals are in `ended`.
 struct fixture {
     struct record_view view;
-    struct record ended[8];
+    struct record finished[8];
     unsigned count;
 };
 
@@ -35,9 +35,9 @@ static void commit(struct fixture *f, struct change *change, uint64_t time_ms,
     for (unsigned i = 0; i < change->put_count; i++) {
         if (change->puts[i].key.kind != RECORD_USAGE)
             continue;
-        f->ended[f->count] = (struct record){.key = change->puts[i].key};
-        f->ended[f->count].value.usage = change->puts[i].value.usage;
-        f->ended[f->count++].value.mod = f->view.revision + 1;
+        f->finished[f->count] = (struct record){.key = change->puts[i].key};
+        f->finished[f->count].value.usage = change->puts[i].value.usage;
+        f->finished[f->count++].value.mod = f->view.revision + 1;
     }
     ck_assert_int_eq(record_view_apply(&f->view, change, f->view.revision + 1), 0);
 }
@@ -85,7 +85,8 @@ static struct usage_month_record sum_of(struct fixture *f, const char *name, uin
     int month;
     ck_assert_int_eq(usage_month_parse(name, &month), 0);
     for (unsigned i = 0; i < f->count; i++)
-        usage_sum_add(&sum, &f->ended[i].value.usage.usage, f->ended[i].value.usage.end_ms, month);
+        usage_sum_add(&sum, &f->finished[i].value.usage.usage, f->finished[i].value.usage.end_ms,
+                      month);
     if (owner_of(f)->usage.since_ms)
         usage_sum_add(&sum, &owner_of(f)->usage, now, month);
     return sum;
@@ -212,7 +213,7 @@ START_TEST(test_clocks_that_differ)
     become(&f, OWNER_STARTED, NOVEMBER + 20 * HOUR, NULL);
     become(&f, OWNER_STARTED, NOVEMBER + 19 * HOUR, NULL);
     become(&f, OWNER_NONE, NOVEMBER + 18 * HOUR,
-           &(struct usage_report){.ended = true, .stopped_ms = 1});
+           &(struct usage_report){.stopped = true, .stopped_ms = 1});
     become(&f, OWNER_STARTED, NOVEMBER + 21 * HOUR, NULL);
     struct usage_month_record sum = sum_of(&f, "2026-11", NOVEMBER + 22 * HOUR);
     ck_assert_uint_eq(sum.machine, 11 * HOUR);
@@ -367,7 +368,7 @@ START_TEST(test_sums)
     become(&f, OWNER_NONE, NOVEMBER + 721 * HOUR, NULL);
     delete_machine(&f, NOVEMBER + 730 * HOUR);
     ck_assert_uint_eq(f.count, 1);
-    ck_assert_uint_eq(fold_all(f.ended[0], sums, 0), 3);
+    ck_assert_uint_eq(fold_all(f.finished[0], sums, 0), 3);
     ck_assert_str_eq(sums[0].key.name, "2026-10." UUID);
     ck_assert_str_eq(sums[1].key.name, "2026-11." UUID);
     ck_assert_str_eq(sums[1].value.usage_month.name, "web");
@@ -376,10 +377,10 @@ START_TEST(test_sums)
     ck_assert_uint_eq(sums[2].value.usage_month.machine, HOUR);
     ck_assert_uint_eq(sums[2].value.usage_month.disk, 20 * 1024 * 10 * HOUR);
     // Months that were removed don't come back.
-    ck_assert_uint_eq(fold_all(f.ended[0], sums, usage_month_at(NOVEMBER) + 1), 1);
+    ck_assert_uint_eq(fold_all(f.finished[0], sums, usage_month_at(NOVEMBER) + 1), 1);
     ck_assert_str_eq(sums[0].key.name, "2026-12." UUID);
     ck_assert_uint_eq(sums[0].value.usage_month.machine, HOUR);
-    ck_assert_uint_eq(fold_all(f.ended[0], sums, usage_month_at(NOVEMBER) + 2), 0);
+    ck_assert_uint_eq(fold_all(f.finished[0], sums, usage_month_at(NOVEMBER) + 2), 0);
     record_view_free(&f.view);
 }
 END_TEST

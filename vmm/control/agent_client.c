@@ -78,7 +78,7 @@ static int agent_client_await(const struct agent_client *c, short events, uint64
     return r ? error_set_errno(err, -r, "waiting for the guest agent") : 0;
 }
 
-static int agent_client_connection_ended(struct error *err)
+static int agent_client_connection_closed(struct error *err)
 {
     return error_set(err, ECONNRESET,
                      "the connection to the guest agent has ended: the agent was stopped, or the "
@@ -91,7 +91,7 @@ static int send_all(struct agent_client *c, const char *bytes, size_t length, ui
     while (length) {
         ssize_t n = TEMP_FAILURE_RETRY(send(c->fd, bytes, length, MSG_NOSIGNAL | MSG_DONTWAIT));
         if (n < 0 && errno != EAGAIN)
-            return agent_client_connection_ended(err);
+            return agent_client_connection_closed(err);
         if (n > 0) {
             bytes += n;
             length -= (size_t)n;
@@ -127,7 +127,7 @@ static int agent_client_receive(struct agent_client *c, uint64_t deadline, struc
         if (n < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
         if (n <= 0)
-            return agent_client_connection_ended(err);
+            return agent_client_connection_closed(err);
         c->length += (size_t)n;
         return 0;
     }

@@ -37,7 +37,7 @@ struct client {
     uint64_t dropped; // since the last marker
     uint8_t input[CLIENT_INPUT_SIZE];
     size_t input_start, input_end; // input that the guest has not accepted yet
-    bool input_ended;              // the client has closed its writing end
+    bool input_closed;             // the client has closed its writing end
     bool hung_up;                  // the client has disconnected; its input still goes to the guest
 };
 
@@ -193,14 +193,14 @@ static bool client_has_input(const struct client *client)
 // even when nothing is sent or received.
 static void client_settle(struct client *client)
 {
-    if (client->hung_up && client->input_ended && !client_has_input(client)) {
+    if (client->hung_up && client->input_closed && !client_has_input(client)) {
         client_close(client);
         return;
     }
     int events = client->hung_up ? 0 : UV_PRIORITIZED;
     if (client->queue_length)
         events |= UV_WRITABLE;
-    if (!client->input_ended && !client_has_input(client))
+    if (!client->input_closed && !client_has_input(client))
         events |= UV_READABLE;
     if (events)
         uv_poll_start(&client->poll, events, on_client);
@@ -280,7 +280,7 @@ static void client_receive(struct client *client)
         client_hang_up(client);
     client->input_start = 0;
     client->input_end = n > 0 ? (size_t)n : 0;
-    client->input_ended = n <= 0; // after a normal end of input, the client may still read
+    client->input_closed = n <= 0; // after a normal end of input, the client may still read
     client_offer_input(client);
 }
 
@@ -293,7 +293,7 @@ static void on_client(uv_poll_t *poll, int status, int events)
     if (status < 0 || events & UV_PRIORITIZED)
         client_hang_up(client);
     if (status < 0)
-        client->input_ended = true;
+        client->input_closed = true;
     if (events & UV_READABLE)
         client_receive(client);
     client_send(client);

@@ -143,7 +143,7 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "waits_for", json_string(waits_for));
     if (control->disk_problem[0])
         json_object_set_new(summary, "disk_problem", json_string(control->disk_problem));
-    if (summary && machine_guest_has_ended(control->machine))
+    if (summary && machine_guest_has_stopped(control->machine))
         json_object_set_new(summary, "guest_has_ended", json_true());
     if (summary && machine_is_in_doubt(control->machine))
         json_object_set_new(summary, "in_doubt", json_true());

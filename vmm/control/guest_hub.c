@@ -510,7 +510,7 @@ void guest_hub_finish(struct guest_hub *hub)
         return;
     hub->machine = NULL;
     if (hub->end_reason)
-        hub_broadcast(hub, &(struct guest_frame){.type = GUEST_FRAME_ENDED,
+        hub_broadcast(hub, &(struct guest_frame){.type = GUEST_FRAME_STOPPED,
                                                  .bytes = (const uint8_t *)hub->end_reason,
                                                  .length = strlen(hub->end_reason)});
     hub_serve_while(hub, hub_has_last_frames, hub->link ? SWITCH_MS : LAST_FRAMES_MS);

@@ -272,14 +272,14 @@ static int helper_share_serve(void *arguments, struct error *err)
     close(errors[1]);
     helper_send(control, "c", 1, connection);
     close(connection);
-    bool ended = read_last_line(control, errors[0], last_line, sizeof(last_line));
+    bool exited = read_last_line(control, errors[0], last_line, sizeof(last_line));
     // virtiofsd buffers nothing. The work is done by its child, which is in its process group.
-    if (!ended) {
+    if (!exited) {
         kill(child, SIGKILL);
         kill(-child, SIGKILL);
     }
     waitpid(child, &status, 0);
-    if (ended)
+    if (exited)
         report_end(control, status, last_line);
     return 0;
 }

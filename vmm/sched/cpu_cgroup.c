@@ -251,7 +251,7 @@ static void remove_group(int parent_fd, const char *name, unsigned limit_ms)
 
 // Whether the process has ended. It may still be a zombie, for example in a container whose init
 // does not reap processes.
-static bool has_ended(int pid)
+static bool has_exited(int pid)
 {
     auto_close int fd = pidfd_open(pid, 0);
     if (fd < 0)
@@ -269,7 +269,7 @@ static void remove_stale_groups(int parent_fd)
     while (dir && (entry = readdir(dir))) {
         int pid = 0, end = 0;
         if (sscanf(entry->d_name, "ferry-%d%n", &pid, &end) == 1 && !entry->d_name[end] &&
-            pid > 0 && has_ended(pid))
+            pid > 0 && has_exited(pid))
             remove_group(parent_fd, entry->d_name, 0);
     }
     if (dir)

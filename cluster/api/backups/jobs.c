@@ -23,7 +23,7 @@
 #include "vmm/config/cluster_description.h"
 #include "vmm/runtime_dir.h"
 
-enum { JOB_FILE_SIZE = 64, AGES_LIMIT = 1000, ENDED_LIMIT = 8 };
+enum { JOB_FILE_SIZE = 64, AGES_LIMIT = 1000, FINISHED_LIMIT = 8 };
 
 // ---- the record ----
 
@@ -63,13 +63,14 @@ static char *backup_job_add_end(const struct backup_record *backup, const json_t
         json_pack("{s:s, s:s, s:I, s:s, s:O*, s:O*}", "job", backup->job, "repository",
                   backup->repository, "time_ms", (json_int_t)now_ms, "failure", failure, "summary",
                   json_object_get(result, "summary"), "notes", json_object_get(result, "notes"));
-    json_auto_t *ended = json_pack("[o*]", end), *earlier = json_loads(backup->ended, 0, NULL);
+    json_auto_t *finished = json_pack("[o*]", end),
+                *earlier = json_loads(backup->finished, 0, NULL);
     size_t i;
     json_array_foreach (earlier, i, end) {
-        if (i < ENDED_LIMIT && json_field_number(end, "time_ms") + BACKUP_MINUTE_MS > now_ms)
-            json_array_append(ended, end);
+        if (i < FINISHED_LIMIT && json_field_number(end, "time_ms") + BACKUP_MINUTE_MS > now_ms)
+            json_array_append(finished, end);
     }
-    return json_dumps(ended, JSON_COMPACT);
+    return json_dumps(finished, JSON_COMPACT);
 }
 
 // `result` may be NULL. A job can have both a good backup and a failure, from removing old backups.
@@ -86,12 +87,12 @@ static int backup_job_record_end(struct api_call *call, const char *subject,
         backup_history_add_failure(histories, backup.repository,
                                    record_client_time_ms(&call->records), failure);
     auto_free char *histories_text = json_dumps(histories, JSON_COMPACT);
-    auto_free char *ended =
+    auto_free char *finished =
         backup_job_add_end(&backup, result, failure, record_client_time_ms(&call->records));
     if (!histories_text)
         return error_set(&call->err, ENOMEM, "out of memory");
     backup.histories = histories_text;
-    backup.ended = ended;
+    backup.finished = finished;
     snprintf(backup.failure, sizeof(backup.failure), "%s", failure);
     backup.job[0] = 0;
     int r = backup_job_write(call, subject, &backup);
@@ -333,14 +334,14 @@ static const char *backup_status_location(const struct api_call *call,
 }
 
 // A tenant learns nothing about the operators' repositories.
-static json_t *backup_status_list_ended(const struct api_call *call,
-                                        const struct backup_records *all,
-                                        const struct backup_record *backup)
+static json_t *backup_status_list_finished(const struct api_call *call,
+                                           const struct backup_records *all,
+                                           const struct backup_record *backup)
 {
-    json_auto_t *ended = json_loads(backup->ended, 0, NULL);
+    json_auto_t *finished = json_loads(backup->finished, 0, NULL);
     json_t *visible = json_array(), *end;
     size_t i;
-    json_array_foreach (ended, i, end) {
+    json_array_foreach (finished, i, end) {
         if (*backup_status_location(call, all, json_field_text(end, "repository")))
             json_array_append(visible, end);
     }
@@ -404,14 +405,14 @@ int api_vm_backup_status(struct api_call *call)
         return -call->err.code;
     json_auto_t *checked = call->result, *histories = backup_record_histories(backup);
     const char *newest = backup_history_find_newest(histories);
-    json_t *ended = backup_status_list_ended(call, &all, backup);
+    json_t *finished = backup_status_list_finished(call, &all, backup);
     call->result = json_from_fields((struct json_field[]){
         {"good_ms", json_integer((json_int_t)backup_history_get(histories, newest).good_ms)},
         {"id", json_string(json_field_text(json_object_get(histories, newest), "id"))},
         {"location", json_string(backup_status_location(call, &all, newest))},
         {"job", json_string(backup->job)},
-        {"ended", ended},
-        {"failure", json_string(json_field_text(json_array_get(ended, 0), "failure"))},
+        {"ended", finished},
+        {"failure", json_string(json_field_text(json_array_get(finished, 0), "failure"))},
         {0},
     });
     json_object_set(call->result, "progress", json_object_get(checked, "progress"));

@@ -49,8 +49,8 @@ int backup_restore_note_deletion(struct api_call *call, const struct machine_ent
     struct backup_record *backup = &record.value.backup;
     free(call->text);
     call->text = backup->histories;
-    free(backup->ended);
-    backup->ended = NULL;
+    free(backup->finished);
+    backup->finished = NULL;
     backup->deleted_epoch = (owner->epoch > first ? owner->epoch : first) + EPOCH_MARGIN;
     const struct machine_lineage lineage = restore_lineage_of(entry);
     backup->deleted_ms = record_client_time_ms(&call->records);

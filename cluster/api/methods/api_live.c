@@ -331,7 +331,7 @@ int api_vm_history(struct api_call *call)
 
 // The source process of a finished migration has exited. Its last report is stored on the source
 // host.
-static int read_ended_migration(struct api_call *call, const char *uuid)
+static int read_finished_migration(struct api_call *call, const char *uuid)
 {
     json_auto_t *end = runtime_dir_read_exit(call->api->dir, uuid);
     call->result = json_incref(json_object_get(end, "migration"));
@@ -363,7 +363,7 @@ int api_vm_migration(struct api_call *call)
     if (!from)
         return ask_for_migration(call, entry);
     if (strcmp(from, call->api->host) == 0)
-        return read_ended_migration(call, entry->uuid);
+        return read_finished_migration(call, entry->uuid);
     return ask_host(call, from, "vm.migration",
                     json_pack("{s:s, s:s}", "name", entry->uuid, "from", from));
 }

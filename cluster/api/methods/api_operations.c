@@ -157,7 +157,7 @@ int api_operation_add(struct api_call *call, struct change *change)
     read_change(operation, change);
     operation->begun_ms = clock_realtime_ns() / NSEC_PER_MSEC;
     operation->state = call->method->operation ? OPERATION_RUNNING : OPERATION_DONE;
-    operation->ended_ms = call->method->operation ? 0 : operation->begun_ms;
+    operation->finished_ms = call->method->operation ? 0 : operation->begun_ms;
     change_compare(change, RECORD_OPERATION, key_of(call, call->id, key), 0);
     change_put(change, RECORD_OPERATION, key)->operation = *operation;
     return 0;
@@ -196,7 +196,7 @@ static json_t *operation_json(const struct api_call *call, const struct record *
         {"state", json_string(operation_state_name(status->state))},
         {"message", json_string(status->text)},
         {"begun_ms", json_integer((json_int_t)operation->begun_ms)},
-        {"ended_ms", json_integer((json_int_t)operation->ended_ms)},
+        {"ended_ms", json_integer((json_int_t)operation->finished_ms)},
         {NULL, NULL},
     });
     if (object && status->percent >= 0)
@@ -221,7 +221,7 @@ static int api_operations_check(struct api_call *call, struct record *record,
         return 0;
     switch (operation_end(&call->records, record, status, &call->err)) {
     case CHANGE_COMMITTED:
-        record->value.operation.ended_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+        record->value.operation.finished_ms = clock_realtime_ns() / NSEC_PER_MSEC;
         return 0;
     case CHANGE_REFUSED:
         return 1;

@@ -29,13 +29,13 @@ static bool restart_host_fits(struct placement *placement, const char *uuid, con
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record, const char *preferred)
 {
-    struct machine_entry ended = *entry;
-    ended.machine = *record;
-    ended.owner.stage = OWNER_NONE;
-    snprintf(ended.owner.home, sizeof(ended.owner.home), "%s", owner_last_host(&entry->owner));
+    struct machine_entry stopped = *entry;
+    stopped.machine = *record;
+    stopped.owner.stage = OWNER_NONE;
+    snprintf(stopped.owner.home, sizeof(stopped.owner.home), "%s", owner_last_host(&entry->owner));
     struct restart_place place = {.fits = true};
     struct placement_decision decision = {0};
-    struct placement *placement = api_placement(call, &ended);
+    struct placement *placement = api_placement(call, &stopped);
     if (!placement)
         return place;
     if (restart_host_fits(placement, entry->uuid, preferred)) {

@@ -98,7 +98,7 @@ static void stream_end(struct stream *stream, const char *code, const char *reas
     stream_release(stream);
 }
 
-static void stream_bridge_ended(void *context, const char *reason)
+static void stream_bridge_closed(void *context, const char *reason)
 {
     struct stream *stream = context;
     stream->bridge = NULL;
@@ -275,7 +275,7 @@ static void connect_source(struct stream *stream)
     stream->connection = NULL;
     stream->fd = -1;
     if (bridge_create(&stream->bridge, stream->streams->loop, connection, fd, NULL, 0,
-                      stream_bridge_ended, stream)) {
+                      stream_bridge_closed, stream)) {
         close(fd);
         connection_close(connection);
         stream_process_stop(stream->process);
@@ -303,7 +303,7 @@ static void stream_process_started(void *context, bool runs)
         api_stream_refuse(stream, "failed", not_started);
 }
 
-static void stream_process_ended(void *context)
+static void stream_process_exited(void *context)
 {
     struct stream *stream = context;
     stream->process = NULL;
@@ -316,7 +316,7 @@ static int stream_start_process(struct stream *stream, const char *machine, cons
                                 int fd)
 {
     static const struct stream_process_callbacks events = {stream_process_started,
-                                                           stream_process_ended};
+                                                           stream_process_exited};
     const struct tls_subject *subject = &stream->subject;
     struct stream_caller caller = {
         .read_only = subject_is_read_only(subject),
@@ -438,7 +438,7 @@ static void connect_caller(struct stream *stream, const char *rest, size_t lengt
     stream->connection = NULL;
     stream->fd = -1;
     if (bridge_create(&stream->bridge, stream->streams->loop, connection, fd, rest, length,
-                      stream_bridge_ended, stream)) {
+                      stream_bridge_closed, stream)) {
         close(fd);
         connection_close(connection);
         control_request_fail(request, "no-memory", "out of memory");

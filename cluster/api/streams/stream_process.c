@@ -14,7 +14,7 @@
 #include "cluster/api/streams/stream_program.h"
 
 enum { WHAT_SIZE = 16, STACK_BYTES = 256 * 1024 };
-enum stage { STARTING, RUNNING, ENDED };
+enum stage { STARTING, RUNNING, EXITED };
 
 struct stream_process {
     uv_async_t changed;
@@ -70,7 +70,7 @@ static void *stream_process_run(void *opaque)
         set_stage(process, RUNNING);
         program_wait(child, NULL);
     }
-    set_stage(process, ENDED);
+    set_stage(process, EXITED);
     return NULL;
 }
 
@@ -89,13 +89,13 @@ static void changed(uv_async_t *handle)
 {
     struct stream_process *process = handle->data;
     pthread_mutex_lock(&process->lock);
-    bool ended = process->stage == ENDED;
+    bool exited = process->stage == EXITED;
     pthread_mutex_unlock(&process->lock);
     if (!process->reported)
         process->callbacks->started(process->context, process->pidfd >= 0);
     process->reported = true;
-    if (ended) {
-        process->callbacks->ended(process->context);
+    if (exited) {
+        process->callbacks->exited(process->context);
         uv_close((uv_handle_t *)handle, stream_process_closed);
     } else if (process->stopped) {
         stream_process_stop(process);

@@ -23,7 +23,7 @@ struct stream_process_callbacks {
     // The process runs, or couldn't be started.
     void (*started)(void *context, bool runs);
     // Always called, even after a failed start. The process is freed afterwards.
-    void (*ended)(void *context);
+    void (*exited)(void *context);
 };
 
 // Starts the process for a question (stream.h) about a machine, with `fd` as its standard input and

@@ -32,7 +32,7 @@ struct console {
     wslay_event_context_ptr frames;
     int client, machine; // sockets
     bool is_control;     // the incoming frame is a control frame
-    bool ended;          // one of the sockets is closed
+    bool closed;         // one of the sockets is closed
     size_t input_length;
     uint8_t input[INPUT_BYTES]; // for the machine
 };
@@ -117,7 +117,7 @@ static void console_read_machine(struct console *console)
         wslay_event_queue_close(console->frames, WSLAY_CODE_GOING_AWAY, (const uint8_t *)gone,
                                 sizeof(gone) - 1);
         wslay_event_send(console->frames);
-        console->ended = true;
+        console->closed = true;
     }
 }
 
@@ -152,7 +152,7 @@ static void wait_for_both(struct console *console)
         send_message(console, WSLAY_PING, NULL, 0);
     // The client has hung up. No recv() would notice that while input is blocked.
     if (polled[0].revents & POLLHUP && !space_for_input(console))
-        console->ended = true;
+        console->closed = true;
 }
 
 // ferryd has a descriptor of the same socket, so closing it wouldn't end the connection.
@@ -165,7 +165,7 @@ static void console_disconnect_machine(int fd)
 static void *console_run(void *opaque)
 {
     struct console *console = opaque;
-    while (!console->ended &&
+    while (!console->closed &&
            (wslay_event_want_read(console->frames) || wslay_event_want_write(console->frames))) {
         wait_for_both(console);
         if (wslay_event_recv(console->frames))

@@ -18,9 +18,9 @@ enum { SILENT_MS = 60000, UNREAD_SECONDS = 5 };
 // Takes the connection out of the limits. Its address and share may be used by others afterwards.
 static void discount(struct web *web, struct web_peer *peer)
 {
-    if (peer->ended)
+    if (peer->closed)
         return;
-    peer->ended = true;
+    peer->closed = true;
     limits_disconnected(&web->limits, peer->address, peer->share != NULL);
     if (peer->share)
         peer->share->connections--;
@@ -33,7 +33,7 @@ static void end_oldest(struct web *web, const struct limits_address *address,
 {
     struct web_peer *peer, *oldest = NULL;
     LIST_FOREACH (peer, &web->peers, link) // new connections are inserted at the head
-        if (!peer->ended && peer->share == share && (share || peer->address == address))
+        if (!peer->closed && peer->share == share && (share || peer->address == address))
             oldest = peer;
     if (!oldest)
         return;
@@ -48,7 +48,7 @@ static bool peers_free_slot(struct web *web, const struct web_share *share)
     const struct web_share *most = share;
     struct web_peer *peer;
     LIST_FOREACH (peer, &web->peers, link)
-        if (!peer->ended && peer->share && peer->share->connections > most->connections)
+        if (!peer->closed && peer->share && peer->share->connections > most->connections)
             most = peer->share;
     if (most == share)
         return false;
@@ -172,7 +172,7 @@ bool web_peer_know(struct web_request *request)
     pthread_mutex_lock(&web->lock);
     before = peer->share;
     bool known =
-        !peer->ended &&
+        !peer->closed &&
         (before || limits_authenticated(&web->limits, peer->address) ||
          (peers_free_slot(web, share) && limits_authenticated(&web->limits, peer->address)));
     if (known && before != share) { // a proxy's connection has requests of several clients

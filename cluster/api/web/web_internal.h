@@ -83,7 +83,7 @@ struct web_peer {
     struct limits_address *address;
     char peer_address[CONNECTION_ADDRESS_TEXT];
     struct web_share *share; // the last authenticated caller's share, or NULL
-    bool ended;              // closed to free a slot for other clients
+    bool closed;             // closed to free a slot for other clients
     bool answered_early;     // answered before the request's body had arrived
     struct web_handshake handshake;
     uint64_t deadline_ns;          // the watchdog disconnects the client then; 0: never

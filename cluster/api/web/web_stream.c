@@ -19,13 +19,13 @@ struct web_stream {
     struct web_share *share; // valid while the connection is open
     struct MHD_Connection *connection;
     struct api_caller caller;
-    int client; // the connection's socket, which is open until `ended` is set
+    int client; // the connection's socket, which is open until `disconnected` is set
     int fd;     // the route's end of a WebSocket, or -1
 
     pthread_mutex_t lock; // guards the rest
     bool cut;             // the client is disconnected
     bool closed;          // the route has called web_stream_close()
-    bool ended;           // the connection has ended; the server may have stopped, too
+    bool disconnected;    // the connection has ended; the server may have stopped, too
     bool waiting;         // the connection is suspended until there are bytes
     char *bytes;          // the queue of bytes for the client
     size_t begin, end, capacity;
@@ -59,7 +59,7 @@ static void wake_up(struct web_stream *stream)
 static void cut(struct web_stream *stream)
 {
     stream->cut = true;
-    if (!stream->ended)
+    if (!stream->disconnected)
         shutdown(stream->client, SHUT_RDWR); // libmicrohttpd may be waiting to send
     wake_up(stream);
 }
@@ -93,7 +93,7 @@ static bool make_space(struct web_stream *stream, size_t length)
 int web_stream_write(struct web_stream *stream, const void *bytes, size_t length)
 {
     pthread_mutex_lock(&stream->lock);
-    bool open = !stream->cut && !stream->ended;
+    bool open = !stream->cut && !stream->disconnected;
     if (open && !make_space(stream, length)) {
         log_info("%s at %s reads events too slowly, and is disconnected", stream->caller.name,
                  stream->caller.peer_address);
@@ -112,7 +112,8 @@ int web_stream_write(struct web_stream *stream, const void *bytes, size_t length
 ssize_t web_stream_queued(struct web_stream *stream)
 {
     pthread_mutex_lock(&stream->lock);
-    ssize_t queued = stream->cut || stream->ended ? -EPIPE : (ssize_t)(stream->end - stream->begin);
+    ssize_t queued =
+        stream->cut || stream->disconnected ? -EPIPE : (ssize_t)(stream->end - stream->begin);
     pthread_mutex_unlock(&stream->lock);
     return queued;
 }
@@ -146,7 +147,7 @@ void web_stream_cut(struct web_stream *stream)
 void web_stream_disconnected(struct web_stream *stream)
 {
     pthread_mutex_lock(&stream->lock);
-    stream->ended = true;
+    stream->disconnected = true;
     web_release(stream->web, stream->share, stream->capacity);
     free(stream->bytes);
     stream->bytes = NULL;

@@ -575,7 +575,7 @@ static bool check_copy(struct member *member, const struct state_machine *machin
     else if (!etcd_copy_follows(mvcc, seen) || !etcd_copy_follows(mvcc, had) ||
              has_older_key(mvcc, before))
         end_after_loss(member, had.revision > seen.revision ? had.revision : seen.revision);
-    return !member->ended;
+    return !member->stopped;
 }
 
 static bool copy_replaced(void *context, struct state_machine *machine)
@@ -607,7 +607,7 @@ static void saved(uv_work_t *work, int status)
         etcd_backend_log_refusal(
             member, "this host can't save etcd's revision to its disk, so no machine starts here",
             fault->message);
-    else if (!member->stopping && !member->ended)
+    else if (!member->stopping && !member->stopped)
         answer_writings(member);
 }
 

@@ -32,7 +32,7 @@ struct bridge {
     size_t queued;    // bytes at the last check
     unsigned stalled; // number of checks without progress
     char reason[160];
-    void (*ended)(void *context, const char *reason);
+    void (*closed)(void *context, const char *reason);
     void *context;
     char buffer[BUFFER_BYTES];
 };
@@ -60,7 +60,7 @@ static void bridge_handle_closed(uv_handle_t *handle)
     struct bridge *bridge = handle->data;
     if (--bridge->open_handles)
         return;
-    bridge->ended(bridge->context, bridge->reason);
+    bridge->closed(bridge->context, bridge->reason);
     free(bridge);
 }
 
@@ -102,7 +102,7 @@ static bool is_closed(struct bridge *bridge)
     return poll(&state, 1, 0) > 0 && state.revents & (POLLHUP | POLLERR);
 }
 
-static void pipe_ended(struct bridge *bridge, const char *reason)
+static void pipe_closed(struct bridge *bridge, const char *reason)
 {
     set_reason(bridge, reason);
     uv_read_stop((uv_stream_t *)&bridge->pipe);
@@ -122,7 +122,7 @@ static void pipe_read(uv_stream_t *stream, ssize_t length, const uv_buf_t *buffe
 {
     struct bridge *bridge = stream->data;
     if (length < 0) {
-        pipe_ended(bridge, length == UV_EOF ? "closed" : uv_strerror((int)length));
+        pipe_closed(bridge, length == UV_EOF ? "closed" : uv_strerror((int)length));
         return;
     }
     if (!bridge->connection)
@@ -181,7 +181,7 @@ static void bridge_came(void *owner, struct connection *connection, const uint8_
 }
 
 // Data that arrived before still goes to the descriptor.
-static void bridge_connection_ended(void *owner, struct connection *connection, const char *reason)
+static void bridge_connection_closed(void *owner, struct connection *connection, const char *reason)
 {
     struct bridge *bridge = owner;
     bridge->connection = NULL;
@@ -197,7 +197,7 @@ static void bridge_connection_ended(void *owner, struct connection *connection, 
         bridge_watch(bridge);
 }
 
-static const struct connection_callbacks callbacks = {.closed = bridge_connection_ended,
+static const struct connection_callbacks callbacks = {.closed = bridge_connection_closed,
                                                       .bytes = bridge_came};
 
 // ---- Periodic checks ----
@@ -271,12 +271,12 @@ static void ignore_end(void *context, const char *reason)
 
 int bridge_create(struct bridge **out, uv_loop_t *loop, struct connection *connection, int fd,
                   const void *first, size_t length,
-                  void (*ended)(void *context, const char *reason), void *context)
+                  void (*closed)(void *context, const char *reason), void *context)
 {
     struct bridge *bridge = calloc(1, sizeof(*bridge));
     if (!bridge)
         return -ENOMEM;
-    bridge->ended = ended;
+    bridge->closed = closed;
     bridge->context = context;
     bridge->pipe.data = bridge->timer.data = bridge;
     int r = uv_pipe_init(loop, &bridge->pipe, 0);
@@ -289,7 +289,7 @@ int bridge_create(struct bridge **out, uv_loop_t *loop, struct connection *conne
     r = uv_pipe_open(&bridge->pipe, fd);
     if (r) {
         // The return value alone reports this error to the caller.
-        bridge->ended = ignore_end;
+        bridge->closed = ignore_end;
         bridge_end(bridge, "");
         return r;
     }

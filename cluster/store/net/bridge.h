@@ -16,10 +16,10 @@ struct bridge;
 
 // Takes ownership of `connection`, whose callbacks it replaces, and of `fd`, a stream socket. On
 // failure the caller keeps both. `first` has the bytes that the connection has already received.
-// `ended` is called once, when both are closed and the bridge is about to be freed; `reason` is a
+// `closed` is called once, when both are closed and the bridge is about to be freed; `reason` is a
 // message for users. Returns 0 or -errno.
 int bridge_create(struct bridge **bridge, uv_loop_t *loop, struct connection *connection, int fd,
                   const void *first, size_t length,
-                  void (*ended)(void *context, const char *reason), void *context);
+                  void (*closed)(void *context, const char *reason), void *context);
 // Closes the bridge immediately. Unsent data is lost.
 void bridge_end(struct bridge *bridge, const char *reason);

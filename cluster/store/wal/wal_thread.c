@@ -32,7 +32,7 @@ struct wal_thread {
     bool maintain;
     bool no_spare_segment;
     // The snapshot being written.
-    bool snapshot_active, snapshot_ended, snapshot_complete, snapshot_done;
+    bool snapshot_active, snapshot_closed, snapshot_complete, snapshot_done;
     int snapshot_error;
     struct raft_snapshot snapshot;
     struct piece *pieces, **pieces_end;
@@ -102,7 +102,7 @@ static void wal_thread_write_snapshot(struct wal_thread *thread)
     pthread_mutex_unlock(&thread->mutex);
     int r = wal_snapshot_begin(thread->wal, &snapshot, &writer);
     pthread_mutex_lock(&thread->mutex);
-    while (!thread->stopping && (thread->pieces || !thread->snapshot_ended)) {
+    while (!thread->stopping && (thread->pieces || !thread->snapshot_closed)) {
         if (!thread->pieces) {
             pthread_cond_wait(&thread->maintainer_wakes, &thread->mutex);
             continue;
@@ -115,7 +115,7 @@ static void wal_thread_write_snapshot(struct wal_thread *thread)
         thread->notify(thread->context); // the backlog has space for another piece
         pthread_mutex_lock(&thread->mutex);
     }
-    bool complete = thread->snapshot_complete && thread->snapshot_ended && !thread->stopping;
+    bool complete = thread->snapshot_complete && thread->snapshot_closed && !thread->stopping;
     pthread_mutex_unlock(&thread->mutex);
     if (!r && !complete)
         r = -ECANCELED;
@@ -312,7 +312,7 @@ int wal_thread_snapshot_begin(struct wal_thread *thread, const struct raft_snaps
     bool busy = thread->snapshot_active || thread->snapshot_done;
     if (!busy) {
         thread->snapshot_active = true;
-        thread->snapshot_ended = false;
+        thread->snapshot_closed = false;
         thread->snapshot_complete = false;
         thread->snapshot = *snapshot;
         pthread_cond_signal(&thread->maintainer_wakes);
@@ -333,7 +333,7 @@ void wal_thread_snapshot_piece(struct wal_thread *thread, uint8_t *bytes, size_t
     } else { // a piece is missing, so the snapshot is not complete
         free(piece);
         free(bytes);
-        thread->snapshot_ended = true;
+        thread->snapshot_closed = true;
         thread->snapshot_complete = false;
     }
     pthread_cond_signal(&thread->maintainer_wakes);
@@ -343,9 +343,9 @@ void wal_thread_snapshot_piece(struct wal_thread *thread, uint8_t *bytes, size_t
 void wal_thread_snapshot_end(struct wal_thread *thread, bool complete)
 {
     pthread_mutex_lock(&thread->mutex);
-    if (!thread->snapshot_ended)
+    if (!thread->snapshot_closed)
         thread->snapshot_complete = complete;
-    thread->snapshot_ended = true;
+    thread->snapshot_closed = true;
     pthread_cond_signal(&thread->maintainer_wakes);
     pthread_mutex_unlock(&thread->mutex);
 }

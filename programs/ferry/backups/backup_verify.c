@@ -66,16 +66,16 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
         return -err->code;
     const uint64_t deadline = clock_monotonic_ns() + trial->options->timeout_ns;
     for (;;) {
-        const bool has_ended = machine_client_await_end(&trial->dir, trial->name, POLL_MS);
+        const bool has_stopped = machine_client_await_end(&trial->dir, trial->name, POLL_MS);
         if (trial_has_booted(trial))
             return 0;
         if (trial->observer->is_cancelled(trial->observer->opaque))
             return error_set(err, EINTR, "interrupted");
-        if (has_ended || clock_monotonic_ns() > deadline)
+        if (has_stopped || clock_monotonic_ns() > deadline)
             return error_set(err, ETIMEDOUT,
                              "the backup's data is intact, but %s before the guest printed '%s'%s. "
                              "The console ends with: %s",
-                             has_ended ? "the machine ended" : "--timeout passed", trial->text,
+                             has_stopped ? "the machine ended" : "--timeout passed", trial->text,
                              trial->options->expect ? "" : " (see --expect) or its agent answered",
                              trial->tail + strspn(trial->tail, " "));
     }

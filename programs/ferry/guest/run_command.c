@@ -117,10 +117,10 @@ static void run_end_machine(struct guest_client *client, int process, const stru
 {
     struct error err = {0};
     const char *name = config->name;
-    bool has_ended = false;
-    for (unsigned i = 0; client && !has_ended && i < END_MS / END_CHECK_MS; i++) {
-        has_ended = guest_client_kill_machine(client, has_succeeded, END_CHECK_MS);
-        if (!has_ended && run_machine_keeps_disk(dir, name)) {
+    bool has_stopped = false;
+    for (unsigned i = 0; client && !has_stopped && i < END_MS / END_CHECK_MS; i++) {
+        has_stopped = guest_client_kill_machine(client, has_succeeded, END_CHECK_MS);
+        if (!has_stopped && run_machine_keeps_disk(dir, name)) {
             fprintf(stderr,
                     "warning: '%s' stays paused, because it has the only copy of a deleted disk: "
                     "`ferry stop` saves that disk, and `ferry kill` gives it up\n",
@@ -132,12 +132,12 @@ static void run_end_machine(struct guest_client *client, int process, const stru
     }
     const bool has_migrated = client && guest_client_state(client).has_migrated;
     if (!has_migrated && process >= 0 && !recorded_process_outlasts(process, 0))
-        has_ended = true;
-    if (!has_ended && !has_migrated) {
+        has_stopped = true;
+    if (!has_stopped && !has_migrated) {
         machine_client_call(dir, name, "kill", NULL, &err);
-        has_ended = machine_client_await_end(dir, name, END_MS);
+        has_stopped = machine_client_await_end(dir, name, END_MS);
     }
-    if (!has_ended)
+    if (!has_stopped)
         fprintf(stderr, "warning: '%s' may still run%s: `ferry kill` ends it\n", name,
                 has_migrated ? " on the host to which it has migrated" : "");
 }

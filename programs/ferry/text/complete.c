@@ -178,15 +178,15 @@ static void complete_command(const struct subcommand *command, int count, char *
     char **given = words; // the arguments among them, moved to the front
     const struct option_spec *option = NULL;
     unsigned arguments = 0;
-    bool ended = false; // by "--"
+    bool after_options = false; // by "--"
     for (int i = 0; i < count - 1; i++) {
         bool value = option != NULL;
         option = NULL;
         if (value)
             continue;
-        if (!ended && strcmp(words[i], "--") == 0)
-            ended = true;
-        else if (!ended && words[i][0] == '-' && words[i][1])
+        if (!after_options && strcmp(words[i], "--") == 0)
+            after_options = true;
+        else if (!after_options && words[i][0] == '-' && words[i][1])
             option = strchr(words[i], '=') ? NULL : complete_find_option(command, words[i]);
         else
             given[arguments++] = words[i];
@@ -197,9 +197,9 @@ static void complete_command(const struct subcommand *command, int count, char *
     given[arguments] = last;
     if (option)
         offer_option_values(last, option, command);
-    else if (!ended && last[0] == '-' && strchr(last, '='))
+    else if (!after_options && last[0] == '-' && strchr(last, '='))
         offer_joined(last, command);
-    else if (!ended && last[0] == '-')
+    else if (!after_options && last[0] == '-')
         offer_options(last, command);
     else if (arguments && strcmp(command->name, "cluster api") == 0)
         offer_params(last, api_find_method(given[0]));

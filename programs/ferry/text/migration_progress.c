@@ -217,9 +217,9 @@ void migration_progress_show(struct migration_progress_display *display, const j
     if (progress_is_stuck(status) || progress_waits_for_storage(status))
         snprintf(step, sizeof(step), "%s stuck %" PRIu64, output_text_of(status, "phase"),
                  output_number_of(status, "elapsed_ms") / STUCK_LINE_MS);
-    const bool has_ended = json_object_get(status, "error") ||
-                           strcmp(output_text_of(status, "phase"), "completed") == 0;
-    if (has_ended || (!terminal && strcmp(step, display->step) == 0))
+    const bool has_finished = json_object_get(status, "error") ||
+                              strcmp(output_text_of(status, "phase"), "completed") == 0;
+    if (has_finished || (!terminal && strcmp(step, display->step) == 0))
         return;
     memcpy(display->step, step, sizeof(step));
     migration_progress_format(status, style_columns(stderr), line, sizeof(line));

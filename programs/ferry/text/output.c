@@ -140,7 +140,7 @@ void output_running(void *format, const char *name)
     output_name(name, "running", *(const int *)format);
 }
 
-void output_ended(const char *name, const char *how, int format)
+void output_stopped(const char *name, const char *how, int format)
 {
     if (format == OUTPUT_JSON) {
         print_state(name, how);

@@ -33,7 +33,7 @@ void output_name(const char *name, const char *state, int format);
 // an int.
 void output_running(void *format, const char *name);
 // Reports that a machine has ended: "NAME: how", or an object with both.
-void output_ended(const char *name, const char *how, int format);
+void output_stopped(const char *name, const char *how, int format);
 // Returns why a machine stopped, in readable form, such as "exited 3".
 enum { OUTPUT_REASON_SIZE = 32 };
 const char *output_reason_of(const json_t *machine, char text[OUTPUT_REASON_SIZE]);

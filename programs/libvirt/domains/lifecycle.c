@@ -210,7 +210,7 @@ static int lifecycle_create(struct libvirt_call *call)
 // Clients can't be asked whether data may be lost, so a deleted disk is saved, as by `ferry stop`.
 static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
 {
-    auto_domain struct domain ended = {0};
+    auto_domain struct domain stopped = {0};
     json_auto_t *rescued = json_array();
     int r = domain->running
                 ? disk_rescue_all(call->dir, call->runtime_dir, domain->machine, rescued, call->err)
@@ -221,11 +221,11 @@ static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
                         : domain_check_running(call, domain);
     saved_machine_stop_restarts(call->runtime_dir, domain->machine);
     if (r || (domain->is_persistent && !json_array_size(rescued)) ||
-        domain_open(call, domain->machine, true, &ended)) // removes a transient domain
+        domain_open(call, domain->machine, true, &stopped)) // removes a transient domain
         return r;
     for (size_t i = 0; i < json_array_size(rescued); i++)
-        domain_add_message(&ended, json_string_value(json_array_get(rescued, i)));
-    domain_save_labels(call, &ended, NULL);
+        domain_add_message(&stopped, json_string_value(json_array_get(rescued, i)));
+    domain_save_labels(call, &stopped, NULL);
     return 0;
 }
 

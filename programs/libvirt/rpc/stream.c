@@ -141,7 +141,7 @@ static void stream_read(int client, struct libvirt_stream *stream)
     if (n < 0)
         return;
     stream->left -= (size_t)n;
-    stream->has_ended = n == 0;
+    stream->has_closed = n == 0;
     libvirt_message_send(client, stream_header(stream, LIBVIRT_CONTINUE), piece, (size_t)n, -1);
 }
 
@@ -149,7 +149,7 @@ void libvirt_streams_prepare(const struct libvirt_streams *streams, struct pollf
 {
     for (unsigned i = 0; i < LIBVIRT_STREAMS_LIMIT; i++) {
         const struct libvirt_stream *stream = &streams->list[i];
-        const bool reads = stream->directions & LIBVIRT_TO_CLIENT && !stream->has_ended;
+        const bool reads = stream->directions & LIBVIRT_TO_CLIENT && !stream->has_closed;
         fds[i] = (struct pollfd){.fd = reads ? stream->fd : -1,
                                  .events = stream->unsent.length ? POLLIN | POLLOUT : POLLIN};
     }

@@ -21,7 +21,7 @@ enum { LIBVIRT_STREAMS_LIMIT = 32 };
 struct libvirt_stream {
     unsigned directions; // 0: the entry is free
     int fd;
-    bool is_file, has_ended;
+    bool is_file, has_closed;
     uint32_t procedure, serial;
     uint64_t left;
     struct byte_writer unsent; // what a socket hasn't taken yet

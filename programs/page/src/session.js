@@ -41,12 +41,12 @@ export async function signOut() {
     location.replace('/'); // so that nothing of the session stays in memory
 }
 
-let ended = false; // by the server, or in another tab
+let closed = false; // by the server, or in another tab
 
-export const hasEnded = () => ended;
+export const hasClosed = () => closed;
 
 onSignedOut(() => {
-    ended = true;
+    closed = true;
     stop();
     session.set(null);
 });

@@ -97,12 +97,12 @@ def descendants(pid):
 
 def cpu_seconds():
     """Of all processes that this one has started, whether they have ended or not."""
-    ended = resource.getrusage(resource.RUSAGE_CHILDREN)
+    exited = resource.getrusage(resource.RUSAGE_CHILDREN)
     ticks = 0
     for pid in descendants(os.getpid()):
         with contextlib.suppress(OSError):
             ticks += sum(map(int, pathlib.Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15]))
-    return ended.ru_utime + ended.ru_stime + ticks / os.sysconf("SC_CLK_TCK")
+    return exited.ru_utime + exited.ru_stime + ticks / os.sysconf("SC_CLK_TCK")
 
 
 def environment():
@@ -138,7 +138,7 @@ class Process:
             # Many kernels share the CPUs between sessions first, and a session has a niceness of its own.
             with contextlib.suppress(OSError):
                 pathlib.Path(f"/proc/{self.child.pid}/autogroup").write_text(str(niceness), encoding="ascii")
-        self.ended = threading.Event()
+        self.exited = threading.Event()
         self.reaper = threading.Thread(target=self.reap, daemon=True)
         self.reaper.start()
 
@@ -148,7 +148,7 @@ class Process:
                 pid, status = os.wait()
                 if pid == self.child.pid:
                     self.child.returncode = os.waitstatus_to_exitcode(status)
-                    self.ended.set()
+                    self.exited.set()
 
     def output(self):
         descriptor = self.file.fileno()
@@ -157,9 +157,9 @@ class Process:
     def wait(self, until=lambda: False, meanwhile=None, since=None):
         """Waits for the command's end, or until the first function returns true. Returns the longest stall, in which
         the time of a call of the second function counts. `since` is a time of CLOCK_BOOTTIME from which stalls count."""
-        stall, ended, now = 0, False, since or time.clock_gettime(time.CLOCK_BOOTTIME)
-        while not ended and not until():
-            ended = self.ended.wait(POLL_SECONDS)
+        stall, exited, now = 0, False, since or time.clock_gettime(time.CLOCK_BOOTTIME)
+        while not exited and not until():
+            exited = self.exited.wait(POLL_SECONDS)
             if meanwhile:
                 meanwhile()
             before, now = now, time.clock_gettime(time.CLOCK_BOOTTIME)
@@ -167,7 +167,7 @@ class Process:
         return stall
 
     def close(self):
-        if not self.ended.is_set():
+        if not self.exited.is_set():
             # A script then removes its mounts and namespaces. The script may be a child of the test, and end later.
             with contextlib.suppress(ProcessLookupError):  # the whole group has ended
                 os.killpg(self.child.pid, signal.SIGTERM)

@@ -30,7 +30,7 @@ class Agent:
         self.socket.connect(path)
         self.log = open(log, "a", buffering=1, encoding="utf-8")
         print("connected", file=self.log)
-        self.ended = {}  # by process ID
+        self.exited = {}  # by process ID
         self.frozen = False
 
     def send(self, value, prefix=b""):
@@ -50,11 +50,11 @@ class Agent:
         except OSError as problem:
             self.send({"error": {"class": "GenericError", "desc": f"Failed to execute ({problem.strerror})"}})
             return
-        pid = len(self.ended) + 1
+        pid = len(self.exited) + 1
         status = {"exited": True, "out-data": base64.b64encode(done.stdout).decode(),
                   "err-data": base64.b64encode(done.stderr).decode()}
         status["signal" if done.returncode < 0 else "exitcode"] = abs(done.returncode)
-        self.ended[pid] = [{"exited": False}, status]
+        self.exited[pid] = [{"exited": False}, status]
         self.send({"return": {"pid": pid}})
 
     def answer(self, command, arguments):
@@ -63,7 +63,7 @@ class Agent:
         elif command == "guest-exec":
             self.execute(arguments)
         elif command == "guest-exec-status":
-            left = self.ended.get(arguments["pid"], [{}])
+            left = self.exited.get(arguments["pid"], [{}])
             self.send({"return": left.pop(0) if len(left) > 1 else left[0]})
         elif command == "guest-network-get-interfaces":
             self.send({"return": [{"name": "eth0", "ip-addresses": [{"ip-address": a} for a in ADDRESSES]}]})

@@ -36,7 +36,7 @@ ram_of() {
 }
 digest_of() { ram_of "$1" | sha256sum; }
 digest() { digest_of "$(pid "$1")"; }
-ended() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
+stopped_as() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
 gone() { ! kill -0 "$1" 2>/dev/null; }
 stopped() { grep -q '^State:.*T' "/proc/$1/status"; }
 locked() { ! run other hello --disk "$1" --force >/dev/null 2>&1; }
@@ -154,7 +154,7 @@ says "a start without a lease doesn't take its disk" 1 "ferry: run: *a cluster m
 ln -s "$disk" "$work/link"
 says "nor by a link" 1 "ferry: run: *a cluster manages*" run other hello --disk "$work/link"
 check "the disk is free for a forced start" run other hello --disk "$work/link" --force
-await ended other power-off
+await stopped_as other power-off
 answers "after which the guest doesn't continue" '*"wrong-epoch"*outside the cluster*' reinstate m 10 "$(in_ms 60000)"
 kill_later=$(pid m)
 ferry kill m >/dev/null
@@ -165,7 +165,7 @@ ferry pause m >/dev/null
 await is_state m lease-lost
 FERRY_RUNTIME_DIR=$work/next
 check "so that its successor runs" run m "exits count=10" --disk "$disk" --lease "$(lease 11 60000)"
-await ended m power-off
+await stopped_as m power-off
 FERRY_RUNTIME_DIR=$work/run
 answers "after which the old memory is worth nothing" '*"wrong-epoch"*later owner*' reinstate m 12 "$(in_ms 60000)"
 ferry kill m >/dev/null
@@ -239,7 +239,7 @@ says "the execution trace has its starts, none beside another" 0 "*epoch 30*epoc
 run m idle --lease "$(lease 40 60000 ,trace="$work")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
 run m hello --lease "$(lease 41 60000 ,trace="$work")" >/dev/null
-await ended m power-off
+await stopped_as m power-off
 FERRY_RUNTIME_DIR=$work/io
 ferry pause m >/dev/null && ferry resume m >/dev/null && ferry kill m >/dev/null
 says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the same time*" \

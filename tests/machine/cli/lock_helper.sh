@@ -10,7 +10,7 @@ now() { sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime; }
 # lease EPOCH MILLISECONDS [,FIELD...]: the option's value.
 lease() { echo "uuid=$uuid,epoch=$1,deadline=$(($(now) + $2 * 1000000))$3"; }
 pid() { ferry ps --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .pid'; }
-ended() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
+stopped_as() { [ "$(ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason')" = "$2" ]; }
 helpers() { for process in /proc/[0-9]*; do readlink "$process/fd/4"; done 2>/dev/null | grep -cx "$storage/disk.epoch"; }
 no_helpers() { [ "$(helpers)" = 0 ]; }
 
@@ -33,14 +33,14 @@ check "until the machine is killed" await is_state m running
 says "the old epoch has lost the disk" 0 "*" run old idle --runtime-dir "$work/run" --disk "$disk" --lease "$(lease 5 600000)"
 ferry kill m >/dev/null
 FERRY_RUNTIME_DIR=$work/run
-check "for good" await ended old failed
+check "for good" await stopped_as old failed
 check "and the log says why" sh -c 'ferry logs --vmm old | grep "later owner (epoch 6"'
 
 check "past its deadline a machine" run m idle --disk "$disk" --lease "$(lease 7 4000)"
 check "gives its disk up" await is_state m lease-lost
 FERRY_RUNTIME_DIR=$work/next
 check "so that its successor runs" run m hello --disk "$disk" --lease "$(lease 8 600000)"
-check "to its end" await ended m power-off
+check "to its end" await stopped_as m power-off
 FERRY_RUNTIME_DIR=$work/run
 ferry kill m >/dev/null
 check "each lock helper ends with its machine" await no_helpers
@@ -54,13 +54,13 @@ here=$(losetup -f --show "$work/shared" 2>/dev/null) && there=$(losetup -f --sho
 }
 at_exit 'losetup -d "$here" "$there"'
 check "what the other host's machine writes" run writer "blk mode=write" --disk "$work/written"
-check "is complete" await ended writer power-off
+check "is complete" await stopped_as writer power-off
 # While the machine waits for the disk, something on its host reads the device, and the other host still writes.
 cat >"$storage/last-io" <<END
 cat "$here" >/dev/null
 dd if="$work/written" of="$there" bs=64k conv=fsync 2>/dev/null
 END
 check "a successor gets the device" run reader "blk mode=check" --disk "$here" --lease "$(lease 9 600000 ,new-disks)"
-check "and ends" await ended reader power-off
+check "and ends" await stopped_as reader power-off
 check "it has read the last data" sh -c 'ferry logs reader | grep -q "test=blk .*result=pass"'
 finish

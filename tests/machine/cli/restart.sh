@@ -190,8 +190,8 @@ for delay in 0 0.1 0.15 0.3; do
     done
 done
 check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
-twice_ended() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
-check "is started once more" await twice_ended
+twice_stopped() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
+check "is started once more" await twice_stopped
 check "and no more" sh -c '! grep -q "restart 2" "$1"' - "$FERRY_RUNTIME_DIR/twice/log"
 says "no number makes no sense" 2 "*on-failure:N*" run never idle --restart on-failure:x
 says "a machine that ends well" 0 off run off hello --restart on-failure

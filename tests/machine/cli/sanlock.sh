@@ -13,7 +13,7 @@ now() { sed 's/ .*//; s/\.//; s/$/0000000/' /proc/uptime; }
 lease() { echo "uuid=$uuid,epoch=$1,deadline=$(($(now) + $2 * 1000000))$3"; }
 pid() { ferry ps --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .pid'; }
 reason() { ferry ps -a --format json | jq -r --arg name "$1" '.[] | select(.name == $name) | .reason'; }
-ended() { [ "$(reason "$1")" = "$2" ]; }
+stopped_as() { [ "$(reason "$1")" = "$2" ]; }
 gone() { ! kill -0 "$1" 2>/dev/null; }
 
 storage=$work/storage SANLOCK_PRIVILEGED=0
@@ -78,7 +78,7 @@ check "the old epoch waits, too" is_state old created
 host 2
 ferry kill m >/dev/null
 host 1
-check "and is refused in the end" await ended old failed
+check "and is refused in the end" await stopped_as old failed
 check "because a later one has written" sh -c 'ferry logs --vmm old | grep "later owner (epoch 6"'
 
 # The machine loses its own lease first, and gives the disk up by itself.
@@ -86,7 +86,7 @@ check "a machine past its deadline" run m idle --disk "$disk" --lease "$(lease 7
 check "gives its lease up" await is_state m lease-lost
 host 2
 check "so that host 2 has the disk at once" run m hello --disk "$disk" --lease "$(lease 8 600000)"
-check "without waiting for the death of host 1" await ended m power-off
+check "without waiting for the death of host 1" await stopped_as m power-off
 
 # The host leaves the lockspace, as it does when it can't reach the storage any more. The machine's own lease is still
 # valid, and it would go on writing.

@@ -19,7 +19,7 @@ makes_no_devices() {
         [ $((rights >> 27 & 1)) = 0 ] || return 1 # CAP_MKNOD
     done
 }
-ended() { ! serves; }
+has_exited() { ! serves; }
 
 says "a missing folder" 1 "*share '/nowhere': *No such file*" run missing hello --share /nowhere
 says "an unknown option" 2 "*'rw' is not an option*" run missing hello --share "$work/folder,rw"
@@ -30,5 +30,5 @@ check "without the right to make device files" await makes_no_devices
 says "a snapshot is refused" 1 "*can't have snapshots: it uses the folder '$work/folder'*" ferry snapshot sh "$work/snapshot"
 says "and a migration" 1 "*can't be migrated: it uses the folder '$work/folder'*" ferry migrate sh "tcp://127.0.0.1:9"
 check "the machine ends" ferry kill sh
-check "and virtiofsd with it" await ended
+check "and virtiofsd with it" await has_exited
 finish

@@ -87,12 +87,12 @@ says "a stop saves it, and its advice keeps a disk's options" 0 "*other.rescued,
 check "completely" cmp one.rescued expected
 
 # ---- the guest's end, and the host's ----
-has_ended() { ferry ps | grep -q "paused (guest ended, disk0 is deleted)"; }
+has_stopped() { ferry ps | grep -q "paused (guest ended, disk0 is deleted)"; }
 fresh && mkdir folder && cp base folder/one
 boot off power --disk folder/one,format=raw --restart always
 rm -r folder
 require "a guest shuts down" ask off '{"id": 1, "method": "power-button"}'
-check "its machine stays" await has_ended
+check "its machine stays" await has_stopped
 says "but doesn't continue" 1 "*the guest has ended*" ferry resume off
 check "an export has the data" is_exported off/disk0
 says "without the disk's directory, a stop uses the machine's" 0 "*saved as '$machines/off/disk0.rescued'*" ferry stop off
@@ -120,7 +120,7 @@ fresh && qemu-img create -q -f qcow2 -b base -F raw one
 boot layered power --disk one,format=qcow2,backing=base
 rm base
 ask layered '{"id": 1, "method": "power-button"}' >/dev/null
-check "a deleted backing file keeps the machine, too" await has_ended
+check "a deleted backing file keeps the machine, too" await has_stopped
 kill -QUIT "$(ferry ps --format json | jq '.[] | select(.name == "layered") | .pid')"
 await is_state layered ended
 says "a signal gives the disk up, and the log says so" 0 "*gives up '$work/one'*" ferry logs --vmm layered

@@ -57,15 +57,15 @@ asked() { grep -q "$1" "$record.log" || { echo "it wasn't asked: $1"; cat "$reco
 in_doubt() { await phase_is a "$name" in-doubt || { echo "not in doubt: $(phase a "$name")"; return 1; }; }
 decided() { await grep -q "$1" "$record"; }
 
-ended_as() { [ "$(jq -r .reason "$work/b/$name/exit.json")" = "$1" ] || { echo "the target hasn't ended as $1"; return 1; }; }
+stopped_as() { [ "$(jq -r .reason "$work/b/$name/exit.json")" = "$1" ] || { echo "the target hasn't ended as $1"; return 1; }; }
 
 # Its guest may have run, so nothing may give the machine back to the source.
 target_dies_later() {
     begin plain "" target-after-start:kill && migrate && decided done && await gone "$receiver" && [ ! -e "$work/b/$name/exit.json" ]
 }
-target_is_ended() {
+target_is_stopped() {
     begin deaf "" "" && migrate && await grep -q "source 5 commit" "$record.log" && at b ferry kill "$name" >/dev/null &&
-        await gone "$receiver" && ended_as not-started
+        await gone "$receiver" && stopped_as not-started
 }
 moved() { begin plain "" "" && migrate && runs b 6 && asked "source 5 commit target"; }
 called_off() { begin aborted "" "" && migrate && await asked "source 5 abort source" && runs a 5; }
@@ -84,7 +84,7 @@ source_dies_before() {
 # the decision, because a source that notices the death in time doesn't ask.
 target_dies() {
     begin plain "" "$1:stop" && migrate && decided done && await stopped "$receiver" && kill -KILL "$receiver" && in_doubt || return
-    ended_as not-started || return
+    stopped_as not-started || return
     case $(call a lease.reinstate "{\"uuid\":\"$uuid\",\"epoch\":6,\"boot_id\":\"x\",\"deadline_ns\":5}") in
     *wrong-boot*) ;;
     *) echo "reinstated without right"; return 1 ;;
@@ -131,7 +131,7 @@ wait_for_cases() {
 start target_dies target-loaded
 start target_dies target-locked
 start target_dies_later
-start target_is_ended
+start target_is_stopped
 start silence # takes the minute of its leases
 start killed_while_asking
 start arbiter_dies_before

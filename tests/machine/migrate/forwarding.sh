@@ -47,7 +47,7 @@ check "the first host no longer needs the second" await not links 1 2
 invariant "both connections go on" streams_work first second
 says "the user ends the second host's forwarding" 0 web on 2 migrate --stop-forwarding web
 check "which frees its port" port_is_closed 2
-check "and breaks its connection" await stream_has_ended second
+check "and breaks its connection" await stream_has_closed second
 invariant "but not the first host's" streams_work first
 says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 migrate --stop-forwarding web
 
@@ -87,7 +87,7 @@ check "it migrates on, behind a firewall" on 2 migrate shop 3
 rm "$work/only-ssh"
 says "the copy in the middle is removed" 0 "*no longer forwards 1 connection, *still passes through*" on 2 rm shop
 check "which frees its port" port_is_closed 2
-check "and breaks its connection" await stream_has_ended middle
+check "and breaks its connection" await stream_has_closed middle
 invariant "but not the first host's" streams_work chained
 pid_of() { on 3 ps --format json | jq -e '.[] | select(.name == "shop") | .pid'; }
 runs_again() { local now; now=$(pid_of) && [ "$now" != "$pid" ] && grep -q "net ready" "$work/3/shop/console.log"; }

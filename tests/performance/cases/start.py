@@ -12,7 +12,7 @@ from harness import Case, Guest, Metric, Unavailable
 def measure(command):
     guest = Guest(command)
     guest.finish()
-    return {"first_byte_ms": (guest.first_byte - guest.start) / 1e6, "exit_ms": (guest.ended - guest.start) / 1e6,
+    return {"first_byte_ms": (guest.first_byte - guest.start) / 1e6, "exit_ms": (guest.exited - guest.start) / 1e6,
             "cpu_ms": (guest.usage.ru_utime + guest.usage.ru_stime) * 1e3, "page_faults": guest.usage.ru_minflt}
 
 

@@ -35,7 +35,7 @@ struct move_options {
 
 // When QEMU said so, by its own clock.
 struct qemu_times {
-    uint64_t began_us, ended_us;
+    uint64_t began_us, finished_us;
     pthread_t thread;
     atomic_bool ending;
 };
@@ -144,7 +144,7 @@ static void on_migration(virConnectPtr host, virDomainPtr domain, const char *ev
     if (!times->began_us)
         times->began_us = now_us;
     if (details && strstr(details, "completed"))
-        times->ended_us = now_us;
+        times->finished_us = now_us;
 }
 
 static void on_look(int timer, void *opaque)
@@ -233,9 +233,9 @@ static int print_figures(virDomainPtr domain, uint64_t elapsed_ns, const struct 
     if (virTypedParamsGetInt(stats, count, VIR_DOMAIN_JOB_AUTO_CONVERGE_THROTTLE, &throttle) == 1)
         json_object_set_new(result, VIR_DOMAIN_JOB_AUTO_CONVERGE_THROTTLE, json_integer(throttle));
     json_object_set_new(result, "call_ms", json_real((double)elapsed_ns / (double)NSEC_PER_MSEC));
-    if (times->began_us && times->ended_us)
+    if (times->began_us && times->finished_us)
         json_object_set_new(result, "qemu_ms",
-                            json_real((double)(times->ended_us - times->began_us) / 1000));
+                            json_real((double)(times->finished_us - times->began_us) / 1000));
     virTypedParamsFree(stats, count);
     json_dumpf(result, stdout, JSON_COMPACT);
     putchar('\n');
@@ -258,14 +258,14 @@ static int move(char **argv, int option_count)
     if (!domain)
         return failed("finding the domain");
     times_start(&times, host);
-    uint64_t began = clock_monotonic_ns(), ended = 0;
+    uint64_t began = clock_monotonic_ns(), finished = 0;
     if (!options.downtime_ms || virDomainMigrateSetMaxDowntime(domain, options.downtime_ms, 0) == 0)
         moved = migrate(domain, target, argv[3], &options);
     int rc = moved ? 0 : failed("migrating");
-    ended = clock_monotonic_ns();
+    finished = clock_monotonic_ns();
     times_stop(&times);
     if (moved) {
-        rc = print_figures(moved, ended - began, &times);
+        rc = print_figures(moved, finished - began, &times);
         virDomainFree(moved);
     }
     virDomainFree(domain);

@@ -64,7 +64,7 @@ static void put_interval(struct world *world, const struct change_put *put)
         struct sim_usage_of *machine = &usage->machines[machine_index(world, uuid)];
         if (usage->interval_count == USAGE_INTERVALS || machine->count == USAGE_INTERVALS)
             abort();
-        machine->ended[machine->count++] = put->value.usage;
+        machine->finished[machine->count++] = put->value.usage;
         interval = &usage->intervals[usage->interval_count++];
         strcpy(interval->name, put->key.name);
     }
@@ -181,7 +181,7 @@ static void judge_order(struct world *world, int index)
         record_view_machine(&world->store, world->machines[index].uuid);
     uint64_t end = 0;
     for (unsigned i = 0; i < machine->count; i++) {
-        const struct usage_record *one = &machine->ended[i];
+        const struct usage_record *one = &machine->finished[i];
         if (one->usage.since_ms < end || one->usage.stopped_ms < one->usage.since_ms ||
             one->end_ms < one->usage.stopped_ms)
             world_fail(world, "machine %d: an interval from %lu to %lu follows one to %lu", index,
@@ -203,7 +203,7 @@ static uint64_t missing(const struct sim_usage_of *machine, const struct usage *
 {
     uint64_t missing = to - from;
     for (unsigned i = 0; i <= machine->count; i++) {
-        const struct usage *one = i < machine->count ? &machine->ended[i].usage : present;
+        const struct usage *one = i < machine->count ? &machine->finished[i].usage : present;
         uint64_t begin = one->since_ms > from ? one->since_ms : from;
         uint64_t end = one->stopped_ms && one->stopped_ms < to ? one->stopped_ms : to;
         if (one->since_ms && end > begin)
@@ -247,8 +247,8 @@ static void judge_sums(struct world *world)
     for (int month = first - 1; month <= first + 2; month++) {
         for (int m = 0; m < world->machine_count; m++)
             for (unsigned i = 0; i < usage->machines[m].count; i++)
-                usage_sum_add(&expected, &usage->machines[m].ended[i].usage,
-                              usage->machines[m].ended[i].end_ms, month);
+                usage_sum_add(&expected, &usage->machines[m].finished[i].usage,
+                              usage->machines[m].finished[i].end_ms, month);
         for (unsigned i = 0; i < usage->interval_count; i++)
             usage_sum_add(&found, &usage->intervals[i].value.usage,
                           usage->intervals[i].value.end_ms, month);

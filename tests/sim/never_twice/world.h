@@ -257,7 +257,7 @@ struct sim_usage {
     // Intervals that were read, and will be added to their months, perhaps twice.
     struct sim_interval folds[USAGE_FOLDS];
     struct sim_usage_of {
-        struct usage_record ended[USAGE_INTERVALS]; // all that were ever written
+        struct usage_record finished[USAGE_INTERVALS]; // all that were ever written
         unsigned count;
         struct {
             sim_time from, to;

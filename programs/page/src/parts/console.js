@@ -49,7 +49,7 @@ export class Console {
     #unfollow;
     #tell;
     #name;
-    #ended = false;
+    #closed = false;
     #shown = false; // it has output
     #undrawn = 0; // bytes
     #skipped = false; // some output, because too much waited
@@ -93,7 +93,7 @@ export class Console {
     }
 
     #retry(reason) {
-        if (this.#ended) return;
+        if (this.#closed) return;
         this.#tell('closed', reason);
         clearTimeout(this.#timer);
         this.#timer = setTimeout(() => this.#connect(), RETRY_MS); // the machine may be on another host now
@@ -146,7 +146,7 @@ export class Console {
     }
 
     close() {
-        this.#ended = true;
+        this.#closed = true;
         this.#unfollow();
         clearTimeout(this.#timer);
         this.#socket?.close();

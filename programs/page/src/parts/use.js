@@ -37,14 +37,14 @@ export const useAnswer = (url, when) => useAsked(async () => url && get(url), [u
 export function useRepeated(work, ms, when = []) {
     useEffect(() => {
         let timer;
-        let ended = false;
+        let closed = false;
         const turn = async () => {
             if (!document.hidden) await work().catch(() => {});
-            if (!ended) timer = setTimeout(turn, ms);
+            if (!closed) timer = setTimeout(turn, ms);
         };
         turn();
         return () => {
-            ended = true;
+            closed = true;
             clearTimeout(timer);
         };
     }, when);

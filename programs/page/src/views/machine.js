@@ -169,15 +169,15 @@ function LiveConsole({ machine }) {
     useEffect(() => {
         if (!element) return;
         let open = null;
-        let ended = false;
+        let closed = false;
         import('../parts/console.js').then((module) => {
-            if (ended) return;
+            if (closed) return;
             open = new module.Console(element, machine.uuid, (...now) => setState(now));
             setTerminal(open);
             open.focus();
         }, setError);
         return () => {
-            ended = true;
+            closed = true;
             open?.close();
         };
     }, [element, machine.uuid]);
