@@ -55,7 +55,7 @@ enum { OPTIONAL = true };
 #define REVISION                                                                                   \
     {"revision", API_INTEGER,                                                                      \
      "the revision from `vm.show`; the call fails with `changed` if it is outdated", OPTIONAL}
-#define USE_ROOM                                                                                   \
+#define USE_SPARE                                                                                  \
     {"use_room", API_BOOLEAN,                                                                      \
      "go on even if that uses up the room for a failure; not for tenants", OPTIONAL}
 #define STOP_TIMEOUT                                                                               \
@@ -220,7 +220,7 @@ static const struct api_field stranded_fields[] = {
     {0},
 };
 
-static const struct api_field room_fields[] = {
+static const struct api_field capacity_fields[] = {
     {"host", API_STRING, "the host whose loss was played"},
     {"machines", API_INTEGER, "that would have to start again"},
     {"unplaced", API_INTEGER, "how many of them would find no place"},

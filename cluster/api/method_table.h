@@ -40,7 +40,7 @@ const struct api_method_entry api_methods[] = {
          {"room", API_OBJECTS,
           "what the loss of each host would mean. In a large cluster, this and `balance` may be "
           "half a minute old",
-          .fields = room_fields},
+          .fields = capacity_fields},
          {"balance", API_OBJECT, "as from `cluster.balance_plan`", .fields = balance_fields})},
 #include "cluster/api/balance/balance_methods.h"
     {"cluster.hosts", METHOD(api_cluster_hosts), API_VIEWER,
@@ -177,7 +177,7 @@ const struct api_method_entry api_methods[] = {
          {"ssh_keys", API_STRINGS, "with an image: public keys that may log in", OPTIONAL},
          {"user_data", API_STRING, "with an image: text for cloud-init", OPTIONAL, .min = 1,
           .max = 64 << 10},
-         {"start", API_BOOLEAN, "start the machine (true)", OPTIONAL}, USE_ROOM,
+         {"start", API_BOOLEAN, "start the machine (true)", OPTIONAL}, USE_SPARE,
          {"host", API_STRING, "the only host that the machine may run on", OPTIONAL, .min = 1,
           .max = NAME_LIMIT},
          {"restart", API_STRING, "the restart policy (on-failure)", OPTIONAL,
@@ -275,14 +275,14 @@ const struct api_method_entry api_methods[] = {
              "use the disks on the machine's host, even if they are outdated or aren't the disks "
              "that it last used",
              OPTIONAL},
-            USE_ROOM),
+            USE_SPARE),
      RESULT(OPERATION)},
     {"vm.restart", METHOD(api_vm_restart), API_OPERATOR, .slow = true, .several_steps = true,
      .for_tenants = "operation untried?", .verb = "POST", .path = "/v1/machines/{name}/restart",
      .operation = true,
      .summary = "Shuts a machine's guest down, and starts the machine with its pending changes. "
                 "Fails with `wrong-state`, and changes nothing, if a trial start fails.",
-     PARAMS(MACHINE, REVISION, STOP_TIMEOUT, USE_ROOM,
+     PARAMS(MACHINE, REVISION, STOP_TIMEOUT, USE_SPARE,
             {"no_trial", API_BOOLEAN,
              "go on if the host for the next start can't be asked for a trial start", OPTIONAL}),
      RESULT(OPERATION, UNTRIED)},
@@ -305,7 +305,7 @@ const struct api_method_entry api_methods[] = {
           "restore even if some disks of `snapshot` are gone, or if a disk has changed since "
           "`file`",
           OPTIONAL},
-         USE_ROOM),
+         USE_SPARE),
      RESULT(OPERATION, UNTRIED)},
     {"vm.snapshot.list", METHOD(api_vm_snapshot_list), API_VIEWER, .slow = true, .verb = "GET",
      .path = "/v1/machines/{name}/snapshots",
@@ -372,7 +372,7 @@ const struct api_method_entry api_methods[] = {
           "fields of the description that change in a running machine: `cpu_time`, the `limits` of "
           "devices, and devices that an earlier `next` has added or removed; null removes a field",
           OPTIONAL},
-         {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}, USE_ROOM),
+         {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}, USE_SPARE),
      RESULT({"running", API_BOOLEAN, "the machine has a host"}, LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",

@@ -260,7 +260,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     if (!r && is_edited)
         r = addressing_follow(call, before, put, change);
     const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);
-    if (!r && (starts || grows) && call->view.settings.keep_room)
+    if (!r && (starts || grows) && call->view.settings.keep_spare_capacity)
         r = survey_admit(call, entry, put->key.name, change);
     if (!r && after->tenant[0] && (is_edited || starts)) {
         // The quota counts the tenant's other machines, which these two functions don't read.

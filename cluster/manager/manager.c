@@ -536,8 +536,8 @@ static bool manager_has_just_stopped(const struct record_view *view,
 }
 
 // Whether a machine that has waited for room must leave the room on this host alone for a moment.
-static bool manager_room_is_held(const struct record_view *view, const struct machine_entry *entry,
-                                 const char *host)
+static bool manager_capacity_is_held(const struct record_view *view,
+                                     const struct machine_entry *entry, const char *host)
 {
     if (strcmp(entry->state.state, "pending") != 0)
         return false;
@@ -579,7 +579,7 @@ static void place_machine(struct manager *manager, struct record_view *view,
             manager_report_state(view, entry, "pending", reason, changes);
         return;
     }
-    if (manager_room_is_held(view, entry, host))
+    if (manager_capacity_is_held(view, entry, host))
         return;
     const struct host_entry *target = record_view_host(view, host);
     struct change *change = next_change(changes, view);

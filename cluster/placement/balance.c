@@ -21,8 +21,8 @@ enum {
     MOVES_PER_HOST = 4,             // in one plan; then the host is measured again
     COPY_BYTES_PER_MS = 100 * 1000, // about 1 Gbit/s
     LOSSES_PLAYED = 16,             // for each move, besides the loss of its target
-    ROOM_TRIES = 8,                 // moves for one host that may fail for lack of room
-    ROOM_CHECKS = 200,              // in one plan, which bounds its time
+    CAPACITY_TRIES = 8,             // moves for one host that may fail for lack of room
+    CAPACITY_CHECKS = 200,          // in one plan, which bounds its time
 };
 
 // Why a machine stays, from the first check to the last.
@@ -32,7 +32,7 @@ enum balance_obstacle {
     OBSTACLE_RULES,
     OBSTACLE_TARGETS,
     OBSTACLE_DISKS,
-    OBSTACLE_ROOM,
+    OBSTACLE_CAPACITY,
     OBSTACLES
 };
 
@@ -57,12 +57,12 @@ struct planner {
     struct balance_host *hosts;       // indexed like those of the placement
     struct balance_machine *machines; // likewise
     struct known_host *fullest[LOSSES_PLAYED];
-    unsigned fullest_count, room_checks;
+    unsigned fullest_count, capacity_checks;
     // The moves that have failed for lack of room, for the present host.
     struct {
         unsigned machine;
         const struct balance_host *to;
-    } refused[ROOM_TRIES];
+    } refused[CAPACITY_TRIES];
     unsigned refused_count;
 };
 
@@ -228,13 +228,13 @@ static bool balance_can_carry(const struct balance_host *to, const struct balanc
 // cluster, only the hosts whose loss is most likely to matter are played.
 static int balance_count_unplaced(struct planner *b, struct known_host *target)
 {
-    struct room_tally tally = {0};
+    struct capacity_tally tally = {0};
     struct known_host *hosts[LOSSES_PLAYED + 1] = {target};
     unsigned count = 1;
     for (unsigned i = 0; i < b->fullest_count; i++)
         if (b->fullest[i] != target)
             hosts[count++] = b->fullest[i];
-    const int r = room_play_losses_of(b->p, hosts, count, room_tally_loss, &tally);
+    const int r = capacity_play_losses_of(b->p, hosts, count, capacity_tally_loss, &tally);
     return r ? r : (int)tally.unplaced;
 }
 
@@ -247,11 +247,11 @@ static void balance_move_all(struct planner *b, struct known_machine *const *mem
 
 // Moves the machines in the placement, unless that takes room for a failure. The list ends with
 // NULL. Returns 1 if they have moved, 0 if not, or -ENOMEM.
-static int balance_move_with_room(struct planner *b, struct known_machine *const *members,
-                                  struct known_host *to)
+static int balance_move_with_capacity(struct planner *b, struct known_machine *const *members,
+                                      struct known_host *to)
 {
     struct known_host *from = members[0]->at;
-    b->room_checks++;
+    b->capacity_checks++;
     balance_move_all(b, members, to);
     const int after = balance_count_unplaced(b, to);
     if (after == 0)
@@ -276,8 +276,8 @@ static bool balance_was_refused(const struct planner *b, unsigned machine,
 
 static bool balance_may_go_on(const struct planner *b)
 {
-    return b->plan->move_count < BALANCE_MOVES_LIMIT && b->refused_count < ROOM_TRIES &&
-           b->room_checks < ROOM_CHECKS;
+    return b->plan->move_count < BALANCE_MOVES_LIMIT && b->refused_count < CAPACITY_TRIES &&
+           b->capacity_checks < CAPACITY_CHECKS;
 }
 
 static void balance_add_move(struct planner *b, const struct known_machine *m,
@@ -309,7 +309,7 @@ static int balance_take(struct planner *b, const struct balance_choice *choice, 
     if (b->plan->move_count + count <= BALANCE_MOVES_LIMIT) {
         for (unsigned i = 1; i < count; i++)
             members[i] = members[i - 1]->next_in_group;
-        r = balance_move_with_room(b, members, choice->to->known);
+        r = balance_move_with_capacity(b, members, choice->to->known);
     }
     if (r <= 0) {
         b->refused[b->refused_count].machine = choice->machine;
@@ -421,7 +421,7 @@ static struct balance_choice balance_choose_relief(const struct planner *b,
             balance_keep_better(&best, choice);
         if (obstacle == OBSTACLES || obstacle == OBSTACLE_TARGETS)
             for (unsigned k = 0; k < b->refused_count; k++)
-                obstacle = b->refused[k].machine == i ? OBSTACLE_ROOM : obstacle;
+                obstacle = b->refused[k].machine == i ? OBSTACLE_CAPACITY : obstacle;
         obstacles[obstacle]++;
     }
     return best;
@@ -435,7 +435,7 @@ static void balance_describe_obstacles(const unsigned obstacles[OBSTACLES], char
         [OBSTACLE_RULES] = "placement allows no other host",
         [OBSTACLE_TARGETS] = "no healthy host is known to have enough idle CPUs and memory",
         [OBSTACLE_DISKS] = "copying local disks would take longer than the overload has lasted",
-        [OBSTACLE_ROOM] = "a move would use up the room for a failure",
+        [OBSTACLE_CAPACITY] = "a move would use up the room for a failure",
     };
     for (unsigned i = 0; i < OBSTACLES; i++)
         if (obstacles[i])

@@ -2,12 +2,12 @@
 //
 // A machine migrates only if guests on its host suffer (load.h), and only to a host on which
 // neither it nor the guests there will. Hosts with equal load are no goal. Each move passes the
-// filters of placement, and leaves no more machines without room for a failure (room.h) than
+// filters of placement, and leaves no more machines without room for a failure (capacity.h) than
 // before. docs/internals/placement.md has the reasons for the limits.
 #pragma once
 
+#include "cluster/placement/capacity.h"
 #include "cluster/placement/load.h"
-#include "cluster/placement/room.h"
 
 enum {
     BALANCE_MOVES_LIMIT = 64,      // in one plan
@@ -48,6 +48,6 @@ struct balance_plan {
 };
 
 // Makes a plan, and carries it out in the placement, which should be a placement_copy() after
-// room_anticipate(). Returns 0, -ENOMEM, or -ENOENT if there is no host `refill`.
+// capacity_anticipate(). Returns 0, -ENOMEM, or -ENOENT if there is no host `refill`.
 int balance_plan(struct placement *placement, const struct balance_question *question,
                  struct balance_plan *plan);

@@ -224,8 +224,8 @@ static bool group_fits_on(struct placement *p, struct known_machine *m, const st
 
 // Counts the collected members that wait for a host as bound for `to`. Otherwise two groups could
 // both migrate to the same room, and back again.
-static void group_claim_room(struct placement *p, const struct known_machine *first,
-                             const struct known_host *to)
+static void group_claim_capacity(struct placement *p, const struct known_machine *first,
+                                 const struct known_host *to)
 {
     for (const struct known_machine *m = first; m; m = m->next_in_group)
         if (!m->host && !m->to)
@@ -257,7 +257,7 @@ static bool group_gather(struct gathering *g, struct known_machine *first)
         m->version = 0;
     }
     if (g->count > before && !to->is_partial)
-        group_claim_room(g->p, first, to);
+        group_claim_capacity(g->p, first, to);
     return g->count > before;
 }
 
@@ -289,7 +289,7 @@ unsigned placement_gather(struct placement *p, uint64_t now_ms, struct placement
         struct known_machine *m = p->machines[i];
         const struct known_host *to = m->host ? placement_destination(p, m) : NULL;
         if (to && group_fits_on(p, m, to) && !to->is_partial)
-            group_claim_room(p, m, to);
+            group_claim_capacity(p, m, to);
     }
     for (struct known_machine *m = placement_influential(p); m && g.count < limit;
          m = m->next_influential) {

@@ -77,7 +77,7 @@ struct placement_claim {
     struct port_forward at; // a tap only sets `interface`
 };
 
-// What mainly room.h and balance.h need to know about a machine.
+// What mainly capacity.h and balance.h need to know about a machine.
 struct placement_traits {
     bool should_run;            // its desired state
     bool runs;                  // and could begin a live migration now

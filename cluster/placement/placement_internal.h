@@ -4,7 +4,7 @@
 // numbers, so a decision only compares numbers. The table is a hash table.
 #pragma once
 
-#include "cluster/placement/room.h"
+#include "cluster/placement/capacity.h"
 
 typedef uint32_t word; // 0: none
 
@@ -84,7 +84,7 @@ struct known_machine {
     unsigned rule_count;
     word name, requested_to;
     struct placement_traits traits;
-    struct known_host *left; // the source of a migration that room_anticipate() has completed
+    struct known_host *left; // the source of a migration that capacity_anticipate() has completed
     struct known_machine *next_influential, *next_on_host;
     // See group_collect().
     struct known_machine *next_in_group;
@@ -164,13 +164,14 @@ void decide_rate_hosts(struct placement *p, struct known_machine *m);
 // pools in working order. The machine has no host, and no disks to copy.
 bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);
 
-// Like room_play_losses(), for these hosts.
-int room_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
-                        void (*visit)(void *opaque, const struct room_loss *loss), void *opaque);
+// Like capacity_play_losses(), for these hosts.
+int capacity_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
+                            void (*visit)(void *opaque, const struct capacity_loss *loss),
+                            void *opaque);
 // Sums up the machines that losses would leave without a place, although they aren't bound.
-struct room_tally {
+struct capacity_tally {
     unsigned unplaced;
     bool lacks_capacity;
-    char example[ROOM_REASON_SIZE];
+    char example[CAPACITY_REASON_SIZE];
 };
-void room_tally_loss(void *tally, const struct room_loss *loss);
+void capacity_tally_loss(void *tally, const struct capacity_loss *loss);

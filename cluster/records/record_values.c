@@ -153,7 +153,7 @@ static const struct field settings_fields[] = {
     FIELD("unasked", settings_record, unasked, FIELD_TEXT, true),
     {"failsafe", FIELD_NAME, offsetof(struct settings_record, failsafe), sizeof(enum failsafe_mode),
      .optional = true, .names = failsafe_modes},
-    FIELD("keep_room", settings_record, keep_room, FIELD_BOOL, true),
+    FIELD("keep_room", settings_record, keep_spare_capacity, FIELD_BOOL, true),
     {"balance", FIELD_NAME, offsetof(struct settings_record, balance), sizeof(enum balance_mode),
      .optional = true, .names = balance_modes},
     FIELD("balance_after_ns", settings_record, balance_after_ns, FIELD_NUMBER, true),

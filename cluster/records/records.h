@@ -106,7 +106,7 @@ struct settings_record {
     // The lease times that apply after the second step of a change
     // (cluster/manager/lease_upkeep.h), or 0.
     uint64_t next_lease_ns, next_deadline_ns, next_renew_ns;
-    bool keep_room; // new starts may not use up the room for a failure (cluster/placement/room.h)
+    bool keep_spare_capacity; // new starts may not use up the capacity reserved for a failure
     enum balance_mode balance;
     uint64_t balance_after_ns; // see loads_patience_ms(); 0: the default
 };

@@ -27,7 +27,7 @@ struct clone_options {
     struct common_options common;
     uint64_t count; // 0: not given
     const char *name;
-    bool preload, temporary, disks_only, no_start, use_room;
+    bool preload, temporary, disks_only, no_start, use_spare_capacity;
 };
 
 static const struct option_spec options[] = {
@@ -35,7 +35,7 @@ static const struct option_spec options[] = {
                   .min = 1, .max = CLONES_LIMIT),
     TEXT_OPTION("name", "NAME", struct clone_options, name,
                 "the clone's name; with --count, the names are NAME-1, NAME-2 and so on"),
-    OPTION_USE_ROOM(struct clone_options, use_room),
+    OPTION_USE_SPARE(struct clone_options, use_spare_capacity),
     FLAG_OPTION("disks-only", struct clone_options, disks_only,
                 "don't use the memory: the clones boot from their disks", .excludes = "preload"),
     FLAG_OPTION("no-start", struct clone_options, no_start,
@@ -311,8 +311,8 @@ static int clone_in_cluster(const struct clone_options *o, const char *machine,
                     json_pack("{s:s, s:s*, s:s*, s:o*, s:b, s:b, s:b, s:o*}", "name", machine,
                               "snapshot", snapshot, "new_name", o->name, "count",
                               o->count ? json_integer((json_int_t)o->count) : NULL, "disks_only",
-                              o->disks_only, "preload", o->preload, "use_room", o->use_room,
-                              "start", o->no_start ? json_false() : NULL),
+                              o->disks_only, "preload", o->preload, "use_room",
+                              o->use_spare_capacity, "start", o->no_start ? json_false() : NULL),
                     err);
 }
 

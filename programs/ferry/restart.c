@@ -149,7 +149,7 @@ static const struct option_spec options[] = {
     VM_OPTIONS_NO_WAIT,
     OPTION_STOP_TIMEOUT,
     OPTION_NO_COMMAND(struct vm_options, no_command),
-    OPTION_USE_ROOM(struct vm_options, use_room),
+    OPTION_USE_SPARE(struct vm_options, use_spare_capacity),
     FLAG_OPTION("no-trial", struct vm_options, no_trial,
                 "go on if the host for the next start can't be asked for a trial start",
                 .scope = OPTION_IN_CLUSTER),

@@ -106,7 +106,7 @@ static const struct option_spec options[] = {
                 .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("no-rules", struct set_options, no_rules,
                 "first remove all of the machine's placement rules", .scope = OPTION_IN_CLUSTER),
-    OPTION_USE_ROOM(struct set_options, use_room),
+    OPTION_USE_SPARE(struct set_options, use_spare_capacity),
     OPTIONS_COMMON,
     {0},
 };

@@ -36,7 +36,7 @@ static const struct option_spec options[] = {
                 "the background: for a service that runs at boot",
                 .scope = OPTION_HERE),
     OPTION_NO_COMMAND(struct start_options, vm.no_command),
-    OPTION_USE_ROOM(struct start_options, vm.use_room),
+    OPTION_USE_SPARE(struct start_options, vm.use_spare_capacity),
     OPTION_MEMORY_MARGIN(.scope = OPTION_HERE),
     OPTION_SANDBOX(struct start_options, sandbox, .scope = OPTION_HERE),
     VM_OPTIONS_NO_WAIT,

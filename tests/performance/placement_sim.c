@@ -138,19 +138,20 @@ static int compare_numbers(const void *a, const void *b)
 }
 
 struct quality {
-    double imbalance, used_share, copy_ms, room_ms;
+    double imbalance, used_share, copy_ms, capacity_ms;
 };
 
-static void measure_room(const struct simulation *s, struct quality *q)
+static void measure_capacity(const struct simulation *s, struct quality *q)
 {
-    struct room_tally tally = {0};
+    struct capacity_tally tally = {0};
     const uint64_t start = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
     struct placement *copy = placement_copy(s->placement);
     q->copy_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
-    if (!copy || room_anticipate(copy) || room_play_losses(copy, room_tally_loss, &tally))
+    if (!copy || capacity_anticipate(copy) ||
+        capacity_play_losses(copy, capacity_tally_loss, &tally))
         exit(1);
     placement_destroy(copy);
-    q->room_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
+    q->capacity_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
 }
 
 static void measure(const struct simulation *s, struct quality *q)
@@ -199,7 +200,7 @@ static void live(struct simulation *s, struct quality *q)
         arrive(s);
     }
     measure(s, q);
-    measure_room(s, q);
+    measure_capacity(s, q);
     placement_destroy(s->placement);
 }
 
@@ -251,7 +252,7 @@ int main(int argc, char **argv)
            s.hosts, s.machines, timed, timed ? (double)sum / timed / 1000 : 0.0,
            s.times_ns[timed / 2] / 1000.0, s.times_ns[(uint64_t)timed * 99 / 100] / 1000.0,
            s.times_ns[timed - 1] / 1000.0, spread.imbalance, spread.used_share,
-           full_spread.used_share, spread.room_ms, spread.copy_ms);
+           full_spread.used_share, spread.capacity_ms, spread.copy_ms);
     free(s.host_names);
     free(s.host_cpus);
     free(s.host_memory);

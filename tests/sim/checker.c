@@ -67,7 +67,7 @@ static void grow(void **array, size_t *capacity, size_t need, size_t size)
 
 void sim_checker_reset(struct sim_checker *checker)
 {
-    for (size_t i = 0; i < checker->variant_room; i++)
+    for (size_t i = 0; i < checker->variant_capacity; i++)
         while (checker->variants[i]) {
             struct sim_variant *variant = checker->variants[i];
 
@@ -81,7 +81,7 @@ void sim_checker_reset(struct sim_checker *checker)
     checker->term_count = 0;
     checker->leaders = 0;
     checker->highest_term = 0;
-    grow((void **)&checker->agreed, &checker->agreed_room, 0, sizeof(*checker->agreed));
+    grow((void **)&checker->agreed, &checker->agreed_capacity, 0, sizeof(*checker->agreed));
 }
 
 void sim_checker_free(struct sim_checker *checker)
@@ -106,7 +106,7 @@ static struct sim_term *checker_term(struct sim_cluster *cluster, uint64_t term)
         sim_fail(cluster, "terms", "term %llu is out of all bounds", (ull)term);
         term = 0;
     }
-    grow((void **)&checker->terms, &checker->term_room, term, sizeof(*checker->terms));
+    grow((void **)&checker->terms, &checker->term_capacity, term, sizeof(*checker->terms));
     while (checker->term_count <= term) {
         memset(&checker->terms[checker->term_count], 0, sizeof(*checker->terms));
         checker->terms[checker->term_count++].leader = -1;
@@ -119,7 +119,7 @@ static struct sim_variant *checker_variant(struct sim_checker *checker, uint64_t
 {
     struct sim_variant *variant = NULL;
 
-    if (index < checker->variant_room)
+    if (index < checker->variant_capacity)
         variant = checker->variants[index];
     while (variant && variant->term != term)
         variant = variant->next;
@@ -149,7 +149,8 @@ static void check_matching(struct sim_member *member, uint64_t index, uint64_t t
     if (term < previous_term)
         sim_fail(cluster, "log matching", "member %u: term %llu follows term %llu at %llu",
                  member->slot, (ull)term, (ull)previous_term, (ull)index);
-    grow((void **)&checker->variants, &checker->variant_room, index, sizeof(*checker->variants));
+    grow((void **)&checker->variants, &checker->variant_capacity, index,
+         sizeof(*checker->variants));
     variant = checker->variant_pool;
     if (variant)
         checker->variant_pool = variant->next;
@@ -314,7 +315,7 @@ static void check_new_commits(struct sim_member *member, const struct raft_statu
     if (status->role != RAFT_LEADER && member->view.role != RAFT_LEADER)
         sim_fail(cluster, "commit", "member %u takes %llu for committed, no leader does",
                  member->slot, (ull)status->commit);
-    grow((void **)&checker->agreed, &checker->agreed_room, status->commit,
+    grow((void **)&checker->agreed, &checker->agreed_capacity, status->commit,
          sizeof(*checker->agreed));
     for (index = checker->agreed_last + 1; index <= status->commit; index++) {
         uint64_t entry_term = raft_log_term(member->raft, index);

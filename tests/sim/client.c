@@ -80,10 +80,11 @@ static struct sim_operation *client_operation(struct sim_client *client)
     struct sim_cluster *cluster = client->cluster;
     struct sim_operation *operation;
 
-    if (cluster->history_count == cluster->history_room) {
-        cluster->history_room = cluster->history_room ? cluster->history_room * 2 : 1024;
+    if (cluster->history_count == cluster->history_capacity) {
+        cluster->history_capacity =
+            cluster->history_capacity ? cluster->history_capacity * 2 : 1024;
         cluster->history =
-            sim_reallocate(cluster->history, cluster->history_room * sizeof(*cluster->history));
+            sim_reallocate(cluster->history, cluster->history_capacity * sizeof(*cluster->history));
     }
     client->operation = cluster->history_count++;
     operation = &cluster->history[client->operation];

@@ -141,13 +141,13 @@ struct sim_term {
 
 struct sim_checker {
     struct sim_variant **variants; // by index
-    size_t variant_room;
+    size_t variant_capacity;
     struct sim_variant *variant_pool;
     struct sim_agreed *agreed; // by index, up to agreed_count - 1
-    size_t agreed_room;
+    size_t agreed_capacity;
     uint64_t agreed_last;
     struct sim_term *terms;
-    size_t term_room, term_count;
+    size_t term_capacity, term_count;
     uint32_t leaders; // slots of members that lead by their own view
     uint64_t highest_term;
 };
@@ -168,7 +168,7 @@ struct sim_cluster {
     struct sim_client clients[SIM_CLIENTS];
     unsigned next_session;
     struct sim_operation *history;
-    size_t history_count, history_room;
+    size_t history_count, history_capacity;
     struct sim_linearizer *linearizer;
     struct sim_checker checker;
     struct sim_counters counters;

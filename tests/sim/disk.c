@@ -156,9 +156,10 @@ static void bytes_grow(uint8_t **bytes, size_t *capacity, size_t size)
 static void file_note(struct sim_disk *disk, struct sim_disk_file *file, size_t offset, size_t size,
                       bool truncation)
 {
-    if (file->change_count == file->change_room) {
-        file->change_room = file->change_room ? file->change_room * 2 : 32;
-        file->changes = sim_reallocate(file->changes, file->change_room * sizeof(*file->changes));
+    if (file->change_count == file->change_capacity) {
+        file->change_capacity = file->change_capacity ? file->change_capacity * 2 : 32;
+        file->changes =
+            sim_reallocate(file->changes, file->change_capacity * sizeof(*file->changes));
     }
     file->changes[file->change_count++] = (struct sim_disk_change){
         .number = disk->change_number++,
@@ -179,7 +180,7 @@ int sim_disk_write(struct sim_disk *disk, int number, size_t offset, const void 
         disk->counts.full++;
         return -ENOSPC;
     }
-    bytes_grow(&file->cache, &file->cache_room, end);
+    bytes_grow(&file->cache, &file->cache_capacity, end);
     if (offset > file->cache_size)
         memset(file->cache + file->cache_size, 0, offset - file->cache_size);
     memcpy(file->cache + offset, bytes, size);
@@ -212,7 +213,7 @@ int sim_disk_truncate(struct sim_disk *disk, int number, size_t size)
 
     if (!disk_survives(disk))
         return -EIO;
-    bytes_grow(&file->cache, &file->cache_room, size);
+    bytes_grow(&file->cache, &file->cache_capacity, size);
     if (size > file->cache_size)
         memset(file->cache + file->cache_size, 0, size - file->cache_size);
     disk->used += size - file->cache_size;
@@ -268,7 +269,7 @@ static void file_apply(struct sim_disk_file *file, const struct sim_disk_change 
     size_t end = change->offset + size;
 
     if (change->truncation) {
-        bytes_grow(&file->durable, &file->durable_room, change->offset);
+        bytes_grow(&file->durable, &file->durable_capacity, change->offset);
         if (change->offset > file->durable_size)
             memset(file->durable + file->durable_size, 0, change->offset - file->durable_size);
         file->durable_size = change->offset;
@@ -277,7 +278,7 @@ static void file_apply(struct sim_disk_file *file, const struct sim_disk_change 
     // A later truncation may have taken the bytes away again.
     if (end > file->cache_size)
         end = file->cache_size > change->offset ? file->cache_size : change->offset;
-    bytes_grow(&file->durable, &file->durable_room, end);
+    bytes_grow(&file->durable, &file->durable_capacity, end);
     if (change->offset > file->durable_size)
         memset(file->durable + file->durable_size, 0, change->offset - file->durable_size);
     memcpy(file->durable + change->offset, file->cache + change->offset, end - change->offset);
@@ -470,7 +471,7 @@ void sim_disk_crash(struct sim_disk *disk)
         if (!file->used)
             continue;
         file_gamble_all(disk, file, UINT64_MAX);
-        bytes_grow(&file->cache, &file->cache_room, file->durable_size);
+        bytes_grow(&file->cache, &file->cache_capacity, file->durable_size);
         memcpy(file->cache, file->durable, file->durable_size);
         file->cache_size = file->durable_size;
         disk->used += file->cache_size;

@@ -34,9 +34,9 @@ struct sim_disk_file {
     bool used;
     uint32_t holders; // as long as there are some it stays, even without a name
     uint8_t *cache, *durable;
-    size_t cache_size, durable_size, cache_room, durable_room;
+    size_t cache_size, durable_size, cache_capacity, durable_capacity;
     struct sim_disk_change *changes;
-    uint32_t change_count, change_room;
+    uint32_t change_count, change_capacity;
 };
 
 struct sim_disk_name {

@@ -340,10 +340,10 @@ static void replay_entry(struct sim_journal *journal, struct byte_reader *reader
     if (entry.index <= journal->before.index || entry.index > journal->last_index + 1)
         return; // compacted since; can't be a gap: the core numbers without gaps
     slot = entry.index - journal->before.index - 1;
-    if (slot >= journal->entry_room) {
-        journal->entry_room = journal->entry_room ? journal->entry_room * 2 : 256;
+    if (slot >= journal->entry_capacity) {
+        journal->entry_capacity = journal->entry_capacity ? journal->entry_capacity * 2 : 256;
         journal->entries =
-            sim_reallocate(journal->entries, journal->entry_room * sizeof(*journal->entries));
+            sim_reallocate(journal->entries, journal->entry_capacity * sizeof(*journal->entries));
     }
     journal->entries[slot] = (struct sim_stored_entry){
         .term = entry.term,

@@ -57,7 +57,7 @@ struct sim_journal {
     struct raft_position before;
     uint64_t last_index;
     struct sim_stored_entry *entries; // entries[0] has index before.index + 1
-    size_t entry_room;
+    size_t entry_capacity;
     struct sim_kept_snapshot current, previous; // previous: may still be on its way to a follower
     bool keep_previous;
     uint64_t installs; // snapshots installed from a leader

@@ -33,7 +33,7 @@ struct sim_linearizer {
     uint64_t (*marks)[2];
     size_t capacity;
     struct configuration *seen; // open addressing; a mark of zeroes is a free slot
-    size_t seen_count, seen_room;
+    size_t seen_count, seen_capacity;
 };
 
 struct sim_linearizer *sim_linearizer_create(void)
@@ -84,20 +84,21 @@ static bool linearizer_remember(struct sim_linearizer *l, const struct configura
 {
     size_t slot;
 
-    if (l->seen_count * 2 >= l->seen_room) {
-        size_t capacity = l->seen_room ? l->seen_room * 2 : 1024;
+    if (l->seen_count * 2 >= l->seen_capacity) {
+        size_t capacity = l->seen_capacity ? l->seen_capacity * 2 : 1024;
         struct configuration *table = sim_allocate(capacity * sizeof(*table));
 
         memset(table, 0, capacity * sizeof(*table));
-        for (size_t i = 0; i < l->seen_room; i++)
+        for (size_t i = 0; i < l->seen_capacity; i++)
             if (l->seen[i].mark[0] | l->seen[i].mark[1])
                 seen_put(table, capacity, &l->seen[i]);
         free(l->seen);
         l->seen = table;
-        l->seen_room = capacity;
+        l->seen_capacity = capacity;
     }
-    slot = (c->mark[0] ^ c->state * 0x9e3779b97f4a7c15u) & (l->seen_room - 1);
-    for (; l->seen[slot].mark[0] | l->seen[slot].mark[1]; slot = (slot + 1) & (l->seen_room - 1))
+    slot = (c->mark[0] ^ c->state * 0x9e3779b97f4a7c15u) & (l->seen_capacity - 1);
+    for (; l->seen[slot].mark[0] | l->seen[slot].mark[1];
+         slot = (slot + 1) & (l->seen_capacity - 1))
         if (memcmp(&l->seen[slot], c, sizeof(*c)) == 0)
             return false;
     l->seen[slot] = *c;
@@ -108,13 +109,13 @@ static bool linearizer_remember(struct sim_linearizer *l, const struct configura
 // Empties the memory; a table that one hard search made huge is not cleared again and again.
 static void linearizer_forget(struct sim_linearizer *l)
 {
-    if (l->seen_room > 1u << 16) {
+    if (l->seen_capacity > 1u << 16) {
         free(l->seen);
         l->seen = NULL;
-        l->seen_room = 0;
+        l->seen_capacity = 0;
     }
     if (l->seen_count > 0 && l->seen)
-        memset(l->seen, 0, l->seen_room * sizeof(*l->seen));
+        memset(l->seen, 0, l->seen_capacity * sizeof(*l->seen));
     l->seen_count = 0;
 }
 

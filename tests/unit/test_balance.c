@@ -1,4 +1,4 @@
-// Room for a failure, and balancing (cluster/placement/room.h, load.h, balance.h).
+// Room for a failure, and balancing (cluster/placement/capacity.h, load.h, balance.h).
 #include <check.h>
 #include <errno.h>
 #include <stdio.h>
@@ -60,7 +60,7 @@ static void set(struct placement_machine m)
 
 // ---- room ----
 
-static void note_loss(void *text, const struct room_loss *loss)
+static void note_loss(void *text, const struct capacity_loss *loss)
 {
     for (unsigned i = 0; i < loss->stranded_count; i++)
         text_list_add(text, TEXT_SIZE, " ", "%s:%s%s", loss->host, loss->stranded[i].name,
@@ -74,9 +74,9 @@ static const char *stranded(void)
     char again[TEXT_SIZE] = "";
     struct placement *copy = placement_copy(p);
     text[0] = 0;
-    ck_assert_int_eq(room_anticipate(copy), 0);
-    ck_assert_int_eq(room_play_losses(copy, note_loss, text), 0);
-    ck_assert_int_eq(room_play_losses(copy, note_loss, again), 0);
+    ck_assert_int_eq(capacity_anticipate(copy), 0);
+    ck_assert_int_eq(capacity_play_losses(copy, note_loss, text), 0);
+    ck_assert_int_eq(capacity_play_losses(copy, note_loss, again), 0);
     ck_assert_str_eq(text, again);
     placement_destroy(copy);
     return text;
@@ -84,15 +84,15 @@ static const char *stranded(void)
 
 static int admit(struct placement_machine m)
 {
-    char reason[ROOM_REASON_SIZE];
+    char reason[CAPACITY_REASON_SIZE];
     struct placement *copy = placement_copy(p);
     ck_assert_int_eq(placement_set_machine(copy, &m), 0);
-    int r = room_admit(copy, m.id, reason);
+    int r = capacity_admit(copy, m.id, reason);
     placement_destroy(copy);
     return r;
 }
 
-START_TEST(test_free_memory_in_pieces_is_no_room)
+START_TEST(test_free_memory_in_pieces_is_no_capacity)
 {
     set(running("db", "a", 19));
     set(running("b1", "b", 10));
@@ -192,7 +192,7 @@ static void lose_for_real(struct placement_host lost, unsigned count, char text[
     }
 }
 
-static void note_first_loss(void *text, const struct room_loss *loss)
+static void note_first_loss(void *text, const struct capacity_loss *loss)
 {
     if (strcmp(loss->host, "0") == 0)
         note_loss(text, loss);
@@ -224,7 +224,7 @@ START_TEST(test_the_check_agrees_with_a_real_loss)
             m.rule_count = rand_r(&seed) % 4 == 0;
             set(m);
         }
-        ck_assert_int_eq(room_play_losses(p, note_first_loss, foreseen), 0);
+        ck_assert_int_eq(capacity_play_losses(p, note_first_loss, foreseen), 0);
         lose_for_real(host("0"), lost, real);
         ck_assert_str_eq(foreseen, real);
         with_stranded += real[0] != 0;
@@ -311,7 +311,7 @@ static const char *moves(const char *refill)
     const struct balance_question question = {reports, HOSTS, NOW, MINUTE, refill};
     struct placement *copy = placement_copy(p);
     text[0] = 0;
-    ck_assert_int_eq(room_anticipate(copy), 0);
+    ck_assert_int_eq(capacity_anticipate(copy), 0);
     ck_assert_int_eq(balance_plan(copy, &question, &plan), 0);
     for (unsigned i = 0; i < plan.move_count; i++)
         text_list_add(text, sizeof(text), " ", "%s>%s", plan.moves[i].id, plan.moves[i].to);
@@ -471,7 +471,7 @@ START_TEST(test_local_disks_move_last_and_late)
 }
 END_TEST
 
-START_TEST(test_no_move_takes_room)
+START_TEST(test_no_move_takes_capacity)
 {
     overload_a();
     set(running("z", "c", 32)); // only fits on b while that is empty
@@ -507,7 +507,7 @@ END_TEST
 int main(void)
 {
     const TTest *const tests[] = {
-        test_free_memory_in_pieces_is_no_room,
+        test_free_memory_in_pieces_is_no_capacity,
         test_priority_then_size_decides_who_stays_down,
         test_a_loss_follows_rules_pools_and_the_next_start,
         test_machines_that_wait_count_for_admission,
@@ -524,7 +524,7 @@ int main(void)
         test_rules_count,
         test_a_group_moves_as_a_whole,
         test_local_disks_move_last_and_late,
-        test_no_move_takes_room,
+        test_no_move_takes_capacity,
         test_memory_pressure,
         test_refill_empties_no_host,
     };

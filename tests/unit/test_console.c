@@ -21,21 +21,21 @@ static struct error err;
 static char path[64];
 static int log_fd;
 
-// The guest: takes at most `guest_room` bytes of input.
+// The guest: takes at most `guest_space` bytes of input.
 static uint8_t guest_received[1 << 20];
-static size_t guest_length, guest_room;
+static size_t guest_length, guest_space;
 static unsigned output_ready_calls;
 
 // The foreground: the same.
 static uint8_t *foreground_received;
-static size_t foreground_length, foreground_room;
+static size_t foreground_length, foreground_space;
 
 static size_t guest_input(void *opaque, const uint8_t *bytes, size_t length)
 {
-    size_t taken = length < guest_room ? length : guest_room;
+    size_t taken = length < guest_space ? length : guest_space;
     memcpy(guest_received + guest_length, bytes, taken);
     guest_length += taken;
-    guest_room -= taken;
+    guest_space -= taken;
     return taken;
 }
 
@@ -48,10 +48,10 @@ static const struct console_guest guest = {guest_input, guest_output_ready};
 
 static size_t foreground_output(void *opaque, const uint8_t *bytes, size_t length)
 {
-    size_t taken = length < foreground_room ? length : foreground_room;
+    size_t taken = length < foreground_space ? length : foreground_space;
     memcpy(foreground_received + foreground_length, bytes, taken);
     foreground_length += taken;
-    foreground_room -= taken;
+    foreground_space -= taken;
     return taken;
 }
 
@@ -86,7 +86,7 @@ static void set_up(void)
     ck_assert_int_ge(listen_fd, 0);
     ck_assert_int_eq(console_hub_create(&hub, &loop, dup(log_fd), listen_fd, &err), 0);
     console_hub_set_guest(hub, &guest, NULL);
-    guest_room = sizeof(guest_received);
+    guest_space = sizeof(guest_received);
     foreground_received = malloc(64 << 20);
 }
 
@@ -127,7 +127,7 @@ START_TEST(output_reaches_everybody)
 {
     char logged[16] = "";
     int a = join(), b = join();
-    foreground_room = 1000;
+    foreground_space = 1000;
     console_hub_set_foreground(hub, &foreground, NULL);
     say("hello");
     expect(a, "hello");
@@ -164,14 +164,14 @@ START_TEST(input_waits_for_the_guest)
     for (size_t i = 0; i < sizeof(sent); i++)
         sent[i] = (char)(i * 7 + i / 256);
     int a = join();
-    guest_room = 10;
+    guest_space = 10;
     ck_assert_int_eq(write(a, sent, sizeof(sent)), sizeof(sent));
     close(a); // what it had sent is still for the guest
     run_loop();
     ck_assert_uint_eq(guest_length, 10);
     while (guest_length < sizeof(sent)) {
         size_t before = guest_length;
-        guest_room = 777;
+        guest_space = 777;
         console_hub_input_ready(hub);
         run_loop();
         ck_assert_uint_gt(guest_length, before);
@@ -191,12 +191,12 @@ START_TEST(foreground_holds_the_guest_back)
     run_loop();
     ck_assert_uint_eq(console_hub_write(hub, block, 10), 0);
     ck_assert_uint_eq(output_ready_calls, 0);
-    foreground_room = 100;
+    foreground_space = 100;
     console_hub_pump(hub);
     ck_assert_uint_eq(foreground_length, 100);
     ck_assert_uint_eq(output_ready_calls, 1);
     ck_assert_uint_eq(console_hub_write(hub, block, 200), 100);
-    foreground_room = SIZE_MAX;
+    foreground_space = SIZE_MAX;
     console_hub_pump(hub);
     run_loop();
     ck_assert_uint_eq(foreground_length, CONSOLE_RING_SIZE + 100);
@@ -358,16 +358,16 @@ START_TEST(drain_waits_for_the_last_byte)
 {
     bool done = false;
     console_hub_set_foreground(hub, &foreground, NULL);
-    foreground_room = 0;
+    foreground_space = 0;
     console_hub_write(hub, (const uint8_t *)"last words", 10);
     console_hub_drain(hub, set_flag, &done);
     run_loop();
     ck_assert(!done);
-    foreground_room = 4;
+    foreground_space = 4;
     console_hub_pump(hub);
     run_loop();
     ck_assert(!done);
-    foreground_room = 100;
+    foreground_space = 100;
     console_hub_pump(hub);
     ck_assert(done);
     ck_assert_mem_eq(foreground_received, "last words", 10);
@@ -396,17 +396,17 @@ END_TEST
 // Writers on other threads, a foreground that takes a little at a time: every byte arrives, in the
 // order of its writer.
 enum { WRITERS = 3, WRITER_BYTES = 400000 };
-static pthread_mutex_t room_lock = PTHREAD_MUTEX_INITIALIZER;
-static pthread_cond_t room_changed = PTHREAD_COND_INITIALIZER;
-static unsigned room_generation;
+static pthread_mutex_t space_lock = PTHREAD_MUTEX_INITIALIZER;
+static pthread_cond_t space_changed = PTHREAD_COND_INITIALIZER;
+static unsigned space_generation;
 static atomic_uint refused_writes;
 
 static void wake_writers(void *opaque)
 {
-    pthread_mutex_lock(&room_lock);
-    room_generation++;
-    pthread_cond_broadcast(&room_changed);
-    pthread_mutex_unlock(&room_lock);
+    pthread_mutex_lock(&space_lock);
+    space_generation++;
+    pthread_cond_broadcast(&space_changed);
+    pthread_mutex_unlock(&space_lock);
 }
 
 static const struct console_guest threaded_guest = {guest_input, wake_writers};
@@ -419,19 +419,19 @@ static void *write_many(void *opaque)
         for (unsigned k = 0; k < sizeof(block); k++)
             block[k] = (uint8_t)(tag << 6 | ((sent + k) % 61));
         unsigned want = WRITER_BYTES - sent < sizeof(block) ? WRITER_BYTES - sent : sizeof(block);
-        pthread_mutex_lock(&room_lock);
-        unsigned generation = room_generation;
-        pthread_mutex_unlock(&room_lock);
+        pthread_mutex_lock(&space_lock);
+        unsigned generation = space_generation;
+        pthread_mutex_unlock(&space_lock);
         size_t taken = console_hub_write(hub, block, want);
         sent += (unsigned)taken;
         if (taken == want)
             continue;
         atomic_fetch_add(&refused_writes, 1);
         // Only output_ready() wakes us: were it ever forgotten, this wait would fail.
-        pthread_mutex_lock(&room_lock);
-        AWAIT_WHILE (room_generation == generation)
-            pthread_cond_wait(&room_changed, &room_lock);
-        pthread_mutex_unlock(&room_lock);
+        pthread_mutex_lock(&space_lock);
+        AWAIT_WHILE (space_generation == generation)
+            pthread_cond_wait(&space_changed, &space_lock);
+        pthread_mutex_unlock(&space_lock);
     }
     return NULL;
 }
@@ -442,14 +442,14 @@ START_TEST(threads_lose_nothing)
     unsigned seen[WRITERS] = {0};
     console_hub_set_guest(hub, &threaded_guest, NULL);
     console_hub_set_foreground(hub, &foreground, NULL);
-    foreground_room = 0;
+    foreground_space = 0;
     for (uintptr_t t = 0; t < WRITERS; t++)
         pthread_create(&threads[t], NULL, write_many, (void *)t);
     AWAIT(atomic_load(&refused_writes) >= WRITERS); // the hub is full, so writers need to be woken
     while (foreground_length < WRITERS * WRITER_BYTES) {
         size_t before = foreground_length;
         AWAIT_WHILE (foreground_length == before) {
-            foreground_room = 5000;
+            foreground_space = 5000;
             console_hub_pump(hub);
             uv_run(&loop, UV_RUN_NOWAIT);
         }

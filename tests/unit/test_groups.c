@@ -309,8 +309,8 @@ static void check_machine(int machine, bool was_calm)
                       "seed %u: %s stays down", first_seed, plan->name);
         return;
     }
-    const bool has_room = any_host_takes(group_of(machine, true));
-    ck_assert_msg(!view.hosts[host].host.draining || !has_room ||
+    const bool has_capacity = any_host_takes(group_of(machine, true));
+    ck_assert_msg(!view.hosts[host].host.draining || !has_capacity ||
                       entry_of(machine)->owner.migration.tries == DRAIN_TRIES_LIMIT,
                   "seed %u: %s stays on a drained host", first_seed, plan->name);
     ck_assert_msg(!plan->label || host % 2 == 0, "seed %u: %s lacks its label", first_seed,
@@ -318,7 +318,7 @@ static void check_machine(int machine, bool was_calm)
     ck_assert_msg(host_of(plan->away) != host, "seed %u: %s isn't away", first_seed, plan->name);
     // If migrations fail, or events overtake them, the room for a group can be gone.
     ck_assert_msg(host_of(plan->with) == NONE || host_of(plan->with) == host ||
-                      (!was_calm && !has_room),
+                      (!was_calm && !has_capacity),
                   "seed %u: %s isn't with its partner", first_seed, plan->name);
 }
 

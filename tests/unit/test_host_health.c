@@ -390,7 +390,7 @@ START_TEST(test_a_stalled_host_stays_revoked)
 END_TEST
 
 // With _i, the machine that has stopped starts again. Otherwise it stays stopped.
-START_TEST(test_a_waiting_machine_does_not_take_the_room_of_a_restart)
+START_TEST(test_a_waiting_machine_does_not_take_the_capacity_of_a_restart)
 {
     static const char other[] = "6a0e4d6e-3a51-4a5a-9a7f-2b7c3c1d5e02";
     for (unsigned i = 0; i < HOSTS; i++)
@@ -433,7 +433,7 @@ int main(void)
     tcase_add_loop_test(tc, test_machines_return_to_their_hosts, 0, 2);
     tcase_add_test(tc, test_a_manager_whose_host_shuts_down_is_relieved_at_once);
     tcase_add_loop_test(tc, test_a_stalled_host_stays_revoked, 0, 2);
-    tcase_add_loop_test(tc, test_a_waiting_machine_does_not_take_the_room_of_a_restart, 0, 2);
+    tcase_add_loop_test(tc, test_a_waiting_machine_does_not_take_the_capacity_of_a_restart, 0, 2);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

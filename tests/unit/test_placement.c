@@ -167,7 +167,7 @@ START_TEST(test_copies_of_disks)
 }
 END_TEST
 
-START_TEST(test_room_and_reservations)
+START_TEST(test_capacity_and_reservations)
 {
     struct placement_host h = host("a");
     h.cpu_ratio = 2000;
@@ -636,7 +636,7 @@ int main(void)
     tcase_add_checked_fixture(tc, set_up, tear_down);
     tcase_add_test(tc, test_filters);
     tcase_add_test(tc, test_copies_of_disks);
-    tcase_add_test(tc, test_room_and_reservations);
+    tcase_add_test(tc, test_capacity_and_reservations);
     tcase_add_test(tc, test_emptiest_host_wins);
     tcase_add_test(tc, test_deterministic);
     tcase_add_test(tc, test_rules);

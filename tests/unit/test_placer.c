@@ -7,7 +7,7 @@
 
 #include "cluster/manager/placement_cache.h"
 #include "cluster/manager/placer.h"
-#include "cluster/placement/room.h"
+#include "cluster/placement/capacity.h"
 #include "tests/unit/run_suite.h"
 
 static struct record_view view;
@@ -158,8 +158,8 @@ START_TEST(test_machines_cannot_share_ports_or_taps)
     set_machine("new", &machine,
                 &(struct owner_record){.stage = OWNER_STARTED, .host = "c", .incarnation = 2});
     ck_assert_str_eq(hosts_without(PLACEMENT_CLAIMED), claims[_i].conflict ? "ab" : "");
-    struct room_fate fate;
-    ck_assert_int_eq(room_play_fate(placement, "new", &fate), 0);
+    struct capacity_fate fate;
+    ck_assert_int_eq(capacity_play_fate(placement, "new", &fate), 0);
     ck_assert_int_eq(fate.reason[0] != 0, claims[_i].conflict);
 }
 END_TEST
@@ -278,11 +278,11 @@ static void fail_at_violation(void *opaque, const char *name, const char *relati
 
 static const char *fate_of_new(void)
 {
-    static struct room_fate fate;
+    static struct capacity_fate fate;
     placement = placement ?: placer_create(&view);
     ck_assert(placer_update(placement, &view));
     struct placement *copy = placement_copy(placement);
-    ck_assert_int_eq(room_play_fate(copy, "new", &fate), 0);
+    ck_assert_int_eq(capacity_play_fate(copy, "new", &fate), 0);
     placement_destroy(copy);
     return fate.reason;
 }

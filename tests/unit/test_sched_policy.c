@@ -419,7 +419,7 @@ START_TEST(changes_at_random_keep_order)
 }
 END_TEST
 
-START_TEST(room_is_bounded)
+START_TEST(capacity_is_bounded)
 {
     struct sim s;
     sim_init(&s, 1, 1);
@@ -506,7 +506,7 @@ int main(void)
     tcase_add_test(changes, disjoint_affinities_are_apart);
     tcase_add_test(changes, overlapping_affinities_use_all_cpus);
     tcase_add_loop_test(changes, changes_at_random_keep_order, 0, 8);
-    tcase_add_test(changes, room_is_bounded);
+    tcase_add_test(changes, capacity_is_bounded);
     suite_add_tcase(suite, changes);
     TCase *cost = tcase_create("cost");
     tcase_add_test(cost, decisions_cost_little);

@@ -18,7 +18,7 @@ static struct virtio_driver driver;
 // What the sink took, and how much more it will take. On the I/O thread, or while that is idle.
 static char taken[SINK_SIZE];
 static size_t taken_length, capacity;
-static atomic_uint rooms_told;
+static atomic_uint space_notifications;
 
 static size_t output(void *opaque, const void *bytes, size_t length)
 {
@@ -31,7 +31,7 @@ static size_t output(void *opaque, const void *bytes, size_t length)
 
 static void input_ready(void *opaque)
 {
-    atomic_fetch_add(&rooms_told, 1);
+    atomic_fetch_add(&space_notifications, 1);
 }
 
 static void make_device(void)
@@ -152,7 +152,7 @@ START_TEST(input_waits_for_buffers)
 }
 END_TEST
 
-START_TEST(input_is_bounded_and_says_when_there_is_room)
+START_TEST(input_is_bounded_and_says_when_there_is_space)
 {
     static char big[10000];
     static char got[10000];
@@ -164,7 +164,7 @@ START_TEST(input_is_bounded_and_says_when_there_is_room)
     ck_assert_uint_gt(given, 0);
     ck_assert_uint_lt(given, sizeof(big));
     ck_assert_uint_eq(virtio_console_input(console, big, 1), 0);
-    ck_assert_uint_eq(rooms_told, 0);
+    ck_assert_uint_eq(space_notifications, 0);
     size_t seen = 0;
     while (seen < sizeof(big)) {
         struct driver_segment s = offer_buffer(777);
@@ -172,14 +172,14 @@ START_TEST(input_is_bounded_and_says_when_there_is_room)
         memcpy(got + seen, driver_hva(&driver, s.gpa), length);
         seen += length;
         fake_machine_settle(&machine);
-        ck_assert_uint_ge(rooms_told, 1);
+        ck_assert_uint_ge(space_notifications, 1);
         given += virtio_console_input(console, big + given, sizeof(big) - given);
     }
     ck_assert_mem_eq(got, big, sizeof(big));
 }
 END_TEST
 
-START_TEST(receive_buffer_without_room_breaks_the_queue)
+START_TEST(receive_buffer_without_space_breaks_the_queue)
 {
     driver_start(&driver, ALL, 2, QUEUE_SIZE);
     struct driver_segment s = {driver_alloc(&driver, 8, 8), 8};
@@ -263,8 +263,8 @@ static Suite *make_suite(void)
     tcase_add_test(t, slow_sink_slows_the_guest_and_loses_nothing);
     tcase_add_test(t, long_output);
     tcase_add_test(t, input_waits_for_buffers);
-    tcase_add_test(t, input_is_bounded_and_says_when_there_is_room);
-    tcase_add_test(t, receive_buffer_without_room_breaks_the_queue);
+    tcase_add_test(t, input_is_bounded_and_says_when_there_is_space);
+    tcase_add_test(t, receive_buffer_without_space_breaks_the_queue);
     tcase_add_test(t, input_before_the_driver_and_over_a_reset);
     tcase_add_test(t, size_is_reported);
     tcase_add_test(t, emergency_write_needs_no_queue);

@@ -62,7 +62,7 @@ START_TEST(large_buffers_get_a_part)
 }
 END_TEST
 
-START_TEST(chains_without_room_come_back_empty)
+START_TEST(chains_without_space_come_back_empty)
 {
     const struct driver_segment segment = {driver_alloc(&driver, 64, 64), 64};
     ck_assert_uint_eq(driver_request(&driver, 0, &segment, 1, 0), 0);
@@ -98,7 +98,7 @@ int main(void)
     tcase_add_checked_fixture(t, set_up, tear_down);
     tcase_add_test(t, bytes_are_random);
     tcase_add_test(t, large_buffers_get_a_part);
-    tcase_add_test(t, chains_without_room_come_back_empty);
+    tcase_add_test(t, chains_without_space_come_back_empty);
     tcase_add_test(t, a_full_ring_is_served);
     suite_add_tcase(s, t);
     return run_suite(s);

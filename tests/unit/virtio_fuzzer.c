@@ -40,7 +40,7 @@ static struct fake_net net;
 static struct virtio_driver driver;
 static struct device *device;
 static enum virtio_fuzz_kind kind;
-static size_t sink_room;
+static size_t sink_space;
 static struct sockaddr_un vsock_address;
 static socklen_t vsock_size;
 static int vsock_connector, vsock_client = -1;
@@ -50,11 +50,11 @@ static struct byte_reader input;
 
 static size_t console_output(void *opaque, const void *bytes, size_t length)
 {
-    size_t taken = length < sink_room ? length : sink_room;
+    size_t taken = length < sink_space ? length : sink_space;
     volatile uint8_t sum = 0; // touches each byte, so that ASan sees it
     for (size_t i = 0; i < taken; i++)
         sum = (uint8_t)(sum + ((const uint8_t *)bytes)[i]);
-    sink_room -= taken;
+    sink_space -= taken;
     return taken;
 }
 
@@ -157,7 +157,7 @@ static void make_device(void)
         rc = virtio_net_create(&device, &env, &nic, NULL);
         break;
     case FUZZ_CONSOLE:
-        sink_room = 1000;
+        sink_space = 1000;
         rc = virtio_console_create(&device, &env, &console, NULL);
         break;
     case FUZZ_RNG:
@@ -382,7 +382,7 @@ static void use_other_side(void)
     case FUZZ_CONSOLE:
         virtio_console_input(device, frame, amount);
         fake_machine_settle(&machine);
-        sink_room = what & 1 ? amount : sink_room;
+        sink_space = what & 1 ? amount : sink_space;
         virtio_console_output_ready(device);
         break;
     case FUZZ_RNG:

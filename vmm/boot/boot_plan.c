@@ -36,8 +36,8 @@ static const struct boot_piece *find_overlap(const struct boot_plan *plan, uint6
     return NULL;
 }
 
-static int error_no_room(const struct boot_plan *plan, const struct boot_piece *piece,
-                         struct error *err)
+static int error_no_space(const struct boot_plan *plan, const struct boot_piece *piece,
+                          struct error *err)
 {
     char wanted[32], present[32];
     return error_set(err, ENOMEM,
@@ -91,7 +91,7 @@ int boot_plan_add_highest(struct boot_plan *plan, struct boot_piece *piece, uint
             break;
         ceiling = other->gpa - 1;
     }
-    return error_no_room(plan, piece, err);
+    return error_no_space(plan, piece, err);
 }
 
 int boot_plan_add_command_line(struct boot_plan *plan, const char *text, uint64_t limit,

@@ -56,41 +56,43 @@ static int survey_begin(struct survey *survey, struct api_call *call,
                               .overload = call->view.overload,
                               .now_ms = record_client_time_ms(&call->records)};
     survey->placement = api_take_placement(call, tried);
-    return survey->placement && room_anticipate(survey->placement) == 0 ? 0
-                                                                        : survey_no_memory(call);
+    return survey->placement && capacity_anticipate(survey->placement) == 0
+               ? 0
+               : survey_no_memory(call);
 }
 
 // ---- room ----
 
-struct survey_room {
+struct survey_capacity {
     json_t *hosts;
     unsigned named[2]; // machines that lack room, and bound ones
 };
 
-static void survey_add_loss(void *opaque, const struct room_loss *loss)
+static void survey_add_loss(void *opaque, const struct capacity_loss *loss)
 {
-    struct survey_room *room = opaque;
+    struct survey_capacity *capacity = opaque;
     json_t *machines = json_array();
     unsigned counts[2] = {0};
     for (unsigned i = 0; i < loss->stranded_count; i++) {
-        const struct room_stranded *stranded = &loss->stranded[i];
+        const struct capacity_stranded *stranded = &loss->stranded[i];
         const bool is_bound = stranded->is_bound;
-        if (counts[is_bound]++ < NAMES_PER_HOST && room->named[is_bound]++ < NAMES_IN_ALL)
+        if (counts[is_bound]++ < NAMES_PER_HOST && capacity->named[is_bound]++ < NAMES_IN_ALL)
             json_array_append_new(machines,
                                   json_pack("{s:s, s:b, s:s}", "name", stranded->name, "bound",
                                             is_bound, "reason", stranded->reason));
     }
-    json_array_append_new(room->hosts, json_pack("{s:s, s:i, s:i, s:i, s:o}", "host", loss->host,
-                                                 "machines", loss->machines, "unplaced", counts[0],
-                                                 "bound", counts[1], "stranded", machines));
+    json_array_append_new(capacity->hosts,
+                          json_pack("{s:s, s:i, s:i, s:i, s:o}", "host", loss->host, "machines",
+                                    loss->machines, "unplaced", counts[0], "bound", counts[1],
+                                    "stranded", machines));
 }
 
-static json_t *survey_room(struct survey *survey)
+static json_t *survey_capacity(struct survey *survey)
 {
-    struct survey_room room = {.hosts = json_array()};
-    if (room_play_losses(survey->placement, survey_add_loss, &room) == 0)
-        return room.hosts;
-    json_decref(room.hosts);
+    struct survey_capacity capacity = {.hosts = json_array()};
+    if (capacity_play_losses(survey->placement, survey_add_loss, &capacity) == 0)
+        return capacity.hosts;
+    json_decref(capacity.hosts);
     return NULL;
 }
 
@@ -111,7 +113,7 @@ void survey_add_warning(const json_t *survey, json_t *warnings)
 
 // ---- new starts ----
 
-static bool survey_may_use_room(const struct api_call *call)
+static bool survey_may_use_capacity(const struct api_call *call)
 {
     return !call->caller->tenant[0] && json_is_true(json_object_get(call->params, "use_room"));
 }
@@ -146,8 +148,8 @@ int survey_admit(struct api_call *call, const struct machine_entry *before, cons
     struct machine_entry after = *before;
     struct record admission;
     struct record_view own;
-    char reason[ROOM_REASON_SIZE];
-    if (survey_may_use_room(call))
+    char reason[CAPACITY_REASON_SIZE];
+    if (survey_may_use_capacity(call))
         return 0;
     snprintf(after.uuid, sizeof(after.uuid), "%.36s", uuid);
     for (unsigned i = 0; i < change->put_count; i++) {
@@ -171,7 +173,7 @@ int survey_admit(struct api_call *call, const struct machine_entry *before, cons
     api_all_end(call, &own);
     if (r)
         return r;
-    r = placement ? room_admit(placement, uuid, reason) : -ENOMEM;
+    r = placement ? capacity_admit(placement, uuid, reason) : -ENOMEM;
     placement_destroy(placement);
     if (r == -ENOSPC)
         return survey_refuse_start(call, after.machine.name, reason);
@@ -329,13 +331,13 @@ static json_t *survey_compute(struct api_call *call)
         return NULL;
     json_t *warnings = json_array();
     placement_visit_violations(survey.placement, NULL, survey_add_violation, warnings);
-    json_t *room = survey_room(&survey);
+    json_t *capacity = survey_capacity(&survey);
     survey_limit_warnings(warnings);
     // The status matters most when the store is in trouble, so it does without the loads then.
     if (plan && !call->records.stale && survey_plan(&survey, NULL, plan))
         plan->move_count = plan->overload_count = 0;
     call->err = (struct error){0};
-    json_t *result = json_pack("{s:o, s:o, s:o}", "warnings", warnings, "room", room, "balance",
+    json_t *result = json_pack("{s:o, s:o, s:o}", "warnings", warnings, "room", capacity, "balance",
                                plan ? survey_describe_plan(&survey, plan) : NULL);
     if (!result)
         survey_no_memory(call);
@@ -366,8 +368,8 @@ bool survey_store_needs(const json_t *store, const char *host)
 // ---- one machine ----
 
 // The fate names only the first obstacle, which isn't always `tie` (NULL: there is none to show).
-static json_t *survey_describe_fate(const struct room_fate *fate, const struct whereabouts *where,
-                                    const struct resource *tie)
+static json_t *survey_describe_fate(const struct capacity_fate *fate,
+                                    const struct whereabouts *where, const struct resource *tie)
 {
     static const char protected[] = "protected against the loss of its host";
     if (!fate->reason[0])
@@ -385,11 +387,11 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
     auto_whereabouts struct whereabouts where = {0};
     auto_survey struct survey survey = {0};
     struct machine_entry started = *entry;
-    struct room_fate fate;
+    struct capacity_fate fate;
     started.machine.desired = DESIRED_RUNNING;
     whereabouts_of_next(&where, &call->view, entry);
     if (survey_begin(&survey, call, &started) ||
-        room_play_fate(survey.placement, started.uuid, &fate))
+        capacity_play_fate(survey.placement, started.uuid, &fate))
         return survey_no_memory(call);
     if (!fate.reason[0] && strstr(entry->state.reason, MISSING_FILE_REASON))
         snprintf(fate.reason, sizeof(fate.reason), "%s", entry->state.reason);

@@ -95,7 +95,7 @@ static json_t *settings_json(const struct settings_record *s)
         {"stop_ns", json_integer(s->stop_ns)},
         {"drift_ppm", json_integer(s->drift_ppm)},
         {"failsafe", json_boolean(s->failsafe == FAILSAFE_ON)},
-        {"keep_room", json_boolean(s->keep_room)},
+        {"keep_room", json_boolean(s->keep_spare_capacity)},
         {"balance", json_string(balance_mode_name(s->balance))},
         {"balance_after_ns", json_integer(loads_patience_ms(s) * NSEC_PER_MSEC)},
         {NULL, NULL},
@@ -421,7 +421,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
 // This comes last, because it releases the view.
 static int api_cluster_add_survey(struct api_call *call, const json_t *store)
 {
-    const bool keeps_room = call->view.settings.keep_room;
+    const bool keeps_spare_capacity = call->view.settings.keep_spare_capacity;
     json_auto_t *survey = survey_cluster(call);
     if (!survey)
         return -call->err.code;
@@ -430,7 +430,7 @@ static int api_cluster_add_survey(struct api_call *call, const json_t *store)
     json_array_foreach (json_object_get(survey, "room"), i, loss)
         json_object_set_new(loss, "is_needed",
                             json_boolean(survey_store_needs(store, json_field_text(loss, "host"))));
-    if (keeps_room)
+    if (keeps_spare_capacity)
         survey_add_warning(survey, json_object_get(call->result, "warnings"));
     json_array_extend(json_object_get(call->result, "warnings"),
                       json_object_get(survey, "warnings"));

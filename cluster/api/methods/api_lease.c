@@ -24,13 +24,14 @@ static int api_lease_set_times(struct api_call *call, struct settings_record *se
 static bool api_lease_set_placement(const struct api_call *call, struct settings_record *settings)
 {
     const struct settings_record before = *settings;
-    const json_t *keep_room = json_object_get(call->params, "keep_room");
-    if (keep_room)
-        settings->keep_room = json_is_true(keep_room);
+    const json_t *keep_spare_capacity = json_object_get(call->params, "keep_room");
+    if (keep_spare_capacity)
+        settings->keep_spare_capacity = json_is_true(keep_spare_capacity);
     if (api_text(call, "balance"))
         balance_mode_parse(api_text(call, "balance"), &settings->balance);
     settings->balance_after_ns = api_number(call, "balance_after_ns", before.balance_after_ns);
-    return settings->keep_room != before.keep_room || settings->balance != before.balance ||
+    return settings->keep_spare_capacity != before.keep_spare_capacity ||
+           settings->balance != before.balance ||
            settings->balance_after_ns != before.balance_after_ns;
 }
 

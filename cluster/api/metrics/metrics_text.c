@@ -104,18 +104,18 @@ static void metrics_text_put_survey(FILE *out, const json_t *survey)
          "Machines that are bound to the host, and would stay down with it."},
     };
     const json_t *balance = json_object_get(survey, "balance"),
-                 *room = json_object_get(survey, "room");
+                 *capacity = json_object_get(survey, "room");
     const json_t *host;
     size_t i;
     for (size_t k = 0; k < sizeof(series) / sizeof(series[0]); k++) {
         head(out, series[k].name, "gauge", series[k].help);
-        json_array_foreach (room, i, host)
+        json_array_foreach (capacity, i, host)
             put_one(out, series[k].name, "host", json_field_text(host, "host"),
                     json_field_number(host, series[k].field));
     }
     head(out, "ferry_host_overloaded", "gauge",
          "Whether the host's guests wait for CPUs or memory.");
-    json_array_foreach (room, i, host) {
+    json_array_foreach (capacity, i, host) {
         const char *name = json_field_text(host, "host");
         put_one(out, "ferry_host_overloaded", "host", name,
                 json_list_find(json_object_get(balance, "overloaded"), "host", name) != NULL);

@@ -241,7 +241,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("yes", struct backup_options, yes,
                 "Don't ask before declaring all of a host's machines dead", .letter = 'y',
                 .needs = "all"),
-    OPTION_USE_ROOM(struct backup_options, use_room),
+    OPTION_USE_SPARE(struct backup_options, use_spare_capacity),
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
                        "the network of the next card, as for `ferry run`; can be repeated",
                        .excludes = "disk"),

@@ -17,7 +17,7 @@ struct backup_options {
     // ferry backup restore
     struct backup_restore restore;
     const char *disk, *output, *pool, *tenant, *host;
-    bool start, use_room, all, yes;
+    bool start, use_spare_capacity, all, yes;
     // ferry backup verify
     bool boot;
     const char *expect;

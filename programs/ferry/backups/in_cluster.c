@@ -340,10 +340,11 @@ static int backups_cluster_add_nets(const struct backup_restore *restore, json_t
 int backups_cluster_restore(const struct backup_options *o, struct error *err)
 {
     json_auto_t *result = NULL,
-                *params = json_pack(
-                    "{s:s, s:s*, s:s*, s:s*, s:s*, s:b, s:b}", "name", o->common.arguments[0], "at",
-                    o->at, "new_name", o->restore.name, "pool", o->pool, "tenant", o->tenant,
-                    "original_is_dead", o->restore.is_original_dead, "use_room", o->use_room);
+                *params =
+                    json_pack("{s:s, s:s*, s:s*, s:s*, s:s*, s:b, s:b}", "name",
+                              o->common.arguments[0], "at", o->at, "new_name", o->restore.name,
+                              "pool", o->pool, "tenant", o->tenant, "original_is_dead",
+                              o->restore.is_original_dead, "use_room", o->use_spare_capacity);
     struct backup_target target;
     char name[DAEMON_NAME_SIZE], outcome[DAEMON_NAME_SIZE + 60];
     if (o->disk)

@@ -118,7 +118,7 @@ static void cluster_print_status(const json_t *result)
                output_number_of(result, "migrations_waiting"));
     printf("manager   %s\n", output_text_of(result, "manager"));
     print_voters(result);
-    cluster_print_room(result);
+    cluster_print_capacity(result);
     cluster_print_balance(result);
     if (json_field_flag(settings, "held"))
         print_hold(result);

@@ -58,29 +58,29 @@ static void balance_print_loss(const json_t *host)
             return;
         printf("%-10s", "");
     }
-    const bool lacks_room = output_number_of(host, "unplaced");
-    const enum style style = lacks_room ? STYLE_BAD : STYLE_PLAIN;
+    const bool lacks_capacity = output_number_of(host, "unplaced");
+    const enum style style = lacks_capacity ? STYLE_BAD : STYLE_PLAIN;
     printf("%sif %s fails, these stay down: ", style_begin(style, stdout),
            output_text_of(host, "host"));
     balance_print_stranded(host, false);
-    if (lacks_room && output_number_of(host, "bound"))
+    if (lacks_capacity && output_number_of(host, "bound"))
         printf(", ");
     balance_print_stranded(host, true);
     printf("%s\n", style_end(style, stdout));
 }
 
-void cluster_print_room(const json_t *status)
+void cluster_print_capacity(const json_t *status)
 {
     const json_t *hosts = json_object_get(status, "room"), *host;
     const char *title = "room";
     char names[HOSTS_SHOWN * (NAME_LIMIT + 2)] = "";
     size_t i, shown = 0, fine = 0;
     // Hosts that lack room come before those that only have bound machines.
-    for (int lacks_room = 1; lacks_room >= 0; lacks_room--) {
+    for (int lacks_capacity = 1; lacks_capacity >= 0; lacks_capacity--) {
         json_array_foreach (hosts, i, host) {
-            if ((output_number_of(host, "unplaced") > 0) != lacks_room)
+            if ((output_number_of(host, "unplaced") > 0) != lacks_capacity)
                 continue;
-            if (!lacks_room && !output_number_of(host, "bound") && !balance_is_needed(host)) {
+            if (!lacks_capacity && !output_number_of(host, "bound") && !balance_is_needed(host)) {
                 if (fine++ < HOSTS_SHOWN)
                     text_list_add(names, sizeof(names), ", ", "%s", output_text_of(host, "host"));
             } else if (shown++ < HOSTS_SHOWN) {

@@ -11,10 +11,10 @@ struct vm_options {
     struct common_options common;
     const char *host;
     bool wait, no_wait, cancel, all, keep_disks, all_disks, force, offline, quiet;
-    bool no_trial;    // a restart goes on if the host for its start can't be asked
-    bool use_room;    // a start may use the room that the cluster keeps for a failure
-    uint64_t timeout; // 0 or VM_TIMEOUT_UNSET: the default
-    bool no_command;  // for a machine of this host: boot without its saved command
+    bool no_trial;           // a restart goes on if the host for its start can't be asked
+    bool use_spare_capacity; // a start may use the room that the cluster keeps for a failure
+    uint64_t timeout;        // 0 or VM_TIMEOUT_UNSET: the default
+    bool no_command;         // for a machine of this host: boot without its saved command
 };
 #define VM_TIMEOUT_UNSET UINT64_MAX
 
@@ -25,7 +25,7 @@ struct vm_options {
                 .scope = OPTION_IN_CLUSTER),                                                       \
         FLAG_OPTION("wait", type, waits, NULL, .letter = 'w', .excludes = "no-wait")
 #define VM_OPTIONS_NO_WAIT OPTIONS_NO_WAIT(struct vm_options, wait, no_wait)
-#define OPTION_USE_ROOM(type, member)                                                              \
+#define OPTION_USE_SPARE(type, member)                                                             \
     FLAG_OPTION("use-room", type, member,                                                          \
                 "go on even if that uses up the room that the cluster keeps for a failure",        \
                 .scope = OPTION_IN_CLUSTER)

@@ -168,7 +168,7 @@ static const struct option_spec create_options[] = {
     TEXT_OPTION("tenant", "TENANT", struct create_options, tenant,
                 "the tenant that owns the machine; outside the tenant, its name is TENANT/NAME"),
     FLAG_OPTION("stopped", struct create_options, stopped, "don't start the machine"),
-    OPTION_USE_ROOM(struct create_options, vm.use_room),
+    OPTION_USE_SPARE(struct create_options, vm.use_spare_capacity),
     FLAG_OPTION("dry-run", struct create_options, dry_run,
                 "only print the request to the cluster, as JSON", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
@@ -250,7 +250,7 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         json_object_set(params, "placement", o->placement.constraints);
     if (o->placement.host)
         json_object_set_new(params, "host", json_string(o->placement.host));
-    if (o->vm.use_room)
+    if (o->vm.use_spare_capacity)
         json_object_set_new(params, "use_room", json_true());
     if (o->no_ha)
         json_object_set_new(params, "ha", json_false());

@@ -182,7 +182,7 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
     json_object_set_new(params, "name", json_string(name));
     if (o->no_trial)
         json_object_set_new(params, "no_trial", json_true());
-    if (o->use_room)
+    if (o->use_spare_capacity)
         json_object_set_new(params, "use_room", json_true());
     int r = daemon_call_for(&o->common, request->call_ms ?: DAEMON_CALL_MS, request->method, params,
                             &result, err);

@@ -100,7 +100,7 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
                     json_pack("{s:s, s:O, s:o, s:o*}", "name", change->name, "revision",
                               json_object_get(change->machine, "revision"), "next",
                               cluster_description_changes(&after, changed), "use_room",
-                              change->set->use_room ? json_true() : NULL),
+                              change->set->use_spare_capacity ? json_true() : NULL),
                     &result, err);
     if (!r)
         vm_set_report_saved(change, &after);

@@ -30,7 +30,7 @@ struct set_options {
     const char *restart; // as the user has given it; NULL: unchanged
     // The machine's placement rules in a cluster.
     struct placement_options placement;
-    bool any_host, no_rules, use_room;
+    bool any_host, no_rules, use_spare_capacity;
 };
 
 // Whether the command line has this option.

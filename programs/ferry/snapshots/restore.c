@@ -21,7 +21,7 @@
 struct restore_options {
     struct grant_options granted; // must be the first member
     struct machine_lease_params lease;
-    bool detach, preload, force, keep_clock, yes, disks_only, wait, no_wait, use_room;
+    bool detach, preload, force, keep_clock, yes, disks_only, wait, no_wait, use_spare_capacity;
     uint64_t timeout;
     const char *name, *file;
     int sandbox;
@@ -51,7 +51,7 @@ static const struct option_spec options[] = {
     OPTIONS_NO_WAIT(struct restore_options, wait, no_wait),
     TIMEOUT_OPTION("timeout", "TIME", struct restore_options, timeout, "how long to wait (a day)",
                    .excludes = "no-wait", .scope = OPTION_IN_CLUSTER),
-    OPTION_USE_ROOM(struct restore_options, use_room),
+    OPTION_USE_SPARE(struct restore_options, use_spare_capacity),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
     OPTION_MEMORY_MARGIN(),
@@ -67,8 +67,9 @@ static int restore_send(const struct restore_options *o, const char *machine, co
                         struct error *err)
 {
     enum { DAY_MS = 24 * 3600 * 1000 }; // verifying and copying disks can take a long time
-    const struct vm_options vm = {
-        .common = o->granted.common, .no_wait = o->no_wait, .use_room = o->use_room};
+    const struct vm_options vm = {.common = o->granted.common,
+                                  .no_wait = o->no_wait,
+                                  .use_spare_capacity = o->use_spare_capacity};
     const struct vm_request request = {
         .method = "vm.restore",
         .params = json_pack("{s:s, s:b, s:o*}", o->file ? "file" : "snapshot", o->file ?: snapshot,
@@ -157,7 +158,7 @@ static int restore_file(const struct subcommand *command, struct restore_options
         return options_usage_error(command,
                                    "--disks-only needs a named snapshot: a file has no disks");
     if (command->cluster_only || cluster_access_is_chosen(common) || o->no_wait || o->timeout ||
-        o->use_room)
+        o->use_spare_capacity)
         return options_usage_error(
             command, "name the cluster's machine: `ferry restore MACHINE --file FILE`");
     if (o->name && !(o->lease.epoch ? name_is_valid : name_is_free)(o->name))

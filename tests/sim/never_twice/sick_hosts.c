@@ -139,7 +139,7 @@ static void sick_hosts_balance(struct world *world, const struct record_view *vi
         .patience_ms = PATIENCE_MS,
         .refill = sim_random_chance(&world->ills, 200000) ? world->hosts[1].name : NULL};
     struct placement *placement = sick_hosts_placement(view);
-    if (room_anticipate(placement) || balance_plan(placement, &question, &plan) == -ENOMEM)
+    if (capacity_anticipate(placement) || balance_plan(placement, &question, &plan) == -ENOMEM)
         abort();
     for (unsigned i = 0; i < plan.move_count; i++) {
         const struct balance_move *move = &plan.moves[i];

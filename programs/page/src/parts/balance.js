@@ -25,7 +25,7 @@ function Loss({ loss: { host, unplaced, bound, stranded, is_needed: isNeeded } }
     </li>`;
 }
 
-export function Room({ state: { room = [], settings } }) {
+export function SpareCapacity({ state: { room = [], settings } }) {
     const losses = room.filter((loss) => loss.unplaced || loss.bound || loss.is_needed).sort((a, b) => b.unplaced - a.unplaced);
     return html`<${Card} title="Room for a failure">
         ${losses.length > 0 && html`<ul class="reasons">${losses.slice(0, SHOWN).map((loss) => html`<${Loss} key=${loss.host} loss=${loss} />`)}</ul>`}

@@ -7,7 +7,7 @@ import { to } from '../router.js';
 import { may } from '../session.js';
 import { useTopic } from '../topic.js';
 import { Ask, ferry } from '../parts/ask.js';
-import { Balance, Room } from '../parts/balance.js';
+import { Balance, SpareCapacity } from '../parts/balance.js';
 import { Card, Facts, Icon, Loading, Page, Problem, State } from '../parts/ui.js';
 
 const ROLES = { leader: 'leads', voter: 'votes', learner: 'learns', leaving: 'is leaving', joining: 'is joining' };
@@ -117,7 +117,7 @@ export function Cluster() {
         html`<div class="columns">
             <div>
                 <${Card} title="Members of the store" actions=${may('operator') && html`<${Ask} dialog=${() => changeVoters(members)}>Change voters<//>`}><${Members} members=${members} /><//>
-                <${Room} state=${state} />
+                <${SpareCapacity} state=${state} />
                 <${Balance} />
             </div>
             <div>

@@ -1,4 +1,4 @@
-#include "cluster/placement/room.h"
+#include "cluster/placement/capacity.h"
 
 #include <errno.h>
 #include <stdio.h>
@@ -10,7 +10,7 @@
 
 // ---- the order of starts ----
 
-static int room_compare_starts(const void *a, const void *b)
+static int capacity_compare_starts(const void *a, const void *b)
 {
     const struct known_machine *one = *(struct known_machine *const *)a;
     const struct known_machine *other = *(struct known_machine *const *)b;
@@ -23,7 +23,7 @@ static int room_compare_starts(const void *a, const void *b)
 
 // Returns the machines of a list that is linked by `next_on_host`, in the order of their starts.
 // The caller frees the array. Returns NULL if out of memory.
-static struct known_machine **room_sort_machines(struct known_machine *first, unsigned *count)
+static struct known_machine **capacity_sort_machines(struct known_machine *first, unsigned *count)
 {
     unsigned length = 0;
     for (const struct known_machine *m = first; m; m = m->next_on_host)
@@ -33,13 +33,13 @@ static struct known_machine **room_sort_machines(struct known_machine *first, un
     for (struct known_machine *m = first; list && m; m = m->next_on_host)
         list[(*count)++] = m;
     if (list)
-        qsort(list, *count, sizeof(void *), room_compare_starts);
+        qsort(list, *count, sizeof(void *), capacity_compare_starts);
     return list;
 }
 
 // Returns whether a host fits.
-static bool room_place(struct placement *p, struct known_machine *m,
-                       struct placement_decision *decision)
+static bool capacity_place(struct placement *p, struct known_machine *m,
+                           struct placement_decision *decision)
 {
     placement_decide(p, m->id, decision);
     if (!decision->host)
@@ -49,7 +49,7 @@ static bool room_place(struct placement *p, struct known_machine *m,
     return true;
 }
 
-int room_anticipate(struct placement *p)
+int capacity_anticipate(struct placement *p)
 {
     struct placement_decision decision;
     unsigned count;
@@ -63,9 +63,9 @@ int room_anticipate(struct placement *p)
         placement_migrate(p, m, target);
     }
     auto_free struct known_machine **waiting =
-        room_sort_machines(placement_link_machines(p), &count);
+        capacity_sort_machines(placement_link_machines(p), &count);
     for (unsigned i = 0; i < count; i++) {
-        if (room_place(p, waiting[i], &decision))
+        if (capacity_place(p, waiting[i], &decision))
             continue;
         // No loss of a host gives this machine a place, so its group must not reserve one.
         placement_move(p, waiting[i], NULL);
@@ -77,7 +77,7 @@ int room_anticipate(struct placement *p)
 // ---- machines that fit for certain ----
 
 // What strict rules do with a word, which is a label or a machine's ID.
-struct room_word {
+struct capacity_word {
     unsigned bearers; // hosts of machines that have the word, at most
     unsigned shuns;   // hosts of machines that keep away from it, at most
     bool attracts;    // a machine must be with it
@@ -85,9 +85,9 @@ struct room_word {
 };
 
 // Returns an entry for each word, or NULL if out of memory.
-static struct room_word *room_count_words(const struct placement *p)
+static struct capacity_word *capacity_count_words(const struct placement *p)
 {
-    struct room_word *words = calloc(p->word_count, sizeof(*words));
+    struct capacity_word *words = calloc(p->word_count, sizeof(*words));
     for (unsigned i = 0; words && i < p->machine_count; i++) {
         const struct known_machine *m = p->machines[i];
         const unsigned hosts = m->to ? 2 : 1;
@@ -109,8 +109,8 @@ static struct room_word *room_count_words(const struct placement *p)
 // Whether the machine finds a host, wherever the `earlier` machines of its lost host go: each of
 // them can fill one host, and each machine that it can't share a host with can exclude one. In a
 // large cluster that is mostly so, and much cheaper to show than a decision.
-static bool room_fits_for_certain(const struct placement *p, const struct room_word *words,
-                                  const struct known_machine *m, unsigned earlier)
+static bool capacity_fits_for_certain(const struct placement *p, const struct capacity_word *words,
+                                      const struct known_machine *m, unsigned earlier)
 {
     unsigned spoiled = earlier + words[m->word].shuns;
     bool is_attracted = words[m->word].attracts;
@@ -133,15 +133,15 @@ static bool room_fits_for_certain(const struct placement *p, const struct room_w
 
 // ---- the loss of a host ----
 
-static bool room_lacks_capacity(const struct placement_decision *decision)
+static bool capacity_is_lacking(const struct placement_decision *decision)
 {
     return decision->rejected[PLACEMENT_CPUS] || decision->rejected[PLACEMENT_MEMORY] ||
            decision->rejected[PLACEMENT_COMPANIONS];
 }
 
 // Returns why the machine can't leave the host, however much room there is; or NULL.
-static const char *room_find_bond(const struct placement *p, const struct known_machine *m,
-                                  const struct known_host *host)
+static const char *capacity_find_bond(const struct placement *p, const struct known_machine *m,
+                                      const struct known_host *host)
 {
     if (p->host_count == 1)
         return "the cluster has no other host";
@@ -157,7 +157,7 @@ static const char *room_find_bond(const struct placement *p, const struct known_
 }
 
 // Turns a machine that runs into one that has to boot.
-static void room_stop_machine(struct placement *p, struct known_machine *m)
+static void capacity_stop_machine(struct placement *p, struct known_machine *m)
 {
     placement_move(p, m, NULL);
     m->cpus = m->traits.restart_cpus;
@@ -167,8 +167,8 @@ static void room_stop_machine(struct placement *p, struct known_machine *m)
     m->copies.count = m->avoided.count = 0;
 }
 
-static void room_revive_machine(struct placement *p, struct known_machine *m,
-                                const struct known_machine *before, struct known_host *host)
+static void capacity_revive_machine(struct placement *p, struct known_machine *m,
+                                    const struct known_machine *before, struct known_host *host)
 {
     placement_move(p, m, NULL);
     m->cpus = before->cpus;
@@ -182,7 +182,8 @@ static void room_revive_machine(struct placement *p, struct known_machine *m,
 
 // Returns a pool that the machine needs, and that doesn't work on its host; or NULL. Placement
 // chooses such a host as its last resort, but the start would fail there.
-static const char *room_find_failed_pool(const struct placement *p, const struct known_machine *m)
+static const char *capacity_find_failed_pool(const struct placement *p,
+                                             const struct known_machine *m)
 {
     for (unsigned i = 0; m->at && i < m->at->failed_pools.count; i++)
         if (words_have(&m->pools, m->at->failed_pools.list[i]))
@@ -191,108 +192,113 @@ static const char *room_find_failed_pool(const struct placement *p, const struct
 }
 
 // Returns whether the machine finds a place. If not, fills in *stranded.
-static bool room_restart_machine(struct placement *p, struct known_machine *m,
-                                 const struct known_host *lost, struct room_stranded *stranded)
+static bool capacity_restart_machine(struct placement *p, struct known_machine *m,
+                                     const struct known_host *lost,
+                                     struct capacity_stranded *stranded)
 {
-    const char *bond = room_find_bond(p, m, lost);
+    const char *bond = capacity_find_bond(p, m, lost);
     struct placement_decision decision;
-    if (!bond && room_place(p, m, &decision) && !room_find_failed_pool(p, m))
+    if (!bond && capacity_place(p, m, &decision) && !capacity_find_failed_pool(p, m))
         return true;
-    *stranded = (struct room_stranded){.name = placement_word_text(p, m->name), .is_bound = bond};
+    *stranded =
+        (struct capacity_stranded){.name = placement_word_text(p, m->name), .is_bound = bond};
     if (bond) {
         snprintf(stranded->reason, sizeof(stranded->reason), "%s", bond);
         return false;
     }
     decision.rejected[PLACEMENT_UNHEALTHY]--; // the lost host needs no mention
-    stranded->lacks_capacity = room_lacks_capacity(&decision);
+    stranded->lacks_capacity = capacity_is_lacking(&decision);
     if (m->at)
         snprintf(stranded->reason, sizeof(stranded->reason),
                  "the pool '%s' doesn't work on host '%s', and no other host fits",
-                 room_find_failed_pool(p, m), m->at->name);
+                 capacity_find_failed_pool(p, m), m->at->name);
     else
         placement_summary(&decision, stranded->reason, sizeof(stranded->reason));
     return false;
 }
 
-static int room_play_loss(struct placement *p, const struct room_word *words,
-                          struct known_host *host,
-                          void (*visit)(void *opaque, const struct room_loss *loss), void *opaque)
+static int capacity_play_loss(struct placement *p, const struct capacity_word *words,
+                              struct known_host *host,
+                              void (*visit)(void *opaque, const struct capacity_loss *loss),
+                              void *opaque)
 {
-    struct room_loss loss = {.host = host->name};
+    struct capacity_loss loss = {.host = host->name};
     const bool was_healthy = host->healthy;
     auto_free struct known_machine **machines =
-        room_sort_machines(host->first_machine, &loss.machines);
+        capacity_sort_machines(host->first_machine, &loss.machines);
     auto_free struct known_machine *before = malloc((loss.machines + 1) * sizeof(*before));
-    auto_free struct room_stranded *stranded = malloc((loss.machines + 1) * sizeof(*stranded));
+    auto_free struct capacity_stranded *stranded = malloc((loss.machines + 1) * sizeof(*stranded));
     unsigned played = 0; // the later machines are bound, or fit for certain
     if (!machines || !before || !stranded)
         return -ENOMEM;
     host->healthy = false;
     for (unsigned i = 0; i < loss.machines; i++) {
         before[i] = *machines[i];
-        room_stop_machine(p, machines[i]);
-        if (!room_find_bond(p, machines[i], host) &&
-            !room_fits_for_certain(p, words, machines[i], i))
+        capacity_stop_machine(p, machines[i]);
+        if (!capacity_find_bond(p, machines[i], host) &&
+            !capacity_fits_for_certain(p, words, machines[i], i))
             played = i + 1;
     }
     for (unsigned i = 0; i < loss.machines; i++)
-        if ((i < played || room_find_bond(p, machines[i], host)) &&
-            !room_restart_machine(p, machines[i], host, &stranded[loss.stranded_count]))
+        if ((i < played || capacity_find_bond(p, machines[i], host)) &&
+            !capacity_restart_machine(p, machines[i], host, &stranded[loss.stranded_count]))
             loss.stranded_count++;
     for (unsigned i = 0; i < loss.machines; i++)
-        room_revive_machine(p, machines[i], &before[i], host);
+        capacity_revive_machine(p, machines[i], &before[i], host);
     host->healthy = was_healthy;
     loss.stranded = stranded;
     visit(opaque, &loss);
     return 0;
 }
 
-int room_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
-                        void (*visit)(void *opaque, const struct room_loss *loss), void *opaque)
+int capacity_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
+                            void (*visit)(void *opaque, const struct capacity_loss *loss),
+                            void *opaque)
 {
-    auto_free struct room_word *words = room_count_words(p);
+    auto_free struct capacity_word *words = capacity_count_words(p);
     int r = words ? 0 : -ENOMEM;
     placement_link_machines(p);
     for (unsigned i = 0; i < count && !r; i++)
         if (hosts[i]->healthy || hosts[i]->first_machine)
-            r = room_play_loss(p, words, hosts[i], visit, opaque);
+            r = capacity_play_loss(p, words, hosts[i], visit, opaque);
     return r;
 }
 
-int room_play_losses(struct placement *p, void (*visit)(void *opaque, const struct room_loss *loss),
-                     void *opaque)
+int capacity_play_losses(struct placement *p,
+                         void (*visit)(void *opaque, const struct capacity_loss *loss),
+                         void *opaque)
 {
-    return room_play_losses_of(p, p->hosts, p->host_count, visit, opaque);
+    return capacity_play_losses_of(p, p->hosts, p->host_count, visit, opaque);
 }
 
-static void room_find_fate(void *opaque, const struct room_loss *loss)
+static void capacity_find_fate(void *opaque, const struct capacity_loss *loss)
 {
-    struct room_fate *fate = opaque;
+    struct capacity_fate *fate = opaque;
     for (unsigned i = 0; i < loss->stranded_count; i++)
         if (loss->stranded[i].name == fate->name)
             strcpy(fate->reason, loss->stranded[i].reason);
 }
 
-int room_play_fate(struct placement *p, const char *id, struct room_fate *fate)
+int capacity_play_fate(struct placement *p, const char *id, struct capacity_fate *fate)
 {
     const struct known_machine *m = placement_find_machine(p, id);
     if (!m)
         return -ENOENT;
     struct known_host *host = m->at;
-    *fate = (struct room_fate){placement_word_text(p, m->name), host ? host->name : "", ""};
+    *fate = (struct capacity_fate){placement_word_text(p, m->name), host ? host->name : "", ""};
     if (host)
-        return room_play_losses_of(p, &host, 1, room_find_fate, fate);
+        return capacity_play_losses_of(p, &host, 1, capacity_find_fate, fate);
     strcpy(fate->reason, "no host can run it");
     return 0;
 }
 
 // ---- new starts ----
 
-void room_tally_loss(void *opaque, const struct room_loss *loss)
+void capacity_tally_loss(void *opaque, const struct capacity_loss *loss)
 {
-    struct room_tally *tally = opaque;
+    struct capacity_tally *tally = opaque;
     for (unsigned i = 0; i < loss->stranded_count; i++) {
-        const struct room_stranded *stranded = &loss->stranded[i];
+        const struct capacity_stranded *stranded = &loss->stranded[i];
         if (stranded->is_bound)
             continue;
         if (!tally->unplaced || (stranded->lacks_capacity && !tally->lacks_capacity))
@@ -305,36 +311,36 @@ void room_tally_loss(void *opaque, const struct room_loss *loss)
 }
 
 // Gives the new machine its host after all others, which were admitted earlier.
-static int room_place_last(struct placement *p, struct known_machine *m,
-                           char reason[ROOM_REASON_SIZE])
+static int capacity_place_last(struct placement *p, struct known_machine *m,
+                               char reason[CAPACITY_REASON_SIZE])
 {
     struct placement_decision decision;
     m->traits.should_run = false;
-    int r = room_anticipate(p);
+    int r = capacity_anticipate(p);
     m->traits.should_run = true;
-    if (r || m->host || room_place(p, m, &decision) || !room_lacks_capacity(&decision))
+    if (r || m->host || capacity_place(p, m, &decision) || !capacity_is_lacking(&decision))
         return r;
-    placement_summary(&decision, reason, ROOM_REASON_SIZE);
+    placement_summary(&decision, reason, CAPACITY_REASON_SIZE);
     return -ENOSPC;
 }
 
-int room_admit(struct placement *p, const char *id, char reason[ROOM_REASON_SIZE])
+int capacity_admit(struct placement *p, const char *id, char reason[CAPACITY_REASON_SIZE])
 {
     struct known_machine *m = placement_find_machine(p, id);
-    struct room_tally with = {0}, without = {0};
+    struct capacity_tally with = {0}, without = {0};
     if (!m)
         return 0;
-    int r = room_place_last(p, m, reason);
+    int r = capacity_place_last(p, m, reason);
     if (!r)
-        r = room_play_losses(p, room_tally_loss, &with);
+        r = capacity_play_losses(p, capacity_tally_loss, &with);
     if (r || !with.unplaced)
         return r;
     if (!with.lacks_capacity) {
         placement_remove_machine(p, id);
-        r = room_play_losses(p, room_tally_loss, &without);
+        r = capacity_play_losses(p, capacity_tally_loss, &without);
         if (r || with.unplaced <= without.unplaced)
             return r;
     }
-    memcpy(reason, with.example, ROOM_REASON_SIZE);
+    memcpy(reason, with.example, CAPACITY_REASON_SIZE);
     return -ENOSPC;
 }
