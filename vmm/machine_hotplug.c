@@ -107,7 +107,7 @@ static int claim_disk(struct machine *m, unsigned index, int epoch_fd, struct er
                             true, err);
 }
 
-// Creates the device of the disk at `index`, which the description already has.
+// Creates the device of the disk at `index`, which the configuration already has.
 static int add_disk_device(struct machine *m, unsigned index, const struct block_files *files,
                            struct block_backend *connected, int epoch_fd, const char *id,
                            struct error *err)
@@ -603,11 +603,11 @@ void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
 
 json_t *machine_describe(struct machine *m)
 {
-    json_t *description = machine_config_to_json(&m->config);
+    json_t *config_json = machine_config_to_json(&m->config);
     for (struct device *d = m->devices; d; d = d->next)
         if (is_share(d))
             machine_add_connection(
                 m, d,
-                machine_config_share_in(description, (unsigned)atoi(d->id + strlen("share"))));
-    return description;
+                machine_config_share_in(config_json, (unsigned)atoi(d->id + strlen("share"))));
+    return config_json;
 }

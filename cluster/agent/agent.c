@@ -178,7 +178,7 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
     if (machine->end.is_requested)
         machine->end = (struct end_request){0};
     owner->new_disks = machine_record_new_disks(machine, s->owner->new_disks);
-    if (!machine_record_keeps_description(machine, s->owner->ran))
+    if (!machine_record_keeps_config(machine, s->owner->ran))
         machine_record_advance(machine);
 }
 

@@ -107,7 +107,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
         .uuid = slot->uuid,
         .name = machine->name,
         // NOLINTNEXTLINE(clang-analyzer-core.NullDereference): only a machine with records starts
-        .description = machine->description ? machine->description : "{}",
+        .config_text = machine->config_text ? machine->config_text : "{}",
         .path_policy = machine->path_policy,
         .networks = networks,
         .epoch = slot->machine.to_start,
@@ -121,7 +121,7 @@ static void spawn(struct agent_driver *driver, struct agent_slot *slot,
     };
     if (!own_disks_may_be_created(&entry->owner))
         start.new_disks = 0;
-    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
+    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.config_text,
                                           start.new_disks, false);
     start.markers = markers;
     log_info("machine %s (%s): starting, epoch %lu", machine->name, slot->uuid, start.epoch);
@@ -206,7 +206,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry, const struct agent_self *self)
 {
     const struct owner_record *owner = &entry->owner;
-    const char *description = entry->machine.description;
+    const char *config_text = entry->machine.config_text;
     struct error err = {0};
     log_info("machine %s: waits for its migration from '%s', epoch %lu", slot->uuid, owner->host,
              owner->epoch + 1);
@@ -215,7 +215,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
         .uuid = slot->uuid,
         .networks = networks,
         .name = entry->machine.name,
-        .description = description ? description : "{}",
+        .config_text = config_text ? config_text : "{}",
         .path_policy = entry->machine.path_policy,
         .epoch = owner->epoch + 1,
         .deadline_ns = self->deadline,
@@ -227,7 +227,7 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
             owner_is_arriving(owner) ? quota_free_disk(&driver->view, entry->machine.tenant) : 0,
         .new_disks = owner_is_arriving(owner) ? UINT32_MAX : slot->local_disks,
         .copy_rules = slot->copy_rules};
-    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.description,
+    json_auto_t *markers = storage_expect(&driver->view, entry, driver->host, start.config_text,
                                           start.new_disks, true);
     start.markers = markers;
     slot->report.searched = false;
@@ -261,10 +261,10 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     if (local_knows_migration(&driver->local, slot->uuid, owner->migration.id))
         return;
     const struct local_start start = {.uuid = slot->uuid,
-                                      .description = entry->machine.description,
+                                      .config_text = entry->machine.config_text,
                                       .path_policy = entry->machine.path_policy,
                                       .copy_rules = slot->copy_rules};
-    bool sends_snapshots = !options.no_snapshots && start.description &&
+    bool sends_snapshots = !options.no_snapshots && start.config_text &&
                            (host_is_cluster(owner->migration.target) || slot->has_local_snapshots);
     if (local_migrate(&driver->local, &start, owner->epoch, &owner->migration, &options,
                       certificate_of(driver, owner->migration.target), sends_snapshots, &err))

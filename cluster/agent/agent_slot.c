@@ -268,7 +268,7 @@ static bool agent_slot_is_tied(const struct agent_driver *driver, struct whereab
 static void agent_slot_plan_copies(const struct agent_driver *driver, struct agent_slot *slot,
                                    const struct whereabouts *where, const char *policy)
 {
-    const struct machine_config *config = &where->description.config;
+    const struct machine_config *config = &where->spec.config;
     struct copy_rules *rules = &slot->copy_rules;
     slot->local_disks &= whereabouts_disks(where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
     for (unsigned i = 0; i < where->count; i++) {
@@ -322,13 +322,13 @@ void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_s
         return;
     slot->storage_version = version;
     auto_whereabouts struct whereabouts where = {0};
-    whereabouts_declared(&where, all, entry, entry->machine.description, driver->host);
+    whereabouts_declared(&where, all, entry, entry->machine.config_text, driver->host);
     slot->lacks_pool = where.lacks_pool;
     slot->local_disks = whereabouts_disks(&where, RESOURCE_DISK | RESOURCE_ISO, RESOURCE_LOCAL);
     slot->has_own_disks =
         slot->local_disks || where.lacks_pool || whereabouts_tie(&where, RESOURCES_DATA);
     slot->has_local_snapshots = facts_pool_has_copies( // they are stored beside the first disk
-        whereabouts_pool_of(where.facts, machine_config_first_disk(&where.description.config)));
+        whereabouts_pool_of(where.facts, machine_config_first_disk(&where.spec.config)));
     memcpy(slot->proofs, where.proofs, sizeof(slot->proofs));
     whereabouts_of(&where, all, entry);
     slot->copy_rules = (struct copy_rules){0};

@@ -19,7 +19,7 @@
 #include "base/log.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/network.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { LINES_SIZE = 1024 };
 #define GUARD_INTERVAL_NS (5 * NSEC_PER_SEC)
@@ -99,24 +99,24 @@ void host_networks_guard(struct network_guard *guard)
 // ---- names ----
 
 // Writes a line for each of the machine's NICs in this network, and returns their length. The
-// description comes from an untrusted client, and dnsmasq parses these lines.
+// configuration comes from an untrusted client, and dnsmasq parses these lines.
 static size_t describe_nics(const struct machine_entry *entry, const char *network,
                             char lines[LINES_SIZE])
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
-    cluster_description_identify(&description, entry->uuid);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
+    machine_spec_identify(&spec, entry->uuid);
     char name[NAME_LIMIT + 1];
     size_t length = 0;
     network_write_host_name(name_is_valid(entry->machine.name) ? entry->machine.name : "", name);
-    for (unsigned i = 0; *name && i < description.config.net_count; i++) {
-        const struct net_config *net = &description.config.nets[i];
+    for (unsigned i = 0; *name && i < spec.config.net_count; i++) {
+        const struct net_config *net = &spec.config.nets[i];
         char text[NET_MAC_TEXT_SIZE];
         uint8_t mac[6];
         if (net->kind != NET_NAMED || strcmp(net->interface, network) != 0 ||
             length + 100 > LINES_SIZE)
             continue;
-        machine_config_net_mac(&description.config, i, mac);
+        machine_config_net_mac(&spec.config, i, mac);
         length += (size_t)snprintf(lines + length, LINES_SIZE - length, "%s,%s\n",
                                    net_mac_format(mac, text), name);
     }
@@ -194,9 +194,9 @@ static void name_machines(int network, const char *name, void *opaque)
         return; // the network has no DHCP names, or needs an unfiltered view
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
-        const char *description =
-            entry->machine.mod > naming->after ? entry->machine.description : NULL;
-        if (!description || !strstr(description, "\"network\""))
+        const char *config_text =
+            entry->machine.mod > naming->after ? entry->machine.config_text : NULL;
+        if (!config_text || !strstr(config_text, "\"network\""))
             continue;
         size_t length = describe_nics(entry, name, lines);
         if (length && !write_lines(directory, entry->uuid, lines, length))

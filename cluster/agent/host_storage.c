@@ -86,7 +86,7 @@ static void host_storage_list_files(json_t *files, json_t *needed, const struct 
             json_object_set_new(file, "is_new", json_boolean(one->is_new));
         // A base in another pool is skipped, so that one hanging pool can't delay the others.
         const char *base =
-            one->kind == RESOURCE_DISK ? where.description.config.disks[one->disk].base : NULL;
+            one->kind == RESOURCE_DISK ? where.spec.config.disks[one->disk].base : NULL;
         if (base && whereabouts_pool_of(facts, base) == pool &&
             !facts_resolve(facts, base, path, NULL))
             json_object_set_new(file, "base", json_string(path));
@@ -114,7 +114,7 @@ static json_t *host_storage_learn_machine(const struct host_storage *storage,
     if (json_field_number(known, "version") == version)
         return json_incref(known);
     json_t *files = json_object(), *needed = json_array();
-    host_storage_list_files(files, needed, all, entry, entry->machine.description, host, facts);
+    host_storage_list_files(files, needed, all, entry, entry->machine.config_text, host, facts);
     if (entry->machine.next)
         host_storage_list_files(files, needed, all, entry, entry->machine.next, host, facts);
     return json_pack("{s:I, s:I, s:o, s:o}", "version", (json_int_t)version, "since",

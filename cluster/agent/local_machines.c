@@ -411,22 +411,22 @@ json_t *local_list_devices(struct local_machines *machines, const char *uuid)
 
 // path_policy_describe(), with the limits of the machine's tenant.
 static int local_describe(const struct local_machines *machines, const struct local_start *start,
-                          struct cluster_description *description, struct error *err)
+                          struct machine_spec *spec, struct error *err)
 {
     if (start->obstacle.code) {
         *err = start->obstacle;
         return -err->code;
     }
-    int r = path_policy_describe(machines->facts, start->path_policy, start->description,
-                                 start->uuid, description, err);
+    int r = path_policy_describe(machines->facts, start->path_policy, start->config_text,
+                                 start->uuid, spec, err);
     if (!r && start->restore && start->restore[0] && !cluster_restore_is_named(start->restore))
         r = path_policy_resolve(machines->facts, start->path_policy, start->restore,
-                                (char[PATH_MAX]){0}, &description->config.path_rules, err);
+                                (char[PATH_MAX]){0}, &spec->config.path_rules, err);
     if (!r)
-        r = path_policy_limit_networks(&description->config, start->networks, err);
+        r = path_policy_limit_networks(&spec->config, start->networks, err);
     // An offline machine binds no ports, which other machines may be using by now.
     if (!r && start->offline)
-        r = machine_config_reset(&description->config, CONFIG_NETS | CONFIG_VSOCK, err);
+        r = machine_config_reset(&spec->config, CONFIG_NETS | CONFIG_VSOCK, err);
     return r;
 }
 
@@ -521,11 +521,11 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
              machines->host ? machines->host : machines->boot_id);
     const char *const argv[] = {machines->program, spawn->uuid, machines->dir.path,
                                 "--lease",         label,       NULL};
-    auto_description struct cluster_description own = {0};
-    json_t *description = local_describe(machines, start, &own, err)
+    auto_spec struct machine_spec own = {0};
+    json_t *config_json = local_describe(machines, start, &own, err)
                               ? NULL
                               : machine_config_to_request(&own.config, err);
-    for (unsigned i = 0; description && i < own.config.net_count; i++)
+    for (unsigned i = 0; config_json && i < own.config.net_count; i++)
         forwarding_release_ports(machines->dir.path, start->uuid, own.config.nets[i].forwards);
     const json_t *copy = cluster_copy_of(&own);
     if (start->restore && start->restore[0] &&
@@ -537,9 +537,9 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
     if (start->offline)
         json_object_set_new(origin, "offline", json_true());
     json_auto_t *document =
-        description ? json_pack("{s:s, s:o, s:o, s:o}", "runtime_dir", machines->dir.path,
+        config_json ? json_pack("{s:s, s:o, s:o, s:o}", "runtime_dir", machines->dir.path,
                                 "expected", disk_expectation_to_json(&start->expected),
-                                "description", description, "lease", lease_of(machines, start))
+                                "description", config_json, "lease", lease_of(machines, start))
                     : NULL;
     // Without the fields of `origin`, the machine would boot afresh, perhaps while it runs on
     // another host.
@@ -548,7 +548,7 @@ static int request_start(struct local_machines *machines, struct local_spawn *sp
         document = NULL;
     }
     json_decref(origin);
-    return description ? local_start_machine(machines, spawn, argv, document, err) : -err->code;
+    return config_json ? local_start_machine(machines, spawn, argv, document, err) : -err->code;
 }
 
 int local_spawn(struct local_machines *machines, const struct local_start *start, struct error *err)
@@ -581,11 +581,11 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
 static json_t *local_inbound_receiver(const struct local_machines *machines,
                                       const struct local_start *start)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, start->description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, start->config_text, NULL);
     json_int_t bytes = 0;
-    for (unsigned i = 0; i < description.config.disk_count; i++)
-        bytes += (json_int_t)description.config.disks[i].size ?: INBOUND_READ_ONLY_LIMIT;
+    for (unsigned i = 0; i < spec.config.disk_count; i++)
+        bytes += (json_int_t)spec.config.disks[i].size ?: INBOUND_READ_ONLY_LIMIT;
     // For the receiver, 0 would mean no limit.
     const uint64_t snapshot_bytes = MIN(start->snapshot_bytes, (uint64_t)INT64_MAX) ?: 1;
     return json_pack("{s:s+, s:I, s:I}", "listen", "tcp://127.0.0.1:", machines->ports,
@@ -649,16 +649,16 @@ static int local_add_helper(struct local_machines *machines, const struct local_
                             unsigned *count, struct error *err)
 {
     int ends[2];
-    auto_description struct cluster_description own = {0};
+    auto_spec struct machine_spec own = {0};
     int r = local_describe(machines, start, &own, err);
     if (r)
         return r;
-    json_auto_t *description = machine_config_to_request(&own.config, err);
-    if (!description)
+    json_auto_t *config_json = machine_config_to_request(&own.config, err);
+    if (!config_json)
         return -err->code;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "creating a socket");
-    r = worker_start_detached(task, description, ends[1], -1, err);
+    r = worker_start_detached(task, config_json, ends[1], -1, err);
     close(ends[1]);
     migration_helper_add(params, key, ends[0], fds, count);
     return r;
@@ -685,7 +685,7 @@ int local_migrate(struct local_machines *machines, const struct local_start *sta
     if (!r && sends_snapshots)
         r = local_add_helper(machines, start, "send-snapshots", "snapshots", params, fds, &fd_count,
                              err);
-    if (!r && !departs && start->description && start->copy_rules.unshared_files)
+    if (!r && !departs && start->config_text && start->copy_rules.unshared_files)
         r = local_add_helper(machines, start, "boot-files", "boot_files", params, fds, &fd_count,
                              err);
     const struct migration_limits limits = {

@@ -71,9 +71,9 @@ json_t *local_list_devices(struct local_machines *machines, const char *uuid);
 
 struct local_start {
     const char *uuid, *name;
-    const char *description; // JSON
+    const char *config_text; // JSON
     const char *path_policy; // the path access policy (cluster/records/path_policy.h)
-    const char *networks; // what the guest may reach by --net user; NULL: as the description says
+    const char *networks; // what the guest may reach by --net user; NULL: as the configuration says
     uint64_t epoch, deadline_ns;
     // No deadline for the guest; a receiver still waits for its source only until `deadline_ns`.
     bool unbounded;

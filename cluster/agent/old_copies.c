@@ -10,7 +10,7 @@
 #include "cluster/agent/agent_slot.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/whereabouts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 #define PATIENCE_NS (20 * NSEC_PER_SEC) // then the machine goes on, because storage may hang
 #define ALL_SPACE   (UINT64_C(1) << 56)
@@ -31,14 +31,14 @@ static bool old_copies_may_exist(const struct agent_driver *driver)
 static void old_copies_add_disks(json_t *wanted, const json_t *facts,
                                  const struct machine_entry *entry, uint64_t least)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
     char *sizes = (char *)entry->owner.usage.disks;
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
         const char *pool = json_field_text(whereabouts_pool_of(facts, disk->path), "name");
         const uint64_t measured = strtoul(sizes, &sizes, 10) << 20;
-        const uint64_t initial = i == 0 ? json_field_number(description.image, "disk_size") : 0;
+        const uint64_t initial = i == 0 ? json_field_number(spec.image, "disk_size") : 0;
         const uint64_t planned = MAX(initial, disk->size);
         const uint64_t bytes = MIN(MAX(MAX(measured, planned), least), ALL_SPACE);
         const uint64_t sum = MIN(json_field_number(wanted, pool) + bytes, ALL_SPACE);

@@ -16,7 +16,7 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/agent/other_cluster.h"
 #include "cluster/records/usage.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum {
     PUMPS = 4, // control, data, questions, and one connection that is closing
@@ -78,12 +78,12 @@ static bool outbound_is_refused(const struct error *err)
 // Returns the offer. It includes the disks' sizes, which the other cluster needs for its quotas.
 static json_t *outbound_describe(const struct machine_entry *entry)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
     const char *sizes = entry->owner.usage.disks;
-    json_decrefp(&description.image);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        struct disk_config *disk = &description.config.disks[i];
+    json_decrefp(&spec.image);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        struct disk_config *disk = &spec.config.disks[i];
         char *end;
         const uint64_t size = strtoull(sizes, &end, 10) << 20;
         disk->size = disk->read_only ? 0 : size;
@@ -93,7 +93,7 @@ static json_t *outbound_describe(const struct machine_entry *entry)
                      entry->uuid, "migration", entry->owner.migration.id, "epoch",
                      (json_int_t)entry->owner.epoch, "order", (json_int_t)entry->owner.mod,
                      "restart", cluster_restart_name(entry->machine.restart), "description",
-                     cluster_description_to_json(&description));
+                     machine_spec_to_json(&spec));
 }
 
 // Returns the other cluster's state of the offer, or NULL with a message.

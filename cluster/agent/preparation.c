@@ -22,16 +22,16 @@
 
 // What the worker makes before the machine's next start.
 struct preparation_task {
-    struct cluster_description description; // without its image if the disks exist
+    struct machine_spec spec; // without its image if the disks exist
     json_t *volumes, *markers;
     uint32_t new_disks;
     const char *restore; // the snapshot that replaces the disks, or NULL
-    struct error fault;  // of the description
+    struct error fault;  // of the configuration
 };
 
 static void preparation_task_free(struct preparation_task *task)
 {
-    cluster_description_free(&task->description);
+    machine_spec_free(&task->spec);
     json_decref(task->volumes);
     json_decref(task->markers);
 }
@@ -43,20 +43,20 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     const bool takes_next = machine->next && machine->restore_mode != RESTORE_AND_CONTINUE;
-    cluster_description_parse(&task->description, takes_next ? machine->next : machine->description,
-                              &task->fault);
+    machine_spec_parse(&task->spec, takes_next ? machine->next : machine->config_text,
+                       &task->fault);
     uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     task->new_disks = own_disks_may_be_created(owner) ? disks : 0;
-    task->volumes = facts_list_volumes(machines->facts, &task->description.config, task->new_disks);
+    task->volumes = facts_list_volumes(machines->facts, &task->spec.config, task->new_disks);
     task->restore = cluster_restore_is_named(machine->restore) ? machine->restore : NULL;
     if (owner->ran || !own_disks_may_be_created(owner))
-        json_decrefp(&task->description.image);
+        json_decrefp(&task->spec.image);
 }
 
 bool preparation_is_needed(struct preparation *preparation, const struct local_machines *machines,
                            const struct machine_entry *entry)
 {
-    if (!entry || !entry->machine.mod || !entry->machine.description)
+    if (!entry || !entry->machine.mod || !entry->machine.config_text)
         return false;
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
@@ -64,7 +64,7 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
     preparation_plan(&task, machines, entry);
     if (task.restore && preparation->mod != entry->machine.mod)
         preparation->done = false; // the result was for an older record
-    return task.restore || task.description.image || json_array_size(task.volumes);
+    return task.restore || task.spec.image || json_array_size(task.volumes);
 }
 
 static int preparation_start_worker(struct preparation *preparation,
@@ -72,22 +72,20 @@ static int preparation_start_worker(struct preparation *preparation,
                                     const struct machine_entry *entry,
                                     struct preparation_task *task, struct error *err)
 {
-    struct cluster_description *description = &task->description;
+    struct machine_spec *spec = &task->spec;
     if (task->fault.code)
         return error_set(err, task->fault.code, "%s", task->fault.message);
-    cluster_description_identify(description, entry->uuid);
-    json_object_set_new(cluster_copy_of(description), "runtime_dir",
-                        json_string(machines->dir.path));
-    json_object_set_new(description->image, "runtime_dir", json_string(machines->dir.path));
-    if (path_policy_resolve_description(machines->facts, entry->machine.path_policy, description,
-                                        err))
+    machine_spec_identify(spec, entry->uuid);
+    json_object_set_new(cluster_copy_of(spec), "runtime_dir", json_string(machines->dir.path));
+    json_object_set_new(spec->image, "runtime_dir", json_string(machines->dir.path));
+    if (path_policy_resolve_spec(machines->facts, entry->machine.path_policy, spec, err))
         return -err->code;
-    json_auto_t *request = machine_config_to_request(&description->config, err);
+    json_auto_t *request = machine_config_to_request(&spec->config, err);
     if (!request)
         return -err->code;
     if (json_object_update_new(
-            request, json_pack("{s:O*, s:O*, s:s*, s:o*, s:O}", "image", description->image,
-                               "volumes", task->volumes, "restore", task->restore, "cluster",
+            request, json_pack("{s:O*, s:O*, s:s*, s:o*, s:O}", "image", spec->image, "volumes",
+                               task->volumes, "restore", task->restore, "cluster",
                                json_deep_copy(machines->cluster), "markers", task->markers)))
         return error_set(err, ENOMEM, "out of memory");
     if (task->restore &&
@@ -106,7 +104,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     preparation_plan(&task, machines, entry);
     task.markers =
         storage_expect(view, entry, entry->owner.host,
-                       entry->machine.next ?: entry->machine.description, task.new_disks, false);
+                       entry->machine.next ?: entry->machine.config_text, task.new_disks, false);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->done = false;

@@ -6,8 +6,8 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "cluster/records/path_policy.h"
-#include "vmm/config/cluster_description.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/machine_spec.h"
 
 // Removes the device from `now` if it is released. *devices caches the list of the process.
 static bool released_device_remove(struct agent_driver *driver, const char *uuid, const char *id,
@@ -24,16 +24,16 @@ static bool released_device_remove(struct agent_driver *driver, const char *uuid
     return machine_config_remove_device(now, id, &(struct error){0}) == 0;
 }
 
-// Returns the present description without the released devices, or NULL if there are none.
+// Returns the present configuration without the released devices, or NULL if there are none.
 static char *released_devices_describe(struct agent_driver *driver,
                                        const struct machine_entry *entry)
 {
-    auto_description struct cluster_description before = {0}, now = {0}, next = {0};
+    auto_spec struct machine_spec before = {0}, now = {0}, next = {0};
     json_auto_t *devices = NULL;
     bool has_changed = false;
-    if (cluster_description_parse(&before, entry->machine.description, NULL) ||
-        cluster_description_parse(&now, entry->machine.description, NULL) ||
-        cluster_description_parse(&next, entry->machine.next, NULL))
+    if (machine_spec_parse(&before, entry->machine.config_text, NULL) ||
+        machine_spec_parse(&now, entry->machine.config_text, NULL) ||
+        machine_spec_parse(&next, entry->machine.next, NULL))
         return NULL;
     machine_slots_assign(&before.config);
     for (unsigned i = 0; i < before.config.disk_count; i++)
@@ -46,8 +46,8 @@ static char *released_devices_describe(struct agent_driver *driver,
                                    &now.config, &next.config, &devices);
     if (!has_changed)
         return NULL;
-    cluster_description_keep_slots(&now, &before.config, 0);
-    return cluster_description_to_text(&now);
+    machine_spec_keep_slots(&now, &before.config, 0);
+    return machine_spec_to_text(&now);
 }
 
 void released_devices_commit(struct agent_driver *driver, const struct machine_entry *entry)
@@ -58,16 +58,16 @@ void released_devices_commit(struct agent_driver *driver, const struct machine_e
     // The bits of `new_disks` refer to the present list of disks.
     if (!before->next || !entry->owner.ran || entry->owner.new_disks || entry->owner.offline)
         return;
-    auto_free char *description = released_devices_describe(driver, entry);
-    if (!description)
+    auto_free char *config_text = released_devices_describe(driver, entry);
+    if (!config_text)
         return;
     change_clear(&change);
     change_compare(&change, RECORD_MACHINE, entry->uuid, before->mod);
     change_compare(&change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     struct machine_record *after = &change_put(&change, RECORD_MACHINE, entry->uuid)->machine;
     *after = *before;
-    after->description = description;
-    if (strcmp(description, before->next) == 0)
+    after->config_text = config_text;
+    if (strcmp(config_text, before->next) == 0)
         machine_record_advance(after);
     auto_free char *path_policy = path_policy_update(before, after, TRUST_OPERATOR);
     after->path_policy = path_policy;

@@ -6,7 +6,7 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/whereabouts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { RETRIES = 4 }; // after 1, 2, 4 and 8 s
 
@@ -28,11 +28,11 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
                               const struct machine_entry *entry,
                               const struct disk_expectation *expected, struct error *err)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
     json_auto_t *copies = json_array();
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
         char path[PATH_MAX];
         if (!disk->read_only &&
             facts_pool_has_copies(whereabouts_pool_of(machines->facts, disk->path)) &&

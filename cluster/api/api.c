@@ -309,13 +309,13 @@ enum trust_level api_trust_level(const struct api_call *call)
 
 int api_check_texts(struct api_call *call, const struct machine_record *machine)
 {
-    const char *texts[] = {machine->description, machine->next, machine->placement,
+    const char *texts[] = {machine->config_text, machine->next, machine->placement,
                            machine->path_policy};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
-        if (texts[i] && strlen(texts[i]) > DESCRIPTION_LIMIT)
+        if (texts[i] && strlen(texts[i]) > CONFIG_TEXT_LIMIT)
             return error_refuse(&call->err, "too-large", EFBIG,
                                 "a machine's description can't be larger than %d KiB",
-                                DESCRIPTION_LIMIT >> 10);
+                                CONFIG_TEXT_LIMIT >> 10);
     int r = path_policy_check_reach(machine, &call->err);
     if (r)
         call->err.answer = "not-allowed";

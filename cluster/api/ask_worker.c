@@ -9,11 +9,11 @@
 #include "base/process/run_program.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/worker/worker_start.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { LIMIT_MS = 60000, OUTPUT_LIMIT = 64 << 20 };
 
-json_t *api_worker_description(struct api_call *call, const struct machine_entry *entry,
+json_t *api_worker_config_json(struct api_call *call, const struct machine_entry *entry,
                                const char *text, const struct whereabouts *files)
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
@@ -25,11 +25,11 @@ json_t *api_worker_description(struct api_call *call, const struct machine_entry
             json_array_append_new(
                 json_object_get(facts, "pools"),
                 json_pack("{s:s, s:s}", "name", files->resources[i].pool, "path", "/nonexistent"));
-    auto_description struct cluster_description description = {0};
-    if (path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &description,
+    auto_spec struct machine_spec spec = {0};
+    if (path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec,
                              &call->err))
         return NULL;
-    return machine_config_to_request(&description.config, &call->err);
+    return machine_config_to_request(&spec.config, &call->err);
 }
 
 // Waits for the worker's end, and returns its standard output, which the caller frees.

@@ -24,16 +24,15 @@ static json_t *copy_plan_take_login(const json_t *seed)
                      json_string_value(json_object_get(data, "inherited") ?: data));
 }
 
-int copy_plan_describe_original(struct machine_descriptions *descriptions,
+int copy_plan_describe_original(struct machine_configs *configs,
                                 const struct machine_record *machine, struct error *err)
 {
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_spec struct machine_spec now = {0}, next = {0};
     // Members that only a later version knows are no obstacle.
-    if (cluster_description_parse(&now, machine->description, NULL) == -ENOMEM ||
-        cluster_description_parse(&next, machine->next, NULL) == -ENOMEM)
+    if (machine_spec_parse(&now, machine->config_text, NULL) == -ENOMEM ||
+        machine_spec_parse(&next, machine->next, NULL) == -ENOMEM)
         return error_set(err, ENOMEM, "out of memory");
-    return machine_descriptions_make(descriptions, &now.config, machine->next ? &next.config : NULL,
-                                     err);
+    return machine_configs_make(configs, &now.config, machine->next ? &next.config : NULL, err);
 }
 
 int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
@@ -118,14 +117,14 @@ int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config
 int copy_plan_finish(const struct copy_plan *plan, struct machine_record *machine,
                      struct error *err)
 {
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     if (machine_config_check(&plan->config, err) ||
-        cluster_description_make(&description, &plan->config, plan->image, err))
+        machine_spec_make(&spec, &plan->config, plan->image, err))
         return -err->code;
     machine->cpus = plan->config.cpus;
     machine->memory = plan->config.memory;
-    machine->description = cluster_description_to_text(&description);
-    return machine->description ? 0 : error_set(err, ENOMEM, "out of memory");
+    machine->config_text = machine_spec_to_text(&spec);
+    return machine->config_text ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 bool copy_plan_is_own_file(const struct machine_config *config, const char *path)

@@ -5,7 +5,7 @@
 #include "cluster/records/records.h"
 #include "cluster/worker/cluster_copy.h"
 #include "cluster/worker/cluster_machine.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 
 struct copy_plan {
     struct machine_config config;
@@ -14,8 +14,8 @@ struct copy_plan {
 };
 #define auto_copy_plan __attribute__((cleanup(copy_plan_free)))
 
-// Begins with a description's settings, and takes the name and the login from `image`, which may be
-// NULL or hostile. Free the plan even after a failure.
+// Begins with a configuration's settings, and takes the name and the login from `image`, which may
+// be NULL or hostile. Free the plan even after a failure.
 int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
                     const json_t *image, struct error *err);
 void copy_plan_free(struct copy_plan *plan);
@@ -33,13 +33,13 @@ int copy_plan_add_disk(struct copy_plan *plan, struct disk_config *disk, uint64_
 // NULL. Adds a sentence to `notes` for each setting that is lost.
 int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config *seed,
                     json_t *notes, struct error *err);
-// Sets the record's sizes, and its description, which the caller frees.
+// Sets the record's sizes, and its configuration, which the caller frees.
 int copy_plan_finish(const struct copy_plan *plan, struct machine_record *machine,
                      struct error *err);
 
 // Whether the file is in the directory that the cluster has made for the machine with this
-// description, so that it is deleted with that machine. `path` may be NULL.
+// configuration, so that it is deleted with that machine. `path` may be NULL.
 bool copy_plan_is_own_file(const struct machine_config *config, const char *path);
-// Makes the two descriptions of a machine that is cloned or backed up.
-int copy_plan_describe_original(struct machine_descriptions *descriptions,
+// Makes the two configurations of a machine that is cloned or backed up.
+int copy_plan_describe_original(struct machine_configs *configs,
                                 const struct machine_record *machine, struct error *err);

@@ -153,25 +153,25 @@ json_t *api_openapi(void);
 
 // Describes a new machine from the image that the parameters of vm.create name. The caller releases
 // *description.
-int api_image_describe(struct api_call *call, json_t **description);
+int api_image_describe(struct api_call *call, json_t **config_json);
 
-// Looks up an image's current version, in the format of a description's "image" field. The caller
+// Looks up an image's current version, in the format of a configuration's "image" field. The caller
 // releases *version.
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
-// Fails if downloading a description's "image" (may be NULL) would bind a name of the cluster or of
-// the catalogue to different contents.
+// Fails if downloading a configuration's "image" (may be NULL) would bind a name of the cluster or
+// of the catalogue to different contents.
 int api_image_check_version(struct api_call *call, const json_t *version);
 // Reads the list of images that image.copies returns. The caller releases *images.
 int api_image_read_copies(struct api_call *call, json_t **images);
-struct cluster_description;
-// If a description's CPU model is "common" or missing, replaces it by the best model that all hosts
-// support.
-int api_cpu_model_resolve(struct api_call *call, struct cluster_description *description);
-// Records in a description's "image" (may be NULL) which hosts have it, for placement.
+struct machine_spec;
+// If a configuration's CPU model is "common" or missing, replaces it by the best model that all
+// hosts support.
+int api_cpu_model_resolve(struct api_call *call, struct machine_spec *spec);
+// Records in a configuration's "image" (may be NULL) which hosts have it, for placement.
 void api_image_add_holders(struct api_call *call, json_t *image);
 
-// Fails if the machine has snapshots that it wouldn't find with the description `next` (JSON text,
-// or NULL). Only then does it ask the machine's host.
+// Fails if the machine has snapshots that it wouldn't find with the configuration `next` (JSON
+// text, or NULL). Only then does it ask the machine's host.
 int api_snapshots_check_change(struct api_call *call, const struct machine_entry *entry,
                                const char *next);
 

@@ -125,16 +125,16 @@ static int named_file_check(struct file_search *search, const struct resource *f
 }
 
 // Whether ferry named the file and will create it: a new volume, or a file beside an image's disk.
-static bool named_file_is_generated(const struct cluster_description *description,
-                                    const struct resource *file, const char *name)
+static bool named_file_is_generated(const struct machine_spec *spec, const struct resource *file,
+                                    const char *name)
 {
     const size_t length = strcspn(file->name, "/");
     if (!tombstone_is_named_for(file->name, name))
         return false;
     if (!file->name[length])
-        return file->disk >= 0 && description->config.disks[file->disk].size;
-    return description->image &&
-           strncmp(file->name, machine_config_first_disk(&description->config), length) == 0;
+        return file->disk >= 0 && spec->config.disks[file->disk].size;
+    return spec->image &&
+           strncmp(file->name, machine_config_first_disk(&spec->config), length) == 0;
 }
 
 static bool named_files_include(const struct whereabouts *where, const char *name)
@@ -151,7 +151,7 @@ static void named_files_select(struct whereabouts *where, struct whereabouts *ol
 {
     for (struct resource *file = where->resources; file < where->resources + where->count; file++)
         if (named_files_include(old, file->name) || file->kind & (RESOURCE_SOCKET | RESOURCE_NIC) ||
-            named_file_is_generated(&where->description, file, name) ||
+            named_file_is_generated(&where->spec, file, name) ||
             (file->name[0] != '/' && !pool_name_length(file->name)))
             file->kind = 0;
     for (unsigned i = 0; i < old->count; i++)
@@ -173,7 +173,7 @@ static int named_files_locate(struct file_search *search, const struct whereabou
             search->host = search->call.api->host;
     for (unsigned i = 0; i < where->count; i++) {
         const struct disk_config *disk = files[i].kind & (RESOURCE_DISK | RESOURCE_ISO)
-                                             ? &where->description.config.disks[files[i].disk]
+                                             ? &where->spec.config.disks[files[i].disk]
                                              : NULL;
         if (files[i].kind && named_file_check(search, &files[i], disk, err))
             return error_prefix(err, "cannot use '%s'", files[i].name);
@@ -233,7 +233,7 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     struct machine_entry edited = *entry;
     edited.machine = *after;
     struct file_search search = {
-        .entry = &edited, .text = after->next ?: after->description, .host = after->host};
+        .entry = &edited, .text = after->next ?: after->config_text, .host = after->host};
     const struct record_view *view = &search.call.view;
     api_call_open(&search.call, call->api, call->records.timeout_ns);
     search.call.caller = &call->api->here;
@@ -243,15 +243,15 @@ int named_files_check(struct api_call *call, const struct machine_entry *entry,
     // Until its first run, a machine can be bound to any other host that has its files.
     if ((owner->ran || !after->host[0] || strcmp(before->host, after->host) == 0) &&
         !search.is_repeated)
-        whereabouts_declared(&old, view, entry, before->next ?: before->description, NULL);
+        whereabouts_declared(&old, view, entry, before->next ?: before->config_text, NULL);
     const char *declarer = after->host[0] ? after->host : call->api->host;
     whereabouts_declared(&where, view, &edited, search.text, old.holder[0] ? NULL : declarer);
     named_files_select(&where, &old, after->name);
     const bool is_tied = whereabouts_tie(&old, RESOURCES_ALL);
     if (!search.host[0])
         search.host = is_tied && owner->stage == OWNER_NONE ? old.holder : owner->host;
-    struct machine_record moved = {.description = before->description,
-                                   .next = after->next ?: after->description};
+    struct machine_record moved = {.config_text = before->config_text,
+                                   .next = after->next ?: after->config_text};
     if (!owner->ran && owner->holder.host[0])
         search.imported = ~machine_record_new_disks(&moved, owner->new_disks);
     else if (search.is_repeated)

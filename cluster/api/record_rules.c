@@ -12,8 +12,8 @@
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
 #include "host/pools/pools.h"
-#include "vmm/config/cluster_description.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/machine_spec.h"
 
 static bool record_rules_same_text(const char *a, const char *b)
 {
@@ -25,10 +25,10 @@ static size_t record_rules_length(const char *text)
     return text ? strlen(text) : 0;
 }
 
-// The description of the next start.
+// The configuration of the next start.
 static const char *record_rules_next(const struct machine_record *machine)
 {
-    return machine->next ? machine->next : machine->description;
+    return machine->next ? machine->next : machine->config_text;
 }
 
 // ---- what a tenant may choose ----
@@ -38,13 +38,12 @@ enum config_origin record_rules_origin(const struct api_call *call)
     return call->caller->tenant[0] ? ORIGIN_TENANT : ORIGIN_CLUSTER;
 }
 
-static bool record_rules_same_image(const struct cluster_description *a,
-                                    const struct cluster_description *b)
+static bool record_rules_same_image(const struct machine_spec *a, const struct machine_spec *b)
 {
     return a->image == b->image || json_equal(a->image, b->image);
 }
 
-// Removes the NICs' open ports before descriptions are compared, because tenants may change them.
+// Removes the NICs' open ports before configurations are compared, because tenants may change them.
 static void record_rules_drop_ports(struct machine_config *config)
 {
     for (unsigned i = 0; i < config->net_count; i++) {
@@ -53,10 +52,10 @@ static void record_rules_drop_ports(struct machine_config *config)
     }
 }
 
-// Each description field that is added, changed or removed must be allowed for tenants.
+// Each configuration field that is added, changed or removed must be allowed for tenants.
 // NICs aren't allowed, because an operator may have limited or removed them.
-static int record_rules_check_difference(struct api_call *call, struct cluster_description *before,
-                                         struct cluster_description *after)
+static int record_rules_check_difference(struct api_call *call, struct machine_spec *before,
+                                         struct machine_spec *after)
 {
     char keys[80];
     record_rules_drop_ports(&before->config);
@@ -71,7 +70,7 @@ static int record_rules_check_difference(struct api_call *call, struct cluster_d
                                     config_members_format(refused, keys, sizeof(keys)), &call->err);
     if (!record_rules_same_image(before, after))
         return config_origin_refuse(ORIGIN_TENANT, "image", &call->err);
-    // An operator may have left the description incomplete.
+    // An operator may have left the configuration incomplete.
     if (machine_config_check(&before->config, &(struct error){0}) != 0 ||
         machine_config_check(&after->config, &call->err) == 0)
         return 0;
@@ -121,9 +120,9 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
 static int record_rules_check_bases(struct api_call *call, const char *known,
                                     const struct machine_record *machine, bool starts)
 {
-    auto_description struct cluster_description before = {0}, after = {0};
-    cluster_description_parse(&before, known, NULL);
-    cluster_description_parse(&after, record_rules_next(machine), NULL);
+    auto_spec struct machine_spec before = {0}, after = {0};
+    machine_spec_parse(&before, known, NULL);
+    machine_spec_parse(&after, record_rules_next(machine), NULL);
     for (unsigned i = 0; i < after.config.disk_count; i++) {
         const struct disk_config *disk = &after.config.disks[i];
         const struct disk_config *old = machine_config_find_path(&before.config, disk->path);
@@ -155,8 +154,8 @@ static int record_rules_check_not_deleted(struct api_call *call, const char *pat
 static int record_rules_check_deletions(struct api_call *call, const char *known,
                                         const struct machine_record *machine)
 {
-    auto_description struct cluster_description after = {0};
-    cluster_description_parse(&after, record_rules_next(machine), NULL);
+    auto_spec struct machine_spec after = {0};
+    machine_spec_parse(&after, record_rules_next(machine), NULL);
     for (unsigned i = 0; i < after.config.disk_count; i++) {
         const char *const paths[] = {after.config.disks[i].path, after.config.disks[i].base};
         for (unsigned k = 0; k < 2 && paths[k]; k++) {
@@ -197,15 +196,15 @@ static int record_rules_check_links(struct api_call *call, const struct machine_
 }
 
 // `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
-// description itself.
-static int record_rules_check_description(struct api_call *call, const char *before_text,
-                                          const char *after_text)
+// configuration itself.
+static int record_rules_check_config(struct api_call *call, const char *before_text,
+                                     const char *after_text)
 {
     if (record_rules_same_text(before_text, after_text))
         return 0;
-    auto_description struct cluster_description before = {0}, after = {0};
-    if (cluster_description_parse(&before, before_text, NULL) == -ENOMEM ||
-        cluster_description_parse(&after, after_text, NULL) == -ENOMEM)
+    auto_spec struct machine_spec before = {0}, after = {0};
+    if (machine_spec_parse(&before, before_text, NULL) == -ENOMEM ||
+        machine_spec_parse(&after, after_text, NULL) == -ENOMEM)
         return error_set(&call->err, EINVAL, "the machine's description can't be read");
     int r = record_rules_check_growth(call, before_text, after_text);
     if (!r && call->caller->tenant[0] && before_text)
@@ -223,12 +222,11 @@ static int record_rules_check_texts(struct api_call *call, const struct machine_
     if (!r)
         r = record_rules_check_growth(call, before->placement, after->placement);
     if (!r)
-        r = record_rules_check_description(call, record_rules_next(before),
-                                           record_rules_next(after));
-    // If the machine has no host, the next description has replaced the current one, and was
+        r = record_rules_check_config(call, record_rules_next(before), record_rules_next(after));
+    // If the machine has no host, the next configuration has replaced the current one, and was
     // checked above.
     if (!r && (entry->owner.stage != OWNER_NONE || after->next))
-        r = record_rules_check_description(call, before->description, after->description);
+        r = record_rules_check_config(call, before->config_text, after->config_text);
     return r;
 }
 
@@ -244,7 +242,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
         return error_set(&call->err, EPERM, "a machine's tenant can't be changed");
     // Only edited texts are checked, so that a machine that breaks a newer rule can still be
     // stopped and migrated.
-    const bool is_edited = !record_rules_same_text(before->description, after->description) ||
+    const bool is_edited = !record_rules_same_text(before->config_text, after->config_text) ||
                            !record_rules_same_text(before->next, after->next) ||
                            !record_rules_same_text(before->placement, after->placement);
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
@@ -291,7 +289,7 @@ uint64_t record_rules_size(const struct change *change)
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct machine_record *machine = &change->puts[i].value.machine;
         if (change->puts[i].key.kind == RECORD_MACHINE && !change->puts[i].remove)
-            bytes += record_rules_length(machine->description) +
+            bytes += record_rules_length(machine->config_text) +
                      record_rules_length(machine->next) + record_rules_length(machine->placement) +
                      record_rules_length(machine->path_policy);
     }

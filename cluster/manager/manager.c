@@ -434,7 +434,7 @@ static void add_cleaner(const struct record_view *view, struct cleanup_hosts *ho
     const char *home = entry->owner.home[0] ? entry->owner.home : NULL;
     if (!entry->tombstone.files[0] || (!home && !own_disks_may_have_data(entry)))
         return;
-    whereabouts_declared(&where, view, entry, entry->machine.description,
+    whereabouts_declared(&where, view, entry, entry->machine.config_text,
                          entry->owner.ran ? NULL : home);
     const unsigned count = MAX(where.count, 1);
     where.count = 1;

@@ -169,7 +169,7 @@ static bool name_by_uuid(const struct record_view *view, const char *tenant,
 static unsigned placer_list_copies(struct placement_space copies[RESOURCES_LIMIT],
                                    const struct whereabouts *where, const char *sizes)
 {
-    const struct machine_config *config = &where->description.config;
+    const struct machine_config *config = &where->spec.config;
     unsigned count = 0;
     for (const struct resource *one = where->resources; one < where->resources + where->count;
          one++) {
@@ -314,8 +314,7 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
             machine.storage.is_pinned = true;
     }
     const json_t *arrays[] = {pools, nets, where->present, where->recorded,
-                              machine.near ? NULL
-                                           : json_object_get(where->description.image, "near")};
+                              machine.near ? NULL : json_object_get(where->spec.image, "near")};
     struct word_list lists[5];
     int r = pools && nets ? 0 : -ENOMEM;
     for (unsigned i = 0; i < 5; i++)
@@ -352,7 +351,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (!entry->machine.mod || !entry->owner.mod)
         return -EINVAL;
     const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
-    if (starts && !machine_record_keeps_description(&wanted, owner->ran)) // with its pending sizes
+    if (starts && !machine_record_keeps_config(&wanted, owner->ran)) // with its pending sizes
         machine_record_advance(&wanted);
     const bool only_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
     if (only_disks)
@@ -362,7 +361,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         would_migrate ? record_view_host(view, migration_source_of(owner)) : NULL;
     const bool may_try = source && (wanted.migrate_to[0] || source->host.draining);
     auto_whereabouts struct whereabouts where = {0}, next = {0};
-    if (wanted.description == entry->machine.next)
+    if (wanted.config_text == entry->machine.next)
         whereabouts_of_next(&where, view, entry);
     else
         whereabouts_of(&where, view, entry);
@@ -374,14 +373,14 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (needed->lacks_peer || (!placed && wanted.desired == DESIRED_RUNNING))
         version = version_add(version, hosts_mod);
     if (constraints_read(&constraints, wanted.tenant, wanted.placement,
-                         where.description.config.cpu_model))
+                         where.spec.config.cpu_model))
         return -ENOMEM;
     if (name_by_uuid(view, wanted.tenant, &constraints))
         version = 0; // the machine depends on others, so each update rebuilds it
     // A new clone that continues from its template's memory needs a CPU like that of the template's
     // host, as in a migration. A guest that sees its host's CPU needs the very same model.
     const bool continues =
-        !owner->ran && where.holder[0] && wanted.restore[0] && cluster_copy_of(&where.description);
+        !owner->ran && where.holder[0] && wanted.restore[0] && cluster_copy_of(&where.spec);
     const bool same_cpu = constraints.host_cpu && would_migrate;
     struct placement_space copies[RESOURCES_LIMIT];
     struct placer_names avoided;
@@ -426,8 +425,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (host_is_cluster(owner->host) || host_is_cluster(owner->migration.target))
         machine.migrating_to = NULL;
     struct placer_claims claims = {0};
-    int r = placer_list_claims(&claims, &where.description.config)
-                ?: placer_list_claims(&claims, &next.description.config);
+    int r = placer_list_claims(&claims, &where.spec.config)
+                ?: placer_list_claims(&claims, &next.spec.config);
     machine.claims = claims.list;
     machine.claim_count = only_disks ? 0 : (unsigned)claims.count;
     r = r ?: placer_set_with_resources(placement, machine, needed, constraints.placement);

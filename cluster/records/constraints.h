@@ -11,7 +11,7 @@
 
 #include "cluster/placement/placement.h"
 #include "cluster/records/facts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/cpu/cpu_model.h"
 
 enum { PRIORITY_LIMIT = 1000 }; // and as far below 0

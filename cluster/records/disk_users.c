@@ -6,7 +6,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/records/whereabouts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 struct disk_request {
     const char *host;
@@ -38,20 +38,20 @@ static json_t *disk_users_add_use(struct disk_request *request, const struct mac
     return NULL;
 }
 
-static void disk_users_add_description(struct disk_request *request,
-                                       const struct machine_entry *entry, const char *text)
+static void disk_users_add_config(struct disk_request *request, const struct machine_entry *entry,
+                                  const char *text)
 {
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     const struct owner_record *owner = &entry->owner;
     json_t *attached = json_object_get(json_object_get(request->machines, entry->uuid), "attached");
     char uuid[UUID_TEXT_SIZE];
-    request->is_incomplete |= cluster_description_parse(&description, text, NULL) == -ENOMEM;
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    request->is_incomplete |= machine_spec_parse(&spec, text, NULL) == -ENOMEM;
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
         const char *base = disk->base ? disk->base : "";
         json_t *use = disk_users_add_use(request, entry, disk->path);
         json_object_set_new(use, "writes", json_boolean(!disk->read_only));
-        if (text == entry->machine.description)
+        if (text == entry->machine.config_text)
             json_object_update_new(use, json_pack("{s:i, s:b, s:s}", "number", (int)disk->number,
                                                   "new", !owner->ran || owner->new_disks >> i & 1,
                                                   "base", base));
@@ -60,8 +60,8 @@ static void disk_users_add_description(struct disk_request *request,
         if (known && !(owner->new_disks >> i & 1))
             json_array_append_new(attached, json_string(uuid_format(&known->uuid, uuid)));
     }
-    disk_users_add_use(request, entry, description.config.kernel);
-    disk_users_add_use(request, entry, description.config.initrd);
+    disk_users_add_use(request, entry, spec.config.kernel);
+    disk_users_add_use(request, entry, spec.config.initrd);
 }
 
 static void disk_users_add_machine(struct disk_request *request, const struct record_view *view,
@@ -91,8 +91,8 @@ static void disk_users_add_machine(struct disk_request *request, const struct re
         {0},
     });
     request->is_incomplete |= json_object_set_new(request->machines, entry->uuid, machine) != 0;
-    disk_users_add_description(request, entry, entry->machine.description);
-    disk_users_add_description(request, entry, entry->machine.next);
+    disk_users_add_config(request, entry, entry->machine.config_text);
+    disk_users_add_config(request, entry, entry->machine.next);
 }
 
 json_t *disk_users_describe(const struct record_view *view, const char *host, const json_t *facts,

@@ -10,7 +10,7 @@
 #include "base/json_fields.h"
 #include "cluster/records/storage_proofs.h"
 #include "host/pools/pools.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/cpu/cpu_host.h"
 
 // ---- words ----

@@ -5,7 +5,7 @@
 #include "base/json_fields.h"
 #include "devices/net/net_mac.h"
 #include "host/networks/subnet.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 static json_t *networks_describe_nic(const struct machine_config *config, unsigned index,
                                      const char *name)
@@ -26,13 +26,12 @@ static int networks_add_nics(json_t *nics, const char *uuid, const char *name, c
 {
     if (!text || !strstr(text, "\"network\""))
         return 0;
-    auto_description struct cluster_description description = {0};
-    const struct machine_config *config = &description.config;
+    auto_spec struct machine_spec spec = {0};
+    const struct machine_config *config = &spec.config;
     struct error why = {0};
-    if (cluster_description_parse(&description, text, &why) == -ENOMEM ||
-        description.faulty & CONFIG_NETS)
+    if (machine_spec_parse(&spec, text, &why) == -ENOMEM || spec.faulty & CONFIG_NETS)
         return error_set(err, why.code, "%s", why.message);
-    cluster_description_identify(&description, uuid);
+    machine_spec_identify(&spec, uuid);
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind == NET_NAMED &&
             json_array_append_new(nics, networks_describe_nic(config, i, name)))
@@ -44,7 +43,7 @@ json_t *networks_described_nics(const char *uuid, const struct machine_record *m
                                 struct error *err)
 {
     json_auto_t *nics = json_array();
-    if (networks_add_nics(nics, uuid, machine->name, machine->description, err) ||
+    if (networks_add_nics(nics, uuid, machine->name, machine->config_text, err) ||
         networks_add_nics(nics, uuid, machine->name, machine->next, err))
         return NULL;
     return json_incref(nics);

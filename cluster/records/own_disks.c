@@ -44,14 +44,14 @@ bool own_disks_may_have_data(const struct machine_entry *entry)
 {
     if (entry->owner.ran || entry->owner.restored)
         return entry->owner.ran;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
-        const bool is_generated = (disk->size || description.image) &&
-                                  tombstone_deletes_disk(disk->path, entry->machine.name);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
+        const bool is_generated =
+            (disk->size || spec.image) && tombstone_deletes_disk(disk->path, entry->machine.name);
         if (!disk->read_only && !is_generated) // an unfinished restore mustn't displace backups
-            return !cluster_copy_of(&description);
+            return !cluster_copy_of(&spec);
     }
     return false;
 }

@@ -30,13 +30,13 @@ static enum trust_level trust_level_find(const char *name)
     return trust;
 }
 
-// ---- the names in a description ----
+// ---- the names in a configuration ----
 
 enum use { USE_READ, USE_WRITE, USE_TAP, USE_SOCKET, USE_REACH };
 static const char *const use_names[] = {"read", "write", "tap", "socket", "reach"};
 enum { KEY_SIZE = PATH_MAX + 8 };
 
-// Called for a path, interface or address in a description. May replace the string.
+// Called for a path, interface or address in a configuration. May replace the string.
 typedef int visit_name(void *opaque, char **name, enum use use);
 
 struct visitor {
@@ -66,13 +66,12 @@ static void path_policy_visit_reach(struct visitor *visitor, const char *list)
     }
 }
 
-static void path_policy_visit_devices(struct visitor *visitor,
-                                      struct cluster_description *description)
+static void path_policy_visit_devices(struct visitor *visitor, struct machine_spec *spec)
 {
-    struct machine_config *config = &description->config;
+    struct machine_config *config = &spec->config;
     // The seed needs write access even if the guest only reads it, because cluster_disk_make()
     // writes it.
-    const bool has_image = description->image && !cluster_copy_of(description);
+    const bool has_image = spec->image && !cluster_copy_of(spec);
     const struct disk_config *seed = has_image ? machine_config_find_seed(config) : NULL;
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
@@ -105,22 +104,22 @@ static void path_policy_visit_member(struct visitor *visitor, json_t *object, co
 }
 
 // Calls `visit` for all names, until it returns non-zero.
-static int visit_names(struct cluster_description *description, visit_name *visit, void *opaque)
+static int visit_names(struct machine_spec *spec, visit_name *visit, void *opaque)
 {
     struct visitor visitor = {.visit = visit, .opaque = opaque};
-    struct machine_config *config = &description->config;
+    struct machine_config *config = &spec->config;
     path_policy_visit_one(&visitor, &config->kernel, USE_READ);
     path_policy_visit_one(&visitor, &config->initrd, USE_READ);
     path_policy_visit_one(&visitor, &config->firmware_vars, USE_WRITE);
     path_policy_visit_one(&visitor, &config->vsock.socket, USE_SOCKET);
     // The files that a clone or a restored machine is made of (cluster/worker/cluster_copy.h).
-    json_t *copy = cluster_copy_of(description), *files = json_object_get(copy, "files");
+    json_t *copy = cluster_copy_of(spec), *files = json_object_get(copy, "files");
     path_policy_visit_member(&visitor, copy, "directory", USE_WRITE);
     for (size_t i = 0; i < json_array_size(files); i++) {
         path_policy_visit_member(&visitor, json_array_get(files, i), "path", USE_READ);
         path_policy_visit_member(&visitor, json_array_get(files, i), "directory", USE_WRITE);
     }
-    path_policy_visit_devices(&visitor, description);
+    path_policy_visit_devices(&visitor, spec);
     return visitor.result;
 }
 
@@ -181,11 +180,11 @@ static json_t *list_names(const struct machine_record *record)
 {
     json_auto_t *path_policy = path_policy_load(record ? record->path_policy : NULL);
     struct collection all = {.path_policy = path_policy, .names = json_object()};
-    const char *texts[] = {record ? record->description : NULL, record ? record->next : NULL};
+    const char *texts[] = {record ? record->config_text : NULL, record ? record->next : NULL};
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++) {
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, texts[i], NULL);
-        visit_names(&description, collect_name, &all);
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, texts[i], NULL);
+        visit_names(&spec, collect_name, &all);
     }
     if (record && strpbrk(record->restore, "/:")) // the name of a snapshot is no path
         path_policy_collect(&all, USE_READ, record->restore);
@@ -224,7 +223,7 @@ char *path_policy_update(const struct machine_record *before, const struct machi
     return json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
 }
 
-// Whether the policy has a level that the one before lacks. A description that this version can't
+// Whether the policy has a level that the one before lacks. A configuration that this version can't
 // read completely may hide the path that such a level is meant for.
 static bool path_policy_has_grown(const struct machine_record *before,
                                   const struct machine_record *after)
@@ -242,9 +241,9 @@ static bool path_policy_has_grown(const struct machine_record *before,
 
 static bool path_policy_is_readable(const struct machine_record *record)
 {
-    auto_description struct cluster_description description = {0};
-    return cluster_description_parse(&description, record->description, NULL) == 0 &&
-           cluster_description_parse(&description, record->next, NULL) == 0;
+    auto_spec struct machine_spec spec = {0};
+    return machine_spec_parse(&spec, record->config_text, NULL) == 0 &&
+           machine_spec_parse(&spec, record->next, NULL) == 0;
 }
 
 bool path_policy_is_kept(const struct machine_record *before, const struct machine_record *after)
@@ -483,25 +482,25 @@ static int check_member(void *opaque, char **name, enum use use)
 
 int path_policy_check_reach(const struct machine_record *record, struct error *err)
 {
-    const char *texts[] = {record->description, record->next};
+    const char *texts[] = {record->config_text, record->next};
     struct resolution resolution = {.path_policy = path_policy_load(record->path_policy),
                                     .err = err};
     int r = 0;
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]) && !r; i++) {
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, texts[i], NULL);
-        r = visit_names(&description, check_member, &resolution);
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, texts[i], NULL);
+        r = visit_names(&spec, check_member, &resolution);
     }
     json_decref((json_t *)(uintptr_t)resolution.path_policy);
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
-int path_policy_resolve_description(const json_t *facts, const char *path_policy,
-                                    struct cluster_description *description, struct error *err)
+int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
+                             struct machine_spec *spec, struct error *err)
 {
     json_auto_t *all = path_policy_load(path_policy);
-    for (unsigned i = 0; i < description->config.disk_count; i++) {
-        struct disk_config *disk = &description->config.disks[i];
+    for (unsigned i = 0; i < spec->config.disk_count; i++) {
+        struct disk_config *disk = &spec->config.disks[i];
         // The API refuses qcow2, but client hosts write records themselves. The policy doesn't
         // cover backing files.
         if (disk->is_qcow2)
@@ -512,8 +511,8 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
         if (json_object_get(whereabouts_pool_of(facts, disk->path), "type"))
             disk->size = 0;
     }
-    struct machine_config *config = &description->config;
-    const char *first = description->image && config->disk_count ? config->disks[0].path : "";
+    struct machine_config *config = &spec->config;
+    const char *first = spec->image && config->disk_count ? config->disks[0].path : "";
     auto_free char *made =
         *first == '/' ? strndup(first, (size_t)(basename(first) - 1 - first)) : NULL;
     struct resolution resolution = {.facts = facts,
@@ -521,17 +520,16 @@ int path_policy_resolve_description(const json_t *facts, const char *path_policy
                                     .rules = &config->path_rules,
                                     .made_directory = made,
                                     .err = err};
-    int r = visit_names(description, resolve_member, &resolution);
+    int r = visit_names(spec, resolve_member, &resolution);
     return r == -ENOMEM ? error_set(err, ENOMEM, "out of memory") : r;
 }
 
 int path_policy_describe(const json_t *facts, const char *path_policy, const char *text,
-                         const char *uuid, struct cluster_description *description,
-                         struct error *err)
+                         const char *uuid, struct machine_spec *spec, struct error *err)
 {
-    int r = cluster_description_parse(description, text, err);
-    cluster_description_identify(description, uuid);
-    return r ? r : path_policy_resolve_description(facts, path_policy, description, err);
+    int r = machine_spec_parse(spec, text, err);
+    machine_spec_identify(spec, uuid);
+    return r ? r : path_policy_resolve_spec(facts, path_policy, spec, err);
 }
 
 int path_policy_limit_networks(struct machine_config *config, const char *networks,

@@ -1,5 +1,5 @@
 // The path access policy: which host files and devices a machine may use, depending on who added
-// them to its description.
+// them to its configuration.
 //
 // A user of a host (`ferry vm create` there) may use any path. A client of the cluster gets only
 // what each host offers: files in its pools, and in the directories of `ferryd --host-dir`. Since a
@@ -20,7 +20,7 @@
 
 #include "base/error.h"
 
-struct cluster_description;
+struct machine_spec;
 struct machine_config;
 struct machine_record;
 
@@ -44,14 +44,13 @@ int path_policy_resolve(const json_t *facts, const char *path_policy, const char
                         char out[PATH_MAX], json_t **rules, struct error *err);
 // Whether whoever named this read-only file could also have created it on the host.
 bool path_policy_may_create(const json_t *facts, const char *path_policy, const char *name);
-// Resolves all paths in a description, gives it their rules, and checks its taps and sockets.
-int path_policy_resolve_description(const json_t *facts, const char *path_policy,
-                                    struct cluster_description *description, struct error *err);
-// Parses a record's description, resolves its paths for this host, and names it by the UUID, as the
-// processes of a cluster are named. Returns 0 or -errno with a message.
+// Resolves all paths in a configuration, gives it their rules, and checks its taps and sockets.
+int path_policy_resolve_spec(const json_t *facts, const char *path_policy,
+                             struct machine_spec *spec, struct error *err);
+// Parses a record's configuration, resolves its paths for this host, and names it by the UUID, as
+// the processes of a cluster are named. Returns 0 or -errno with a message.
 int path_policy_describe(const json_t *facts, const char *path_policy, const char *text,
-                         const char *uuid, struct cluster_description *description,
-                         struct error *err);
+                         const char *uuid, struct machine_spec *spec, struct error *err);
 // Fails if a guest may reach addresses that only an administrator can allow, and no administrator
 // has allowed them.
 int path_policy_check_reach(const struct machine_record *record, struct error *err);

@@ -121,15 +121,15 @@ static void quota_add(json_t *use, const char *key, uint64_t amount)
     json_object_set_new(use, key, json_integer(sum));
 }
 
-// Returns the size of all disks that a machine can write, as far as its description states the
+// Returns the size of all disks that a machine can write, as far as its configuration states the
 // sizes, and of the other files that were copied for it. Sets `unknown` if a size is missing.
-static uint64_t disk_size(const struct cluster_description *description, bool *unknown)
+static uint64_t disk_size(const struct machine_spec *spec, bool *unknown)
 {
     // The first disk of a machine from an image is made for it, with this size.
-    const json_t *image = cluster_copy_of(description) ? NULL : description->image;
-    uint64_t sum = json_field_number(cluster_copy_of(description), "extra_size");
-    for (unsigned i = 0; i < description->config.disk_count; i++) {
-        const struct disk_config *disk = &description->config.disks[i];
+    const json_t *image = cluster_copy_of(spec) ? NULL : spec->image;
+    uint64_t sum = json_field_number(cluster_copy_of(spec), "extra_size");
+    for (unsigned i = 0; i < spec->config.disk_count; i++) {
+        const struct disk_config *disk = &spec->config.disks[i];
         if (disk->read_only)
             continue;
         const uint64_t initial = i == 0 ? json_field_number(image, "disk_size") : 0;
@@ -158,11 +158,11 @@ static bool quota_add_machine(json_t *use, const struct machine_record *machine,
 {
     bool unknown = false;
     if (exists) {
-        const char *text = machine->next ? machine->next : machine->description;
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, text, NULL);
+        const char *text = machine->next ? machine->next : machine->config_text;
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, text, NULL);
         quota_add(use, "machines", 1);
-        quota_add(use, "disk", disk_size(&description, &unknown));
+        quota_add(use, "disk", disk_size(&spec, &unknown));
     }
     if (runs) {
         quota_add(use, "cpus", MAX(machine->cpus, machine->next_cpus));

@@ -681,7 +681,7 @@ static const struct owned {
 } owned_texts[] = {
     {RECORD_HOST, "facts", offsetof(union record_value, host.facts)},
     {RECORD_HOST, "storage", offsetof(union record_value, host.storage)},
-    {RECORD_MACHINE, "description", offsetof(union record_value, machine.description)},
+    {RECORD_MACHINE, "description", offsetof(union record_value, machine.config_text)},
     {RECORD_MACHINE, "placement", offsetof(union record_value, machine.placement)},
     {RECORD_MACHINE, "next", offsetof(union record_value, machine.next)},
     {RECORD_MACHINE, "origins", offsetof(union record_value, machine.path_policy)},

@@ -1,5 +1,5 @@
 #include "cluster/records/records.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 #include <inttypes.h>
 #include <stdio.h>
@@ -86,7 +86,7 @@ void machine_record_advance(struct machine_record *machine)
 {
     if (!machine->next)
         return;
-    machine->description = machine->next;
+    machine->config_text = machine->next;
     machine->next = NULL;
     machine->cpus = machine->next_cpus;
     machine->memory = machine->next_memory;
@@ -116,7 +116,7 @@ bool machine_record_needs_snapshot(const struct machine_record *machine, const c
            (strncmp(machine->restore, snapshot, length) == 0 && machine->restore[length] == '@');
 }
 
-bool machine_record_keeps_description(const struct machine_record *machine, bool has_run)
+bool machine_record_keeps_config(const struct machine_record *machine, bool has_run)
 {
     return machine->restore_mode == RESTORE_AND_CONTINUE || (machine->restore[0] && !has_run);
 }
@@ -137,12 +137,12 @@ uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t
 {
     if (!machine->next || machine->restore_mode == RESTORE_AND_CONTINUE)
         return new_disks;
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_spec struct machine_spec now = {0}, next = {0};
     uint32_t found = 0;
     // If out of memory, no disk counts as new: then a start may fail, but makes no empty disk.
-    if (cluster_description_parse(&now, machine->description, NULL) == -ENOMEM)
+    if (machine_spec_parse(&now, machine->config_text, NULL) == -ENOMEM)
         return 0;
-    cluster_description_parse(&next, machine->next, NULL);
+    machine_spec_parse(&next, machine->next, NULL);
     for (unsigned i = 0; i < next.config.disk_count; i++)
         if (!has_run_with(&now.config, new_disks, &next.config.disks[i]))
             found |= UINT32_C(1) << i;

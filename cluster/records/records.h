@@ -26,7 +26,7 @@
 
 enum {
     REQUEST_ID_LIMIT = 64,         // characters in the ID that a client gives to a request
-    DESCRIPTION_LIMIT = 256 << 10, // bytes of a description, which each change rewrites
+    CONFIG_TEXT_LIMIT = 256 << 10, // bytes of a configuration, which each change rewrites
     // The longest name of a record is "TENANT/REQUEST".
     RECORD_NAME_SIZE = NAME_LIMIT + 1 + REQUEST_ID_LIMIT + 1,
     RECORD_TEXT_SIZE = 200,
@@ -270,7 +270,7 @@ struct end_request {
 // What happens after a snapshot has replaced a machine's disks.
 enum restore_mode {
     RESTORE_AND_START,    // the machine starts, with its pending changes
-    RESTORE_AND_CONTINUE, // the saved memory needs the present description, so the changes wait
+    RESTORE_AND_CONTINUE, // the saved memory needs the present configuration, so the changes wait
     RESTORE_AND_STOP,
 };
 
@@ -293,11 +293,11 @@ struct machine_record {
     char migrate_reason[RECORD_TEXT_SIZE]; // why balancing has made that request; "": it hasn't
     uint64_t balanced_ms;                  // when balancing made its last request, or 0
     char cancel_migration[UUID_TEXT_SIZE]; // ID of the migration to cancel
-    char *description;                     // what `ferry run --config` reads; owned, may be NULL
+    char *config_text;                     // what `ferry run --config` reads; owned, may be NULL
     char *placement;   // constraints on its host (constraints.h); owned, may be NULL
     char *path_policy; // path access policy (path_policy.h); owned, NULL in old records
     char *addresses;   // IP addresses in the cluster's networks (networks.h); owned, may be NULL
-    // Changes that take effect at the next start: the description (owned) and the sizes. NULL and
+    // Changes that take effect at the next start: the configuration (owned) and the sizes. NULL and
     // 0: no change.
     char *next;
     // The snapshot to restore at the next start, or "": a path, or NAME@EPOCH
@@ -373,7 +373,7 @@ struct usage {
     uint32_t cpus;
     uint64_t memory_mib;
     uint64_t disk_mib;
-    char disks[DISK_SIZES_SIZE]; // disk sizes in MiB, in the description's order; "": unknown
+    char disks[DISK_SIZES_SIZE]; // disk sizes in MiB, in the configuration's order; "": unknown
 };
 
 // The host that has the valid copy of a machine's own disks (own_disks.h).
@@ -400,7 +400,7 @@ struct owner_record {
     bool unbounded;
     bool ran; // it has run before, so its disks have epoch files
     // Disks without epoch files: one bit for each disk added since the last run, in the order of
-    // the description.
+    // the configuration.
     // Before the first start, it marks the disks that didn't exist when they were named.
     uint32_t new_disks;
     char home[NAME_LIMIT + 1]; // the host that started it last, or ""
@@ -557,7 +557,7 @@ struct image_copy_record {
 struct image_job_record {
     uint64_t mod;
     char reason[RECORD_TEXT_SIZE]; // why it has failed, or ""
-    // The image to fetch, like "image" in a description; owned. NULL: remove the image.
+    // The image to fetch, like "image" in a configuration; owned. NULL: remove the image.
     char *version;
 };
 
@@ -771,11 +771,11 @@ static inline bool machine_record_ends_guest(const struct machine_record *machin
 {
     return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
 }
-// Whether the next process continues from saved memory that needs the description as it is. Pending
-// changes then wait for the start after that. `has_run` is that of the owner record.
-bool machine_record_keeps_description(const struct machine_record *machine, bool has_run);
+// Whether the next process continues from saved memory that needs the configuration as it is.
+// Pending changes then wait for the start after that. `has_run` is that of the owner record.
+bool machine_record_keeps_config(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
-// run with. `new_disks` is that of the present description.
+// run with. `new_disks` is that of the present configuration.
 uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t new_disks);
 
 const char *owner_stage_name(enum owner_stage stage);

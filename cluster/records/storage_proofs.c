@@ -250,8 +250,8 @@ json_t *storage_expect(const struct record_view *view, const struct machine_entr
     const bool has_proofs = !has_copy && (storage_has_all(proofs, where.recorded) ||
                                           storage_has_all(proofs, where.present));
     json_t *list = json_array();
-    for (unsigned i = 0; i < where.description.config.disk_count; i++) {
-        const struct disk_config *disk = &where.description.config.disks[i];
+    for (unsigned i = 0; i < where.spec.config.disk_count; i++) {
+        const struct disk_config *disk = &where.spec.config.disks[i];
         const json_t *pool = whereabouts_pool_of(facts, disk->path);
         const bool is_file = pool ? !json_object_get(pool, "type") : disk->path[0] == '/';
         if (disk->read_only || !is_file)

@@ -71,9 +71,9 @@ bool storage_survey_shares(json_t *survey, const char *proof);
 // that member, or NULL.
 const struct host_entry *storage_surveyor(const struct record_view *view);
 
-// Returns a new list for storage_markers_check(), for a start of this description on a host.
+// Returns a new list for storage_markers_check(), for a start of this configuration on a host.
 // `new_disks` has one bit for each disk that the host may create. A migration's target needs no
 // proof (`is_incoming`), because it sees the source's locks on the disks themselves.
 json_t *storage_expect(const struct record_view *view, const struct machine_entry *entry,
-                       const char *host, const char *description, uint32_t new_disks,
+                       const char *host, const char *config_text, uint32_t new_disks,
                        bool is_incoming);

@@ -47,15 +47,15 @@ bool tombstone_deletes_disk(const char *path, const char *name)
 // Lists the directories and pools that contain the files which the cluster created for a machine.
 static void find_own_files(const char *text, const char *name, char out[RECORD_FILES_SIZE])
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    const json_t *copy = cluster_copy_of(&description), *files = json_object_get(copy, "files");
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
+    const json_t *copy = cluster_copy_of(&spec), *files = json_object_get(copy, "files");
     for (size_t i = 0; copy && i <= json_array_size(files); i++) { // ends with the copy's own
         const char *directory = cluster_copy_directory_of(copy, json_array_get(files, i));
         add_location(out, directory, strlen(directory));
     }
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *path = description.config.disks[i].path;
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const char *path = spec.config.disks[i].path;
         if (!tombstone_deletes_disk(path, name))
             continue;
         if (!pool_volume_is_generated(basename(path)))
@@ -70,10 +70,10 @@ static void find_own_files(const char *text, const char *name, char out[RECORD_F
 // Lists all writable disks, so that the disks that are kept can be released for other machines.
 static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
         char line[RECORD_FILES_SIZE];
         int n = disk->read_only ? 0 : snprintf(line, sizeof(line), TOMBSTONE_DISK "%s", disk->path);
         if (n > 0 && (size_t)n < sizeof(line))
@@ -81,15 +81,16 @@ static void find_disks(const char *text, char out[RECORD_FILES_SIZE])
     }
 }
 
-// Lists the description's volumes by their keys, because whole paths wouldn't fit into the record.
+// Lists the configuration's volumes by their keys, because whole paths wouldn't fit into the
+// record.
 static void tombstone_list_volumes(struct tombstone_record *tombstone, const char *text)
 {
     size_t used = 0;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
     strcpy(tombstone->volumes, "none"); // no volume has this key
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const char *path = description.config.disks[i].path;
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const char *path = spec.config.disks[i].path;
         if (tombstone_deletes_disk(path, tombstone->name) && used < sizeof(tombstone->volumes))
             used += (size_t)snprintf(tombstone->volumes + used, sizeof(tombstone->volumes) - used,
                                      "%s%s", used ? " " : "", pool_volume_key(path));
@@ -115,32 +116,32 @@ struct tombstone_record *change_add_tombstone(struct change *change,
     if (which != DELETE_ALL_DISKS)
         tombstone_list_volumes(tombstone, which == DELETE_NEXT_DISKS && machine->next
                                               ? machine->next
-                                              : machine->description);
+                                              : machine->config_text);
     if (which != DELETE_NO_DISKS && !may_have_arrived) {
         if (which == DELETE_ALL_DISKS)
             strcpy(tombstone->files, TOMBSTONE_ALL_POOLS);
-        find_own_files(entry->machine.description, machine->name, tombstone->files);
+        find_own_files(entry->machine.config_text, machine->name, tombstone->files);
         find_own_files(entry->machine.next, machine->name, tombstone->files);
     }
-    find_disks(entry->machine.description, tombstone->files);
+    find_disks(entry->machine.config_text, tombstone->files);
     find_disks(entry->machine.next, tombstone->files);
     if (entry->owner.mod) // stop counting the machine's usage
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner;
     return tombstone;
 }
 
-// Whether the description `text` uses a file that would be removed with `deleted`. This goes by the
-// file's name, and only serves to refuse early: each host compares the files before it deletes one.
-// Another machine may take over a detached volume for writing, because such a volume stays.
+// Whether the configuration `text` uses a file that would be removed with `deleted`. This goes by
+// the file's name, and only serves to refuse early: each host compares the files before it deletes
+// one. Another machine may take over a detached volume for writing, because such a volume stays.
 static bool tombstone_deletes_disk_in(const char *text, const struct machine_record *deleted)
 {
     if (!text || !strstr(text, deleted->name))
         return false;
-    auto_description struct cluster_description description = {0}, own = {0};
-    cluster_description_parse(&description, text, NULL);
-    cluster_description_parse(&own, deleted->next ? deleted->next : deleted->description, NULL);
-    for (unsigned i = 0; i < description.config.disk_count; i++) {
-        const struct disk_config *disk = &description.config.disks[i];
+    auto_spec struct machine_spec spec = {0}, own = {0};
+    machine_spec_parse(&spec, text, NULL);
+    machine_spec_parse(&own, deleted->next ? deleted->next : deleted->config_text, NULL);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
         const bool counts = disk->read_only || machine_config_find_path(&own.config, disk->path);
         if ((counts && tombstone_is_named_for(disk->path, deleted->name)) ||
             (disk->base && tombstone_is_named_for(disk->base, deleted->name)))
@@ -153,7 +154,7 @@ bool tombstone_deletes_disk_of(const struct machine_entry *entry, const struct m
 {
     if (user != &entry->machine && strcmp(user->name, entry->machine.name) == 0)
         return false; // another tenant's machine may use the same names for its own files
-    return tombstone_deletes_disk_in(user->description, &entry->machine) ||
+    return tombstone_deletes_disk_in(user->config_text, &entry->machine) ||
            tombstone_deletes_disk_in(user->next, &entry->machine);
 }
 

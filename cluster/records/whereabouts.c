@@ -120,7 +120,7 @@ static void whereabouts_add_addresses(struct whereabouts *where, const char *for
 
 static void whereabouts_list(struct whereabouts *where)
 {
-    const struct machine_config *config = &where->description.config;
+    const struct machine_config *config = &where->spec.config;
     const struct disk_config *disks = config->disks;
     for (int i = 0; i < (int)config->disk_count; i++)
         whereabouts_add(where, RESOURCE_DISK, disks[i].read_only ? NULL : disks[i].path, i);
@@ -227,15 +227,15 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
     *where = (struct whereabouts){.texts = json_array(),
                                   .present = json_array(),
                                   .recorded = json_list_split(owner->disks.proofs, ' ')};
-    cluster_description_parse(&where->description, text, NULL);
+    machine_spec_parse(&where->spec, text, NULL);
     name = name ?: whereabouts_holder(owner);
     if (!name[0] && !owner->ran) // a new clone's files come from its template
-        name = json_field_text(cluster_copy_of(&where->description), "host");
+        name = json_field_text(cluster_copy_of(&where->spec), "host");
     snprintf(where->holder, sizeof(where->holder), "%s", name);
     const struct host_entry *holder = record_view_host(view, name), *declarer = holder;
     if (!holder || !holder->host.facts)
-        declarer = whereabouts_find_stand_in(view, entry,
-                                             machine_config_first_disk(&where->description.config));
+        declarer =
+            whereabouts_find_stand_in(view, entry, machine_config_first_disk(&where->spec.config));
     where->facts = declarer ? networks_facts_of(declarer) : NULL;
     const bool is_gone = !holder || !holder->status.mod || holder->status.declared_dead ||
                          owner->restored || own_disks_holder_is_replaced(view, owner);
@@ -260,7 +260,7 @@ const struct host_entry *whereabouts_declared(struct whereabouts *where,
 
 void whereabouts_free(struct whereabouts *where)
 {
-    cluster_description_free(&where->description);
+    machine_spec_free(&where->spec);
     json_decref(where->present);
     json_decref(where->recorded);
     json_decref(where->facts);
@@ -398,13 +398,13 @@ static void whereabouts_assess(struct whereabouts *where, const struct record_vi
 void whereabouts_of(struct whereabouts *where, const struct record_view *view,
                     const struct machine_entry *entry)
 {
-    whereabouts_assess(where, view, entry, entry->machine.description);
+    whereabouts_assess(where, view, entry, entry->machine.config_text);
 }
 
 void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
                          const struct machine_entry *entry)
 {
-    whereabouts_assess(where, view, entry, entry->machine.next ?: entry->machine.description);
+    whereabouts_assess(where, view, entry, entry->machine.next ?: entry->machine.config_text);
 }
 
 // ---- answers ----
@@ -452,7 +452,7 @@ const struct resource *whereabouts_tie_to(struct whereabouts *where, const struc
 bool whereabouts_has_file(const struct record_view *view, const struct machine_entry *entry,
                           enum resource_kind kind, const char *path)
 {
-    const char *text = entry->machine.description ?: "";
+    const char *text = entry->machine.config_text ?: "";
     if (!strstr(text,
                 kind == RESOURCE_BASE ? "\"base\"" : basename(path + pool_name_length(path) + 1)))
         return false;
@@ -475,7 +475,7 @@ bool whereabouts_needs_backup(const struct whereabouts *where)
     for (unsigned i = 0; i < where->count; i++) {
         const struct resource *one = &where->resources[i];
         if (one->kind & (RESOURCE_DISK | RESOURCE_BASE) && one->class != RESOURCE_SHARED &&
-            !where->description.config.disks[one->disk].no_backup)
+            !where->spec.config.disks[one->disk].no_backup)
             return true;
     }
     return false;

@@ -6,7 +6,7 @@
 #pragma once
 
 #include "cluster/records/view.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 // How a running machine's state reports a file that disappeared. The file's name follows.
 #define MISSING_FILE_REASON "it might not restart or fail over, because"
@@ -60,7 +60,7 @@ struct whereabouts {
     // Another host has the shared disks if it has all proofs of either list: the holder's current
     // ones, or those from the machine's last run. If `present` is empty, no proof is needed.
     json_t *present, *recorded;
-    struct cluster_description description;
+    struct machine_spec spec;
     json_t *facts, *directories, *texts; // `facts` are those that determined the classes, or NULL
 };
 

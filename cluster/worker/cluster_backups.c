@@ -117,15 +117,15 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
                                       struct error *err)
 {
     struct snapshot_op *op = &worker->op;
-    auto_descriptions struct machine_descriptions descriptions = {0};
-    int r = snapshot_op_describe(op, &descriptions, err);
+    auto_configs struct machine_configs configs = {0};
+    int r = snapshot_op_describe(op, &configs, err);
     if (r)
         return r;
     const struct backup_request request = {
         .target = &worker->target,
         .name = json_field_text(worker->request, "name"),
         .home = &op->location.home,
-        .descriptions = &descriptions,
+        .configs = &configs,
         .client = op->client,
         .extra = json_object_get(worker->request, "extra"),
         .reads_all = json_is_true(json_object_get(options, "read_all")),

@@ -1,5 +1,5 @@
 // The files of a cluster's clone or restored machine. They are made before its first start, like
-// those of a machine from an image, and "image" in its description has this object as "copy":
+// those of a machine from an image, and "image" in its configuration has this object as "copy":
 //
 //   directory    the new directory for the files
 //   files        each has its "name" there, and its source: a "path", or a "file" of the backup.
@@ -12,14 +12,14 @@
 //   state, preload          the template's memory, as the machine's record names it for the start
 //   runtime_dir  added by the agent: where the worker asks ferryd for the backup's password
 //
-// Operators can write descriptions. So the path access policy covers each "directory" and "path".
+// Operators can write configurations. So the path access policy covers each "directory" and "path".
 #pragma once
 
 #include <jansson.h>
 
 #include "base/error.h"
 #include "base/json_fields.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 #define CLUSTER_COPY_SEED      "seed.iso"
 #define CLUSTER_COPY_VARIABLES "uefi-variables"

@@ -27,7 +27,7 @@
 #include "host/machines/image_check.h"
 #include "host/pools/pools.h"
 #include "host/pools/volumes.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 struct preparation {
     struct machine_config config;
@@ -187,9 +187,9 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
     return r;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
-static int cluster_disk_read_description(struct preparation *p, json_t *object, struct error *err)
+static int cluster_disk_read_config(struct preparation *p, json_t *object, struct error *err)
 {
     p->image = json_incref(json_object_get(object, "image"));
     p->volumes = json_incref(json_object_get(object, "volumes"));
@@ -300,7 +300,7 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     json_object_del(request, "restore");
     json_object_del(request, "runtime_dir");
     int r = machine_config_init(&p.config) ? error_set(err, ENOMEM, "out of memory")
-                                           : cluster_disk_read_description(&p, request, err);
+                                           : cluster_disk_read_config(&p, request, err);
     if (!r)
         r = storage_markers_check(&p.config, markers, err);
     if (!r && p.copy) // first, or the volumes of restored disks would be created empty

@@ -11,10 +11,10 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/pools/volumes.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/cpu/cpu_model.h"
 
-// Bytes. All hosts of the cluster keep each description in memory.
+// Bytes. All hosts of the cluster keep each configuration in memory.
 enum { USER_DATA_LIMIT = 64 << 10 };
 
 // ---- the version ----
@@ -228,7 +228,7 @@ static int describe_seed(struct machine_config *config, struct login_options *lo
     return r ? r : login_add_credentials(config, &seed, NULL, err);
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 // Marks an error as a mistake in the request, so that a tenant can see its message.
 static int cluster_machine_blame_request(int r, struct error *err)
@@ -252,8 +252,8 @@ static int add_files(struct machine_config *config, const char *directory, struc
     return r;
 }
 
-// Finds the present version of the image, and adds it with the machine's disks to the description.
-// *image becomes its member "image".
+// Finds the present version of the image, and adds it with the machine's disks to the
+// configuration. *image becomes its member "image".
 static int describe_image(struct cluster_machine *machine, json_t **image, struct error *err)
 {
     struct machine_config *config = &machine->config;
@@ -341,18 +341,18 @@ void cluster_machine_free(struct cluster_machine *machine)
     login_keys_free(&machine->options.login.keys);
 }
 
-int cluster_machine_read(struct cluster_machine *machine, const json_t *description,
+int cluster_machine_read(struct cluster_machine *machine, const json_t *config_json,
                          struct error *err)
 {
     // By default, machines from an image have a guest agent.
-    bool chooses = !machine->image || config_members_in(description) & CONFIG_GUEST_AGENT;
-    int r = machine_config_from_json(&machine->config, description, ORIGIN_CLUSTER, err);
+    bool chooses = !machine->image || config_members_in(config_json) & CONFIG_GUEST_AGENT;
+    int r = machine_config_from_json(&machine->config, config_json, ORIGIN_CLUSTER, err);
     if (!r && chooses)
         machine->options.agent = machine->config.guest_agent ? AGENT_ON : AGENT_OFF;
     return r;
 }
 
-// Adds the remaining options to the description.
+// Adds the remaining options to the configuration.
 static int cluster_machine_complete(struct cluster_machine *machine, json_t **image,
                                     struct error *err)
 {
@@ -395,14 +395,14 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     int r = volumes_choose_names(config, name, err);
     if (!r)
         r = cluster_machine_complete(machine, &image, err);
-    // The common CPU model is the default, so the description leaves it out.
+    // The common CPU model is the default, so the configuration leaves it out.
     const bool is_common = strcmp(config->cpu_model, CPU_MODEL_COMMON) == 0;
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     if (!r)
-        r = cluster_description_make(&description, config, image, err);
+        r = machine_spec_make(&spec, config, image, err);
     if (!r && is_common)
-        r = cluster_description_omit(&description, CONFIG_CPU_MODEL, err);
-    json_t *object = r ? NULL : cluster_description_to_json(&description);
+        r = machine_spec_omit(&spec, CONFIG_CPU_MODEL, err);
+    json_t *object = r ? NULL : machine_spec_to_json(&spec);
     if (!r && !object)
         error_set(err, ENOMEM, "out of memory");
     return object;

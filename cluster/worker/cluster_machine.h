@@ -3,7 +3,7 @@
 // The system disk of a machine from an image begins as a copy of the image, and is in a pool, like
 // other disks of the cluster. So only the host that starts a machine for the first time needs the
 // image: later hosts find all files in the pool. Before the first start, ferryd makes the files
-// there (cluster/worker/cluster_disk.h). Everything needed for that is in the description:
+// there (cluster/worker/cluster_disk.h). Everything needed for that is in the configuration:
 //
 //   "disks"   the system disk first, and its seed as seed.iso beside it (host/images/seed.h)
 //   "image"   {name, checksum, url, http, user, firmware, disk_size, seed: {name, user, keys,
@@ -13,7 +13,7 @@
 //             ferryd adds `near`: hosts that had the image then, which placement prefers.
 //             Clones and restored machines have `copy` instead of a version (cluster_copy.h).
 //
-// ferryd removes "image" from the description that a machine gets.
+// ferryd removes "image" from the configuration that a machine gets.
 #pragma once
 
 #include <jansson.h>
@@ -34,10 +34,11 @@ struct cluster_machine {
 // Returns 0 or -ENOMEM.
 int cluster_machine_init(struct cluster_machine *machine);
 void cluster_machine_free(struct cluster_machine *machine);
-// Applies a description, as `ferry run --config` has it. Returns 0 or -errno with a message.
-int cluster_machine_read(struct cluster_machine *machine, const json_t *description,
+// Applies a configuration, as `ferry run --config` has it. Returns 0 or -errno with a message.
+int cluster_machine_read(struct cluster_machine *machine, const json_t *config_json,
                          struct error *err);
-// Completes and checks the machine. Returns its description for vm.create, or NULL with a message.
+// Completes and checks the machine. Returns its configuration for vm.create, or NULL with a
+// message.
 json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,
                                  struct error *err);
 // Returns -EINVAL with a message unless the value of --pool is a valid name or NULL.
@@ -58,9 +59,9 @@ const json_t *cluster_machine_find_image(const json_t *images, const char *refer
 int cluster_machine_find_version(const char *reference, const json_t *images,
                                  const struct image_pull_options *options,
                                  struct image_version *version, struct error *err);
-// Returns "image" of a description, without the seed.
+// Returns "image" of a configuration, without the seed.
 json_t *cluster_machine_image_json(const struct image_version *version);
-// Reads "image" of a description. Returns -EINVAL with a message if a member is missing or too
+// Reads "image" of a configuration. Returns -EINVAL with a message if a member is missing or too
 // long.
 int cluster_machine_read_image(const json_t *object, struct image_version *version,
                                struct error *err);

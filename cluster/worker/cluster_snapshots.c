@@ -365,10 +365,10 @@ static int snapshot_op_create(struct snapshot_op *op, struct error *err)
 
 // Also clears `base` for disks without an overlay map. Such a disk doesn't need its base: it is a
 // reflink copy, or a migration has copied it in full.
-static int snapshot_op_read_description(const json_t *description, struct machine_config *config,
-                                        struct error *err)
+static int snapshot_op_read_config(const json_t *config_json, struct machine_config *config,
+                                   struct error *err)
 {
-    int r = machine_config_read(config, description, ORIGIN_HOST, err);
+    int r = machine_config_read(config, config_json, ORIGIN_HOST, err);
     for (unsigned i = 0; i < config->disk_count; i++) {
         if (snapshot_has_map(&config->disks[i]))
             continue;
@@ -379,19 +379,18 @@ static int snapshot_op_read_description(const json_t *description, struct machin
     return r;
 }
 
-int snapshot_op_describe(const struct snapshot_op *op, struct machine_descriptions *descriptions,
+int snapshot_op_describe(const struct snapshot_op *op, struct machine_configs *configs,
                          struct error *err)
 {
     const json_t *pending = json_object_get(op->request, "next");
     auto_config struct machine_config next = {0};
-    int r = pending ? snapshot_op_read_description(pending, &next, err) : 0;
-    return r ? r
-             : machine_descriptions_make(descriptions, &op->config, pending ? &next : NULL, err);
+    int r = pending ? snapshot_op_read_config(pending, &next, err) : 0;
+    return r ? r : machine_configs_make(configs, &op->config, pending ? &next : NULL, err);
 }
 
-// A cluster's machine keeps its description, so a disk that it has lost can't come back. The guest
-// would then have disks of different moments, which the user must ask for. *restored gets one bit
-// for each disk that the snapshot replaces.
+// A cluster's machine keeps its configuration, so a disk that it has lost can't come back. The
+// guest would then have disks of different moments, which the user must ask for. *restored gets one
+// bit for each disk that the snapshot replaces.
 static int restore_check_disks(const struct snapshot_op *op, const struct snapshot_home *home,
                                unsigned *restored, struct error *err)
 {
@@ -452,7 +451,7 @@ static bool restore_disks_fit(struct snapshot_file *state, const json_t *record,
     return fits;
 }
 
-// `then` is the description in the snapshot's record. It gets the NICs of the saved memory,
+// `then` is the configuration in the snapshot's record. It gets the NICs of the saved memory,
 // because the record of a snapshot that has come with an offline migration has none. Without
 // `record`, the disks aren't compared, because they aren't restored yet.
 static bool restore_memory_fits(const char *state_path, const json_t *record,
@@ -470,7 +469,7 @@ static bool restore_memory_fits(const char *state_path, const json_t *record,
     return fits;
 }
 
-// Finds the snapshot's saved memory, if a machine with the description `config` can continue from
+// Finds the snapshot's saved memory, if a machine with the configuration `config` can continue from
 // it.
 static bool snapshot_op_find_memory(const struct snapshot_op *op,
                                     const struct machine_config *config, char state[PATH_MAX])
@@ -499,7 +498,7 @@ static int snapshot_op_try_restore(const struct snapshot_op *op, const struct ma
     return cluster_trial_run(op->request, restored, state, &loaded, err);
 }
 
-// The request's "next" is the description with which the machine starts after the restore.
+// The request's "next" is the configuration with which the machine starts after the restore.
 static int snapshot_op_check_restore(const struct snapshot_op *op, struct error *err)
 {
     auto_config struct machine_config next = {0};
@@ -508,7 +507,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
     home.config = &next;
     int r = snapshot_op_check_disks(op, err);
     if (!r)
-        r = snapshot_op_read_description(json_object_get(op->request, "next"), &next, err);
+        r = snapshot_op_read_config(json_object_get(op->request, "next"), &next, err);
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
     if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
@@ -598,7 +597,7 @@ static int snapshot_op_list(const struct snapshot_op *op, bool has_directory, js
 int snapshot_op_open(struct snapshot_op *op, const json_t *request, struct error *err)
 {
     *op = (struct snapshot_op){.request = request, .name = json_field_text(request, "snapshot")};
-    int r = snapshot_op_read_description(json_object_get(request, "description"), &op->config, err);
+    int r = snapshot_op_read_config(json_object_get(request, "description"), &op->config, err);
     if (snapshot_dir_find(&op->location, &op->config, json_field_text(request, "machine"), NULL))
         op->location.directory[0] = 0;
     return r ? r : snapshot_op_check_storage(op, err);
@@ -643,10 +642,10 @@ static int snapshot_op_carry_out(struct snapshot_op *op, json_t *request, json_t
         return snapshot_op_run(op, "making", snapshot_op_create, result, err);
     if (strcmp(action, "remove") == 0)
         return snapshot_op_run_removal(op, result, err);
-    const bool keeps_description =
+    const bool keeps_config =
         snapshot_name_is_valid(op->name) && snapshot_op_defer_changes(op, request);
     r = snapshot_op_run(op, "verifying", snapshot_op_verify, result, err);
-    if (!r && keeps_description)
+    if (!r && keeps_config)
         json_object_set_new(*result, "keeps_description", json_true());
     if (!r)
         json_object_set_new(*result, "checksums", json_boolean(snapshot_op_has_checksums(op)));
@@ -682,12 +681,12 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 
 // ---- migrating ----
 
-int cluster_snapshots_send(json_t *description, struct error *err)
+int cluster_snapshots_send(json_t *config_json, struct error *err)
 {
     enum { SOCKET = 3 };
     auto_config struct machine_config config = {0};
     struct snapshot_dir location;
-    int r = machine_config_read(&config, description, ORIGIN_HOST, err);
+    int r = machine_config_read(&config, config_json, ORIGIN_HOST, err);
     if (!r) {
         managed_disks_read_identities(&config);
         snapshot_send_serve(SOCKET, snapshot_dir_find(&location, &config, config.name, NULL)

@@ -8,7 +8,7 @@
 //                                          what the process is doing, or why it has failed
 //
 // Whoever can write to the pool can forge these files. So a restore only replaces files that the
-// machine's description names.
+// machine's configuration names.
 //
 // Storage can hang. So these functions run in workers and in a machine's own process.
 #pragma once
@@ -43,9 +43,9 @@ int cluster_snapshots_remove_all(const json_t *disks, const struct uuid *machine
 
 // ---- migrating (host/snapshots/snapshot_transfer.h) ----
 
-// The worker's task "send-snapshots", for a description with this host's paths. Descriptor 3 is the
-// socket to the machine. Returns when the machine has closed the socket.
-int cluster_snapshots_send(json_t *description, struct error *err);
+// The worker's task "send-snapshots", for a configuration with this host's paths. Descriptor 3 is
+// the socket to the machine. Returns when the machine has closed the socket.
+int cluster_snapshots_send(json_t *config_json, struct error *err);
 // Whether the snapshots of an arriving machine are beside one of `new_disks`, which has a bit for
 // each disk that is copied. Otherwise this host reaches them already.
 bool cluster_snapshots_need_copy(const struct machine_config *config, unsigned new_disks);

@@ -3,7 +3,7 @@
 #pragma once
 
 #include "host/guest/machine_freeze.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/snapshots/snapshots.h"
 #include "vmm/runtime_dir.h"
 
@@ -42,6 +42,6 @@ int snapshot_op_run(struct snapshot_op *op, const char *verb,
 json_t *snapshot_op_describe_job(const struct snapshot_dir *location);
 // Whether the memory of a snapshot fits the machine as it is now.
 bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now);
-// Makes the machine's descriptions from op->config and the request's "next", if it has one.
-int snapshot_op_describe(const struct snapshot_op *op, struct machine_descriptions *descriptions,
+// Makes the machine's configurations from op->config and the request's "next", if it has one.
+int snapshot_op_describe(const struct snapshot_op *op, struct machine_configs *configs,
                          struct error *err);

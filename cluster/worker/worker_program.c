@@ -57,7 +57,7 @@ static int worker_describe(json_t *params, json_t **result, struct error *err)
 {
     struct cluster_machine machine;
     const char *user_data = json_string_value(json_object_get(params, "user_data"));
-    const json_t *description = json_object_get(params, "description");
+    const json_t *config_json = json_object_get(params, "description");
     char path[PATH_SIZE];
     if (cluster_machine_init(&machine) != 0)
         return error_set(err, ENOMEM, "out of memory");
@@ -68,7 +68,7 @@ static int worker_describe(json_t *params, json_t **result, struct error *err)
     machine.for_others = true;
     machine.options.login.user = json_string_value(json_object_get(params, "user"));
     machine.options.disk_size = (uint64_t)json_integer_value(json_object_get(params, "disk_size"));
-    int r = description ? cluster_machine_read(&machine, description, err) : 0;
+    int r = config_json ? cluster_machine_read(&machine, config_json, err) : 0;
     if (!r && user_data) {
         r = worker_store_text(user_data, path, err);
         machine.options.login.user_data = path;
@@ -165,10 +165,10 @@ static int worker_print_space(json_t *request, struct error *err)
     return r;
 }
 
-static int worker_send_boot_files(json_t *description, struct error *err)
+static int worker_send_boot_files(json_t *config_json, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    const int r = machine_config_read(&config, description, ORIGIN_HOST, err);
+    const int r = machine_config_read(&config, config_json, ORIGIN_HOST, err);
     for (unsigned i = 0; i < 2 && !r; i++) {
         const char *path = i ? config.initrd : config.kernel;
         auto_close int fd = path ? path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY, 0) : -1;

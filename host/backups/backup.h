@@ -21,7 +21,7 @@
 #include "host/backups/backup_observer.h"
 #include "host/backups/backup_target.h"
 #include "host/guest/machine_freeze.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/snapshots/snapshots.h"
 
 #define BACKUP_RECORD_FILE "machine.json"
@@ -34,7 +34,7 @@ struct backup_request {
     const char *name;                   // the machine's name for users
     const struct snapshot_home *home;
     // From the host's records. A restored machine boots, so the backup stores the next settings.
-    const struct machine_descriptions *descriptions;
+    const struct machine_configs *configs;
     struct control_client *client; // NULL: the machine is stopped
     const json_t *extra;           // is stored for the caller; may be NULL
     bool reads_all;                // ignore the map of changes

@@ -69,11 +69,11 @@ static bool backup_disk_is_stale(const struct disk_identity *disk,
     return disk_identity_compare(&before, backed_up) == DISK_OLDER;
 }
 
-static const struct disk_config *backup_find_stale_disk(const json_t *description,
+static const struct disk_config *backup_find_stale_disk(const json_t *config_json,
                                                         const struct machine_config *copy)
 {
     auto_claims struct claimed_settings then;
-    if (claimed_settings_read(&then, description, &(struct error){0}) != 0)
+    if (claimed_settings_read(&then, config_json, &(struct error){0}) != 0)
         return NULL;
     for (const struct disk_config *disk = copy->disks; disk < copy->disks + copy->disk_count;
          disk++) {
@@ -88,7 +88,7 @@ int backup_line_continue(const struct backup_head *head, const struct machine_co
                          struct backup_line *line, struct error *err)
 {
     const bool has_successor = backup_shows_successor(head->summary, &copy->lineage);
-    const struct disk_config *stale = backup_find_stale_disk(head->description, copy);
+    const struct disk_config *stale = backup_find_stale_disk(head->config_json, copy);
     const char *host = json_field_text(head->summary, "host");
     char reason[80] = "which was restored or declared the real one later";
     *line = backup_line_of(head->summary);

@@ -27,7 +27,7 @@ bool backup_is_as_new(const json_t *a, const json_t *b);
 // What a repository knows about the real machine.
 struct backup_head {
     const json_t *summary;     // of its newest backup; NULL if there is none
-    const json_t *description; // in that backup; hostile, and may be NULL
+    const json_t *config_json; // in that backup; hostile, and may be NULL
 };
 
 // Finds the line that a copy continues. Returns -ESTALE with a message if the copy doesn't descend

@@ -296,13 +296,13 @@ static int making_store_boot_file(struct making *m, const char *name, const char
 
 static void making_omit_folders(struct making *m)
 {
-    for (unsigned i = 0; i < m->request->descriptions->next.share_count; i++) {
+    for (unsigned i = 0; i < m->request->configs->next.share_count; i++) {
         char id[DEVICE_ID_SIZE];
         making_omit(m, device_id_format("share", i, id), "backups have no shared folders");
     }
 }
 
-// Returns the description with all MAC addresses, which might otherwise depend on the name.
+// Returns the configuration with all MAC addresses, which might otherwise depend on the name.
 static json_t *making_describe(const struct machine_config *config)
 {
     struct machine_config copy = *config; // shares the strings
@@ -314,7 +314,7 @@ static json_t *making_describe(const struct machine_config *config)
 
 static int making_store_record(struct making *m, struct error *err)
 {
-    const struct machine_config *config = &m->request->descriptions->next;
+    const struct machine_config *config = &m->request->configs->next;
     const struct snapshot_home *home = m->request->home;
     char directory[PATH_MAX];
     making_omit_folders(m);
@@ -433,8 +433,8 @@ static int making_store_machine(struct making *m, json_t **summary, struct error
 
 int backup_make(const struct backup_request *request, json_t **summary, struct error *err)
 {
-    const struct machine_config *config = &request->descriptions->now;
-    const struct machine_config *next = &request->descriptions->next;
+    const struct machine_config *config = &request->configs->now;
+    const struct machine_config *next = &request->configs->next;
     json_auto_t *omitted = json_array();
     struct making m = {.request = request, .config = config, .omitted = omitted};
     char uuid[UUID_TEXT_SIZE];
@@ -454,8 +454,8 @@ int backup_make(const struct backup_request *request, json_t **summary, struct e
         removal_proof_watch(request->home->runtime_dir, config);
     if (!r)
         r = making_store_machine(&m, summary, err);
-    if (!r && *request->descriptions->note)
-        backup_observer_note(&request->observer, "%s", request->descriptions->note);
+    if (!r && *request->configs->note)
+        backup_observer_note(&request->observer, "%s", request->configs->note);
     json_decref(m.seen);
     backup_close(&m.last);
     return r;

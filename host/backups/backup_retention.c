@@ -172,7 +172,7 @@ static int retention_check_dates(const json_t *list, struct error *err)
 static int retention_check_newest(struct backup *backup, json_t *newest, const json_t *rule,
                                   struct error *err)
 {
-    const json_t *description = json_object_get(rule, "copy");
+    const json_t *config_json = json_object_get(rule, "copy");
     auto_config struct machine_config copy = {0};
     const char *file;
     const json_t *size;
@@ -185,10 +185,10 @@ static int retention_check_newest(struct backup *backup, json_t *newest, const j
                          "the newest backup (%.8s) is damaged, so the older ones stay: make a new "
                          "backup first",
                          json_field_text(newest, "id"));
-    if (r || !description)
+    if (r || !config_json)
         return r;
     const struct backup_head head = {newest, json_object_get(backup->record, "description")};
-    r = machine_config_read(&copy, description, ORIGIN_HOST, err);
+    r = machine_config_read(&copy, config_json, ORIGIN_HOST, err);
     return r ? r : backup_line_continue(&head, &copy, &(struct backup_line){0}, err);
 }
 

@@ -23,12 +23,12 @@
 #include "host/machines/host_path.h"
 #include "host/machines/image_name.h"
 #include "host/machines/machine_client.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 
 #define OWN_SNAPSHOT "template"
 
@@ -53,9 +53,9 @@ static void template_release(struct clone_template *t)
 {
     if (t->lock > 0)
         close(t->lock);
-    json_decref(t->description);
+    json_decref(t->config_json);
     json_decref(t->facts);
-    t->description = t->facts = NULL;
+    t->config_json = t->facts = NULL;
     t->lock = 0;
 }
 
@@ -145,7 +145,7 @@ static bool template_try(struct clone_template *t, const char *id, const json_t 
     t->facts = json_incref(json_object_get(record, "template"));
     t->has_memory = json_is_true(json_object_get(t->facts, "memory"));
     json_object_del(record, "template");
-    t->description = record;
+    t->config_json = record;
     if (!json_equal(key, json_object_get(t->facts, "key")) ||
         inventory_templates_is_expired(t->facts) || template_entry_path(t, id, t->directory) ||
         template_hold(t))
@@ -281,14 +281,14 @@ static int template_fill(struct clone_template *t, const struct snapshot_source 
     if (!r)
         r = template_files_write(source, t->directory,
                                  flags | (t->has_memory ? TEMPLATE_WITH_MEMORY : 0), err);
-    t->description = r ? NULL : machine_config_to_json(config);
+    t->config_json = r ? NULL : machine_config_to_json(config);
     machine_config_free(config);
     return r;
 }
 
 static int template_write_record(struct clone_template *t, struct error *err)
 {
-    json_auto_t *record = json_copy(t->description);
+    json_auto_t *record = json_copy(t->config_json);
     json_t *facts = json_pack("{s:i, s:I, s:b, s:o}", "version", TEMPLATE_VERSION, "created_ns",
                               (json_int_t)clock_realtime_ns(), "memory", t->has_memory, "files",
                               template_stamp_files(t));
@@ -380,13 +380,13 @@ static int template_copy_machine(struct clone_template *t, const struct template
 
 // The snapshot is made inside the template, so an interruption leaves nothing with the original.
 static int template_of_described(struct clone_template *t, const struct template_request *request,
-                                 const struct machine_descriptions *descriptions,
+                                 const struct machine_configs *configs,
                                  struct control_client *client, struct error *err)
 {
     char work[PATH_MAX];
     const bool has_memory = client && !request->disks_only;
-    const struct machine_config *next = &descriptions->next;
-    const struct machine_config *config = has_memory ? &descriptions->now : next;
+    const struct machine_config *next = &configs->next;
+    const struct machine_config *config = has_memory ? &configs->now : next;
     const struct snapshot_home home = {
         .machine = request->machine, .directory = work, .config = config, .is_running = true};
     int r = clone_identity_check(config, err);
@@ -404,9 +404,9 @@ static int template_of_described(struct clone_template *t, const struct template
     t->facts =
         json_pack("{s:s, s:s, s:O*}", "kind", request->cache_key ? "cache" : "machine", "source",
                   request->image ? request->image : request->machine, "key", request->cache_key);
-    if (*descriptions->note)
-        json_object_set_new(t->facts, "note", json_string(descriptions->note));
-    r = template_copy_machine(t, request, &home, descriptions->differ ? next : NULL, client, err);
+    if (*configs->note)
+        json_object_set_new(t->facts, "note", json_string(configs->note));
+    r = template_copy_machine(t, request, &home, configs->differ ? next : NULL, client, err);
     if (!r && request->approve)
         r = request->approve(request->opaque, err);
     if (!r)
@@ -434,23 +434,23 @@ static int template_of_running(struct clone_template *t, const struct template_r
                                const struct runtime_dir *dir, struct control_client *client,
                                struct error *err)
 {
-    auto_descriptions struct machine_descriptions descriptions = {0};
-    int r = machine_descriptions_read(&descriptions, client, t->runtime_dir, request->machine, err);
-    const struct error *why = &descriptions.unknown.nic;
+    auto_configs struct machine_configs configs = {0};
+    int r = machine_configs_read(&configs, client, t->runtime_dir, request->machine, err);
+    const struct error *why = &configs.unknown.nic;
     if (!r && why->code)
         r = error_set(err, why->code, "%s", why->message);
     if (!r && !request->disks_only && !request->cache_key)
         r = template_await_boot(dir, client, request, err);
-    return r ? r : template_of_described(t, request, &descriptions, client, err);
+    return r ? r : template_of_described(t, request, &configs, client, err);
 }
 
 static int template_of_stopped(struct clone_template *t, const struct template_request *request,
                                struct error *err)
 {
     const char *name = request->machine;
-    auto_descriptions struct machine_descriptions descriptions = {0};
+    auto_configs struct machine_configs configs = {0};
     if (!saved_machine_exists(t->runtime_dir, name))
-        return machine_descriptions_read(&descriptions, NULL, t->runtime_dir, name, err)
+        return machine_configs_read(&configs, NULL, t->runtime_dir, name, err)
                    ?: error_set(err, EAGAIN, "'%s' is just being created: try again", name);
     // The lock of the record proves that the machine is stopped, and keeps it stopped.
     auto_close int record = saved_migration_open(t->runtime_dir, name, false, err);
@@ -458,8 +458,8 @@ static int template_of_stopped(struct clone_template *t, const struct template_r
     if (!r)
         r = snapshot_restore_finish(SNAPSHOTS_OF(t->runtime_dir, name), err);
     if (!r)
-        r = machine_descriptions_read(&descriptions, NULL, t->runtime_dir, name, err);
-    return r ? r : template_of_described(t, request, &descriptions, NULL, err);
+        r = machine_configs_read(&configs, NULL, t->runtime_dir, name, err);
+    return r ? r : template_of_described(t, request, &configs, NULL, err);
 }
 
 static int template_of_machine(struct clone_template *t, const struct template_request *request,
@@ -505,7 +505,7 @@ int template_describe(const struct clone_template *t, struct machine_config *con
                       struct error *err)
 {
     *config = (struct machine_config){0};
-    return machine_config_read(config, t->description, ORIGIN_HOST, err);
+    return machine_config_read(config, t->config_json, ORIGIN_HOST, err);
 }
 
 void template_close(struct clone_template *t, bool discard)

@@ -12,11 +12,11 @@ struct clone_template {
     const char *runtime_dir; // the command's option; may be NULL
     char root[PATH_MAX], directory[PATH_MAX], id[TEMPLATE_ID_SIZE];
     int lock, janitor;
-    json_t *description; // the original's, with the template's files
+    json_t *config_json; // the original's, with the template's files
     // Besides those of the inventory: the "key" by which the template is found, and for a machine
     // with a login, {"number", "size", "user"} of its "seed". If changes were pending for the next
-    // start of a machine with memory, "pending" has its two descriptions, {"now", "next"}. A "note"
-    // names the pending changes that clones don't get. "image" is the original's image name.
+    // start of a machine with memory, "pending" has its two configurations, {"now", "next"}. A
+    // "note" names the pending changes that clones don't get. "image" is the original's image name.
     json_t *facts;
     bool has_memory;
     bool is_new; // this process has made it

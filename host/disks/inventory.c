@@ -254,7 +254,7 @@ static int inventory_read_saved(const struct inventory *inventory,
 
 // ---- descriptions and snapshots ----
 
-// Reads the files of a description, or of a record that has one. Returns 0, -ENOENT, or another
+// Reads the files of a configuration, or of a record that has one. Returns 0, -ENOENT, or another
 // -errno with the error in machine->damage.
 static int inventory_read_document(const struct inventory *inventory,
                                    struct inventory_machine *machine, const char *file,
@@ -268,9 +268,9 @@ static int inventory_read_document(const struct inventory *inventory,
                 : error_set_errno(&why, ENAMETOOLONG, "'%s'", machine->directory);
     if (r == -ENOENT || r == -ENOTDIR)
         return -ENOENT;
-    const json_t *description = json_object_get(document, "description") ?: document;
-    if (!r && (!(config_members_in(description) & CONFIG_DISKS) ||
-               machine_config_read_part(config, description, CONFIG_FILES, ORIGIN_HOST, &why)))
+    const json_t *config_json = json_object_get(document, "description") ?: document;
+    if (!r && (!(config_members_in(config_json) & CONFIG_DISKS) ||
+               machine_config_read_part(config, config_json, CONFIG_FILES, ORIGIN_HOST, &why)))
         r = error_set(&why, EINVAL, "'%s' has no valid list of disks", path);
     if (r)
         machine->damage = why;
@@ -288,8 +288,8 @@ static int inventory_add_need(struct inventory_machine *machine, const char *pat
                : 0;
 }
 
-// Merges a disk's identity from the description into its entry from disks.json. A newer state in
-// the description means that an incoming migration has completed. An older state comes from a
+// Merges a disk's identity from the configuration into its entry from disks.json. A newer state in
+// the configuration means that an incoming migration has completed. An older state comes from a
 // restored snapshot, and is ignored.
 static void inventory_merge_identity(const struct inventory_machine *machine,
                                      struct inventory_disk *disk,
@@ -327,14 +327,14 @@ static int inventory_add_described(struct inventory_machine *machine,
     return 0;
 }
 
-static int inventory_read_description(const struct inventory *inventory,
-                                      struct inventory_machine *machine)
+static int inventory_read_config(const struct inventory *inventory,
+                                 struct inventory_machine *machine)
 {
     auto_config struct machine_config config = {0};
     int r = inventory_read_document(inventory, machine, "description.json", &config);
     machine->has_unknown_needs |= r && r != -ENOENT;
     if (r) {
-        // Without the description, disks.json may be out of date: an old or incomplete copy may
+        // Without the configuration, disks.json may be out of date: an old or incomplete copy may
         // have become the current one.
         for (size_t i = 0; i < machine->disk_count; i++)
             machine->disks[i].state = DISK_STATE_UNKNOWN;
@@ -458,7 +458,7 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
                                             struct inventory_disk *disk)
 {
     bool is_described = disk->number >= 0;
-    // A disk that the description lacks may have been hot-plugged without being saved.
+    // A disk that the configuration lacks may have been hot-plugged without being saved.
     bool may_be_plugged = disk->state == DISK_STATE_CURRENT || disk->state == DISK_STATE_DETACHED;
     if (disk->state == DISK_STATE_INCOMPLETE || (!is_described && !may_be_plugged))
         return disk->state;
@@ -545,7 +545,7 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     }
     int r = inventory_read_saved(inventory, machine);
     if (!r)
-        r = inventory_read_description(inventory, machine);
+        r = inventory_read_config(inventory, machine);
     if (!r && !machine->has_only_paths)
         r = inventory_read_unlisted(machine, dir);
     if (!r && flags & INVENTORY_EVERYTHING)

@@ -115,17 +115,17 @@ int relocation_apply(const struct relocation *moved, char **path, struct error *
     return r ? r : relocation_apply_name(moved, resolved, path, err);
 }
 
-// `keep_labels` is for a snapshot's description. There the paths of the copied files only serve to
-// match files across layers, so they must not change.
-static int relocation_change_description(const struct relocation *moved, json_t *description,
-                                         bool keep_labels, struct error *err)
+// `keep_labels` is for a snapshot's configuration. There the paths of the copied files only serve
+// to match files across layers, so they must not change.
+static int relocation_change_config(const struct relocation *moved, json_t *config_json,
+                                    bool keep_labels, struct error *err)
 {
     const config_members renamed = *moved->old_name ? CONFIG_NAME | CONFIG_NETS : 0;
-    const config_members members = config_members_in(description) & (CONFIG_FILES | renamed);
+    const config_members members = config_members_in(config_json) & (CONFIG_FILES | renamed);
     auto_config struct machine_config config = {0};
     if (!members)
         return 0;
-    int r = machine_config_read_part(&config, description, members, ORIGIN_HOST, err)
+    int r = machine_config_read_part(&config, config_json, members, ORIGIN_HOST, err)
                 ?: relocation_apply(moved, &config.kernel, err)
                 ?: relocation_apply(moved, &config.initrd, err);
     if (!r && renamed)
@@ -138,7 +138,7 @@ static int relocation_change_description(const struct relocation *moved, json_t 
         if (!r && (!keep_labels || disk->read_only))
             r = relocation_apply(moved, &disk->path, err);
     }
-    if (!r && json_object_update_new(description, machine_config_part_to_json(&config, members)))
+    if (!r && json_object_update_new(config_json, machine_config_part_to_json(&config, members)))
         r = error_set(err, EINVAL, "'%s' isn't valid UTF-8", moved->now);
     return r;
 }
@@ -163,12 +163,11 @@ int relocation_read(const char *root, const char *path, json_t **document, struc
     if (r || (!*moved.then && !*moved.old_name))
         return r;
     const bool is_restore = json_is_true(json_object_get(*document, "planned"));
-    r = relocation_change_description(&moved, *document, false, err)
-            ?: relocation_change_description(&moved, json_object_get(*document, "description"),
-                                             !is_restore, err);
+    r = relocation_change_config(&moved, *document, false, err)
+            ?: relocation_change_config(&moved, json_object_get(*document, "description"),
+                                        !is_restore, err);
     if (!r)
-        r = relocation_change_description(&moved, json_object_get(*document, "next"), !is_restore,
-                                          err);
+        r = relocation_change_config(&moved, json_object_get(*document, "next"), !is_restore, err);
     if (!r && is_restore)
         r = relocation_change_files(&moved, json_object_get(*document, "files"), err);
     if (!r)

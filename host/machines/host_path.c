@@ -88,7 +88,7 @@ int host_path_resolve_for(const char *path, const char *runtime_dir, const char 
         return r;
     if (saved_machine_exists(runtime_dir, machine))
         r = saved_machine_read(runtime_dir, machine, &saved, err);
-    // A running guest may still have a folder that its description no longer lists.
+    // A running guest may still have a folder that its configuration no longer lists.
     if (runtime_dir_open(&runtime, runtime_dir, NULL) == 0) {
         run_record_describe_running(&runtime, machine, &running);
         runtime_dir_close(&runtime);
@@ -393,8 +393,8 @@ int host_path_check_private(const char *path, const char *runtime_dir, const cha
                    : saved_machine_list(runtime_dir, host_path_check_private_from, &check, err);
 }
 
-int host_path_check_description(const char *path, const struct machine_config *config,
-                                const char *runtime_dir, struct error *err)
+int host_path_check_config(const char *path, const struct machine_config *config,
+                           const char *runtime_dir, struct error *err)
 {
     char resolved[PATH_MAX];
     const int r = path ? host_path_resolve(path, config, resolved, err) : 0;

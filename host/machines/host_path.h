@@ -39,11 +39,11 @@ int host_path_check_neighbours(const struct machine_config *config, const char *
 // machine can write there. `machine` is the one to check, or NULL for all.
 int host_path_check_private(const char *path, const char *runtime_dir, const char *machine,
                             struct error *err);
-// For a file with a description, which can name any file of the host. Fails if the guest of
+// For a file with a configuration, which can name any file of the host. Fails if the guest of
 // `config` or of a saved machine can write to the file, or if an earlier guest may have written
 // to it. `path` and `config` may be NULL.
-int host_path_check_description(const char *path, const struct machine_config *config,
-                                const char *runtime_dir, struct error *err);
+int host_path_check_config(const char *path, const struct machine_config *config,
+                           const char *runtime_dir, struct error *err);
 // For a socket that a command creates by its path. Fails at a guest's link, and if the guest of a
 // saved machine could make one on the way.
 int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err);

@@ -414,7 +414,7 @@ static int preview_check_tuning(struct preview *p, struct error *err)
     return tuning_check_host(&p->source, NULL, err);
 }
 
-// Completes the description as the receiver will.
+// Completes the configuration as the receiver will.
 static int preview_complete(struct preview *p, struct error *err)
 {
     const struct start_request *request = p->request;
@@ -441,7 +441,7 @@ static int preview_complete(struct preview *p, struct error *err)
     return next_start_merge(&next, config, request->requested, request->next_start, err);
 }
 
-static int preview_run(struct preview *p, const json_t *description, const json_t *preview,
+static int preview_run(struct preview *p, const json_t *config_json, const json_t *preview,
                        struct error *err)
 {
     static int (*const checks[])(struct preview *, struct error *) = {
@@ -452,7 +452,7 @@ static int preview_run(struct preview *p, const json_t *description, const json_
     if (json_equal(host, json_object_get(preview, "host")))
         return error_set(err, EINVAL, "the target is the same host as the source");
     if (machine_config_copy(&p->source, p->request->requested, err) ||
-        migrate_description_preview(&p->description, description, preview, err))
+        migrate_description_preview(&p->description, config_json, preview, err))
         return error_prefix(err, "the description that `ferry migrate` has sent");
     memcpy(config->name, p->source.name, sizeof(config->name));
     if (p->request->name)
@@ -490,7 +490,7 @@ static void preview_add_storage(const struct preview *p, json_t *plan)
                                            (json_int_t)p->request->incoming_files.space_left));
 }
 
-json_t *incoming_check_preview(struct start_request *request, const json_t *description,
+json_t *incoming_check_preview(struct start_request *request, const json_t *config_json,
                                const json_t *preview)
 {
     json_auto_t *stack = incoming_check_network_stack();
@@ -503,7 +503,7 @@ json_t *incoming_check_preview(struct start_request *request, const json_t *desc
                         .mtus = json_object_get(preview, "mtus"),
                         .obstacles = json_array(),
                         .notes = json_array()};
-    if (preview_run(&p, description, preview, &err) != 0)
+    if (preview_run(&p, config_json, preview, &err) != 0)
         incoming_check_append(p.obstacles, &err);
     json_t *plan = json_pack("{s:o, s:o}", "obstacles", p.obstacles, "notes", p.notes);
     if (plan && !json_array_size(p.obstacles)) {

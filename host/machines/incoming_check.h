@@ -6,10 +6,10 @@
 #include "host/machines/start_request.h"
 #include "vmm/runtime_dir.h"
 
-// Does a dry run of a migration by SSH, with the description and the preview that `ferry migrate`
+// Does a dry run of a migration by SSH, with the configuration and the preview that `ferry migrate`
 // has sent. Returns the plan with all obstacles as a new object. Modifies `request`, which can't
 // start a machine afterwards.
-json_t *incoming_check_preview(struct start_request *request, const json_t *description,
+json_t *incoming_check_preview(struct start_request *request, const json_t *config_json,
                                const json_t *preview);
 // Checks that the machine can publish its ports.
 int incoming_check_ports(const char *runtime_dir, const struct machine_config *config,

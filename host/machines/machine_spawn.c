@@ -67,7 +67,7 @@ static void spawn_set_texts(struct spawn_document *d, json_t *object, const char
     spawn_set(d, object, key, list);
 }
 
-static void spawn_set_description(struct spawn_document *d, const struct machine_config *config)
+static void spawn_set_config(struct spawn_document *d, const struct machine_config *config)
 {
     if (!d->err.code)
         spawn_set(d, d->object, "description", machine_config_to_request(config, &d->err));
@@ -76,7 +76,7 @@ static void spawn_set_description(struct spawn_document *d, const struct machine
 static void spawn_set_grants(struct spawn_document *d, const struct grants *grants)
 {
     json_t *object = json_object();
-    spawn_set_description(d, &grants->devices);
+    spawn_set_config(d, &grants->devices);
     spawn_set_text(d, object, "config", grants->config);
     spawn_set_texts(d, object, "directories", grants->directories, grants->directory_count);
     spawn_set_texts(d, object, "nets", grants->nets, grants->net_count);
@@ -125,7 +125,7 @@ static struct spawn_document spawn_begin(const struct start_request *request)
     spawn_set_text(&d, d.object, "boot_files", request->boot_files);
     spawn_set_text(&d, d.object, "name", request->name);
     if (request->grants && !d.err.code)
-        host_path_check_description(request->grants->config, NULL, request->runtime_dir, &d.err);
+        host_path_check_config(request->grants->config, NULL, request->runtime_dir, &d.err);
     if (request->grants)
         spawn_set_grants(&d, request->grants);
     if (request->lease)
@@ -291,7 +291,7 @@ int machine_spawn_with_memory(const struct machine_config *config, const char *p
 {
     struct spawn_document d = spawn_begin(request);
     d.failure = start_failure_status(config);
-    spawn_set_description(&d, config);
+    spawn_set_config(&d, config);
     spawn_set(&d, d.object, "checked", json_true());
     spawn_set_text(&d, d.object, "memory_file", path);
     return spawn_send(&d, request, err);

@@ -16,13 +16,13 @@ static int machine_trial_set_path(json_t *object, const char *key, const char *p
     return 0;
 }
 
-static int machine_trial_set_description(json_t *object, const char *key,
-                                         const struct machine_config *config, struct error *err)
+static int machine_trial_set_config(json_t *object, const char *key,
+                                    const struct machine_config *config, struct error *err)
 {
-    json_t *description = machine_config_to_request(config, err);
-    if (!description)
+    json_t *config_json = machine_config_to_request(config, err);
+    if (!config_json)
         return -err->code;
-    if (json_object_set_new(object, key, description) != 0)
+    if (json_object_set_new(object, key, config_json) != 0)
         return error_set(err, ENOMEM, "out of memory");
     return 0;
 }
@@ -32,9 +32,9 @@ static int machine_trial_to_json(const struct machine_trial *trial, json_t *obje
                                  struct error *err)
 {
     const struct machine_config *config = trial->config;
-    int r = machine_trial_set_description(object, "description", config, err);
+    int r = machine_trial_set_config(object, "description", config, err);
     if (!r && trial->predecessor)
-        r = machine_trial_set_description(object, "predecessor", trial->predecessor, err);
+        r = machine_trial_set_config(object, "predecessor", trial->predecessor, err);
     if (!r)
         r = machine_trial_set_path(object, "memory_file", trial->memory_file, err);
     if (!r)

@@ -97,7 +97,7 @@ static int peer_request_grant(struct peer_request *request, const struct machine
         err);
 }
 
-int peer_request_admit(struct peer_request *request, const json_t *description,
+int peer_request_admit(struct peer_request *request, const json_t *config_json,
                        const json_t *next_start, const char *runtime_dir, const char *name,
                        struct machine_config *devices, struct error *err)
 {
@@ -106,7 +106,7 @@ int peer_request_admit(struct peer_request *request, const json_t *description,
     auto_hardware struct guest_hardware later = {0};
     auto_config struct machine_config known = {0};
     if (machine_config_reset(requested, CONFIG_ALL, err) ||
-        machine_offer_read(&offer, description, ORIGIN_PEER, err) ||
+        machine_offer_read(&offer, config_json, ORIGIN_PEER, err) ||
         machine_offer_describe(&offer, requested, err) ||
         (next_start && guest_hardware_read(&later, next_start, ORIGIN_PEER, err)))
         return error_prefix(err, "the source's description");

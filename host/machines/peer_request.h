@@ -21,9 +21,9 @@ bool peer_request_is_libvirts_network(const char *name);
 
 void peer_request_free(struct peer_request *request);
 
-// Reads the source's two descriptions, of which `next_start` may be NULL, and adds the NICs that
+// Reads the source's two configurations, of which `next_start` may be NULL, and adds the NICs that
 // the machine gets to `devices`. A machine that this host has saved as `name` gets its settings and
 // devices back. Returns 0, or -errno with a message: -EPERM if the guest needs more.
-int peer_request_admit(struct peer_request *request, const json_t *description,
+int peer_request_admit(struct peer_request *request, const json_t *config_json,
                        const json_t *next_start, const char *runtime_dir, const char *name,
                        struct machine_config *devices, struct error *err);

@@ -27,9 +27,9 @@
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 
-#define NEXT_DESCRIPTION "description.next"
-#define HOLD_FILE        "hold"
-#define LINKS_RECORDED   ".resolved" // after the name of the directory of all machines
+#define NEXT_CONFIG    "description.next"
+#define HOLD_FILE      "hold"
+#define LINKS_RECORDED ".resolved" // after the name of the directory of all machines
 
 // ---- places ----
 
@@ -154,7 +154,7 @@ int saved_machine_reserve(const char *runtime_dir, const char *name, struct erro
     return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 static int saved_machine_load(const char *runtime_dir, const char *name,
                               struct machine_config *config, struct error *err);
@@ -195,7 +195,7 @@ static int saved_machine_record_links_of(const char *name, void *opaque)
 }
 
 // ferry 0.3.0 has stored paths as users named them. Their links are recorded once, before this
-// version reads or writes its first description. A link that isn't recorded is refused later.
+// version reads or writes its first configuration. A link that isn't recorded is refused later.
 static void saved_machine_record_links(const char *runtime_dir)
 {
     char done[PATH_MAX], root[PATH_MAX];
@@ -210,7 +210,7 @@ static void saved_machine_record_links(const char *runtime_dir)
         mkdir(done, 0700);
 }
 
-// The disks that the new description lacks stay in the inventory.
+// The disks that the new configuration lacks stay in the inventory.
 static int saved_machine_print(const char *runtime_dir, const struct machine_config *config,
                                FILE *stream, struct error *err)
 {
@@ -231,8 +231,8 @@ static int saved_machine_print(const char *runtime_dir, const struct machine_con
     return 0;
 }
 
-static int write_description(const char *runtime_dir, const struct machine_config *config,
-                             const char *name, struct error *err)
+static int write_config(const char *runtime_dir, const struct machine_config *config,
+                        const char *name, struct error *err)
 {
     char path[PATH_MAX];
     struct whole_file file;
@@ -249,13 +249,13 @@ static int write_description(const char *runtime_dir, const struct machine_confi
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
                         struct error *err)
 {
-    return write_description(runtime_dir, config, "description.json", err);
+    return write_config(runtime_dir, config, "description.json", err);
 }
 
 int saved_machine_write_next(const char *runtime_dir, const struct machine_config *config,
                              struct error *err)
 {
-    return write_description(runtime_dir, config, NEXT_DESCRIPTION, err);
+    return write_config(runtime_dir, config, NEXT_CONFIG, err);
 }
 
 // Only the configuration is required. It comes last, because renaming it commits the return.
@@ -271,7 +271,7 @@ static const struct staged_file {
     {"ssh_host_credential" SAVED_NEXT, "ssh_host_credential"},
     {"known_hosts" SAVED_NEXT, "known_hosts"},
     {"ssh_config" SAVED_NEXT, "ssh_config"},
-    {NEXT_DESCRIPTION, "description.json"},
+    {NEXT_CONFIG, "description.json"},
     {0},
 };
 
@@ -290,7 +290,7 @@ int saved_machine_use_next(const char *runtime_dir, const char *name, struct err
     auto_close int dir = r ? -1 : open(path, O_PATH | O_DIRECTORY | O_CLOEXEC);
     for (const struct staged_file *file = staged_files; file->staged && !r; file++)
         if (renameat(dir, file->staged, dir, file->final) != 0 &&
-            (errno != ENOENT || strcmp(file->staged, NEXT_DESCRIPTION) == 0))
+            (errno != ENOENT || strcmp(file->staged, NEXT_CONFIG) == 0))
             r = error_set_errno(err, errno, "replacing '%s/%s'", path, file->final);
     return r;
 }
@@ -388,13 +388,13 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
                               struct machine_config *config, struct error *err)
 {
     char path[PATH_MAX], root[PATH_MAX];
-    json_auto_t *description = NULL;
+    json_auto_t *config_json = NULL;
     int r = saved_machine_path(runtime_dir, name, "description.json", path, err);
     if (!r)
         r = find_dir(runtime_dir, root, err);
     if (r)
         return r;
-    r = relocation_read(root, path, &description, err);
+    r = relocation_read(root, path, &config_json, err);
     if (r == -ENOENT && saved_machine_has_directory(runtime_dir, name))
         return error_set(err, ENOENT,
                          "'%s' is incomplete, because the command that created it was interrupted: "
@@ -404,12 +404,12 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
         return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
     if (r)
         return r;
-    r = machine_config_read(config, description, ORIGIN_HOST, err);
+    r = machine_config_read(config, config_json, ORIGIN_HOST, err);
     if (r)
         error_prefix(err, "%s", path);
-    machine_slots_assign(config); // a saved description may have none
+    machine_slots_assign(config); // a saved configuration may have none
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
-    // of the machine that its description names.
+    // of the machine that its configuration names.
     if (!r && strcmp(config->name, name) != 0)
         r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
                       path, config->name);

@@ -140,7 +140,7 @@ static int restart_open_lock(const struct runtime_dir *dir, const char *name, in
     return open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | flags, 0600);
 }
 
-// Returns false also if the description can't be read.
+// Returns false also if the configuration can't be read.
 static bool supervisor_has_no_policy(const char *runtime_dir, const char *name)
 {
     auto_config struct machine_config saved = {0};
@@ -331,7 +331,7 @@ static void undo_start(const struct supervisor_task *task)
         incoming_files_undo_disks(task->incoming_files, task->config, task->runtime_dir);
     else
         machine_files_undo_disks(task->config, task->new_disks);
-    if (task->new_description &&
+    if (task->has_new_config &&
         (task->new_files || !saved_machine_has_files(task->runtime_dir, name)))
         remove_data(task);
     if (task->is_next)
@@ -343,8 +343,8 @@ static void undo_start(const struct supervisor_task *task)
     poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, REMOVAL_MS);
     if (runtime_dir_open(&dir, task->runtime_dir, NULL) == 0) {
         // A receiver that was killed can't clean up, and would be listed as a stopped machine.
-        if (!runtime_dir_remove_empty(&dir, name) && task->incoming_files &&
-            task->new_description && !saved_machine_has_directory(task->runtime_dir, name))
+        if (!runtime_dir_remove_empty(&dir, name) && task->incoming_files && task->has_new_config &&
+            !saved_machine_has_directory(task->runtime_dir, name))
             runtime_dir_remove(&dir, name, NULL);
         runtime_dir_close(&dir);
     }
@@ -526,7 +526,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
 {
     const struct machine_config *config = task->config;
     *supervisor = -1;
-    const bool may_undo = task->new_disks || task->new_description;
+    const bool may_undo = task->new_disks || task->has_new_config;
     const bool holds_macvtaps = task->incoming_files && supervisor_has_macvtaps(config);
     const bool helps_start = task->is_next || task->takes_back || task->takes_command;
     if (!may_undo && !holds_macvtaps && !helps_start && !config->temporary &&

@@ -2,7 +2,7 @@
 //
 // - start the machine again when it has ended (--restart),
 // - remove a temporary machine (--rm),
-// - remove the new disks and the new description of a start that has failed,
+// - remove the new disks and the new configuration of a start that has failed,
 // - replace the old copy of a machine that comes back from another host,
 // - make the old copy current when a user forces it to start,
 // - give the macvtaps of an incoming machine the guest's MAC addresses at the switch.
@@ -25,9 +25,9 @@ struct supervisor_task {
     const struct machine_config *config;
     const char *runtime_dir; // the command's option; may be NULL
     unsigned new_disks;      // one bit for each disk of `config` that this start has created
-    bool new_description;    // this start has saved the description
+    bool has_new_config;     // this start has saved the configuration
     bool new_files;          // all other files in the machine's data directory are new too
-    bool is_next;            // the description was saved by saved_machine_write_next()
+    bool is_next;            // the configuration was saved by saved_machine_write_next()
     bool takes_back;         // a forced start of a machine that may be on another host
     const struct incoming_files *incoming_files; // NULL unless the machine comes from another host
     bool restarts;                               // the machine's restart policy applies

@@ -18,9 +18,9 @@
 static int imported_read_hardware(const struct new_machine *machine,
                                   struct guest_hardware *hardware, struct error *err)
 {
-    const json_t *description = json_object_get(machine->imported, "hardware");
+    const json_t *config_json = json_object_get(machine->imported, "hardware");
     json_auto_t *none = json_object();
-    return guest_hardware_read(hardware, description ? description : none, ORIGIN_ARCHIVE, err);
+    return guest_hardware_read(hardware, config_json ? config_json : none, ORIGIN_ARCHIVE, err);
 }
 
 static char **imported_path_of(struct machine_config *config, enum appliance_file file)
@@ -30,7 +30,7 @@ static char **imported_path_of(struct machine_config *config, enum appliance_fil
                                       : &config->firmware_vars;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 static int imported_use_file(const struct new_machine *machine, struct machine_config *config,
                              enum appliance_file file, struct error *err)

@@ -105,8 +105,9 @@ static int check_catalogue(const char *what, struct error *err)
     return r == -ENOENT ? error_prefix(err, "'%s' is not a local file", what) : r;
 }
 
-// Checks the description before the image is known, with placeholders for what the image provides.
-static int check_description(struct machine_config *config, bool is_file, struct error *err)
+// Checks the configuration before the image is known, with placeholders for what the image
+// provides.
+static int check_config(struct machine_config *config, bool is_file, struct error *err)
 {
     int r = image_check_disks(config, err);
     struct machine_config whole = *config;
@@ -129,7 +130,7 @@ static int check_description(struct machine_config *config, bool is_file, struct
 static int check_before_download(const struct new_machine *machine, struct machine_config *config,
                                  bool is_file, struct error *err)
 {
-    int described = check_description(config, is_file, err);
+    int described = check_config(config, is_file, err);
     if (described)
         return described;
     if (*config->name && saved_machine_has_directory(machine->runtime_dir, config->name))
@@ -144,7 +145,7 @@ static bool new_machine_has_format(const char *path, enum image_format format)
 }
 
 // Whether a file is only a disk, which then boots by firmware or --kernel. Archives, also
-// compressed ones, and descriptions may bring a kernel that runs where firmware doesn't.
+// compressed ones, and configurations may bring a kernel that runs where firmware doesn't.
 static bool new_machine_is_only_disk(const char *path)
 {
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);

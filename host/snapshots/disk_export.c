@@ -206,7 +206,7 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
     int r = snapshot_restore_recover(home, err);
     if (r)
         return r;
-    r = snapshots_read_description(home, &config, err);
+    r = snapshots_read_config(home, &config, err);
     if (r)
         return r;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);

@@ -5,7 +5,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "host/machines/machine_client.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
@@ -21,15 +21,14 @@
 static int machine_snapshot_copy(const struct machine_snapshot *request,
                                  struct control_client *client, struct error *err)
 {
-    auto_descriptions struct machine_descriptions descriptions = {0};
+    auto_configs struct machine_configs configs = {0};
     struct snapshot_copy copy;
-    int r = machine_descriptions_read(&descriptions, client, request->runtime_dir, request->machine,
-                                      err);
+    int r = machine_configs_read(&configs, client, request->runtime_dir, request->machine, err);
     if (r)
         return r;
     r = snapshot_copy_begin(&copy, SNAPSHOTS_OF(request->runtime_dir, request->machine),
-                            &descriptions.now, request->name, err);
-    copy.next = descriptions.differ ? &descriptions.next : NULL;
+                            &configs.now, request->name, err);
+    copy.next = configs.differ ? &configs.next : NULL;
     copy.no_command =
         client && saved_command_is_left_out(request->dir, request->runtime_dir, request->machine);
     if (!r)
@@ -38,10 +37,10 @@ static int machine_snapshot_copy(const struct machine_snapshot *request,
                 : snapshot_copy_stopped(&copy, err);
     r = snapshot_copy_end(&copy, r, err);
     if (!r && (!client || running_disks_check_same_files(request->dir, request->machine,
-                                                         &descriptions.now, NULL) == 0))
+                                                         &configs.now, NULL) == 0))
         saved_machine_note_files(request->runtime_dir, request->machine);
-    if (!r && *descriptions.note && request->note)
-        request->note(descriptions.note);
+    if (!r && *configs.note && request->note)
+        request->note(configs.note);
     return r;
 }
 

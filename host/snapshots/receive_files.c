@@ -8,7 +8,7 @@
 #include "base/files/free_space.h"
 #include "base/json_fields.h"
 #include "devices/pci.h"
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 #include "host/snapshots/snapshot_seal.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/transfer_internal.h"
@@ -83,8 +83,8 @@ static int receive_describe_next(const struct receive_files *f, const struct mac
     return r;
 }
 
-// Uses the incoming machine's description, plus those settings of the snapshot that don't refer to
-// host resources.
+// Uses the incoming machine's configuration, plus those settings of the snapshot that don't refer
+// to host resources.
 static int receive_describe(const struct receive_files *f, struct machine_config *then,
                             json_t *record)
 {
@@ -108,9 +108,9 @@ static int receive_describe(const struct receive_files *f, struct machine_config
     return r ? r : receive_describe_next(f, then, record);
 }
 
-// Checks that the new record's description can be parsed. With an unreadable record, the inventory
-// must assume that the snapshot needs every disk.
-static int receive_check_description(const struct receive_files *f, const json_t *record)
+// Checks that the new record's configuration can be parsed. With an unreadable record, the
+// inventory must assume that the snapshot needs every disk.
+static int receive_check_config(const struct receive_files *f, const json_t *record)
 {
     auto_config struct machine_config again = {0};
     int r = machine_config_read(&again, json_object_get(record, "description"), ORIGIN_HOST,
@@ -307,7 +307,7 @@ int receive_files_run(const struct receive_files *f, const char *directory)
     int r =
         dir < 0 ? error_set_errno(err, -dir, "its directory") : receive_describe(f, &then, record);
     if (!r)
-        r = receive_check_description(f, record);
+        r = receive_check_config(f, record);
     if (!r)
         r = transfer_send(f->link, SNAPSHOT_WANTED, NULL, 0);
     for (unsigned i = 0; i < then.disk_count && !r; i++)

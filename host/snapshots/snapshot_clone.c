@@ -11,7 +11,7 @@
 #include "host/machines/login.h"
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/disk_export.h"
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 
 struct clone {
     const char *runtime_dir, *machine, *name;
@@ -98,7 +98,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
                : clone_copy_disk(c, then, disk, err);
 }
 
-// The host's files and networks are those of the original machine's current description.
+// The host's files and networks are those of the original machine's current configuration.
 static int clone_describe(struct clone *c, struct error *err)
 {
     const struct machine_config *then = &c->source.then;

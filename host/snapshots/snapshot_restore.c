@@ -23,7 +23,7 @@
 #include "host/disks/qcow2_contents.h"
 #include "host/machines/saved_machine.h"
 #include "host/pools/pools.h"
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 #include "host/snapshots/snapshot_qcow2.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
@@ -31,7 +31,7 @@
 
 #define NEW ".restored"
 
-// Returns the disk of a description that has this image or map, or NULL.
+// Returns the disk of a configuration that has this image or map, or NULL.
 static const struct disk_config *snapshots_find_disk(const struct machine_config *config,
                                                      const char *path)
 {
@@ -62,7 +62,7 @@ static bool snapshots_name_copy(const json_t *record, const char *destination, c
 
 // Finds the file that a copy replaces. Returns NULL if there is none. In a cluster, hosts mount a
 // pool at different paths, and the records in a pool can't be trusted. So there, paths come only
-// from the machine's description.
+// from the machine's configuration.
 static const char *snapshots_destination_of(const struct snapshot_home *home, const json_t *record,
                                             const json_t *file, char out[PATH_MAX])
 {
@@ -146,7 +146,7 @@ void snapshot_remove_uncommitted_copies(const struct snapshot_home *home)
             snapshot_remove_copies_of(home->config->disks[i].path);
 }
 
-// For a marker of ferry 0.2, whose description is from the time of the snapshot: takes only the
+// For a marker of ferry 0.2, whose configuration is from the time of the snapshot: takes only the
 // paths and bases of the writable disks from it.
 static int take_disk_paths(struct machine_config *config, void *opaque, struct error *err)
 {
@@ -164,14 +164,14 @@ static int take_disk_paths(struct machine_config *config, void *opaque, struct e
     return r;
 }
 
-static int restore_save_description(const struct snapshot_home *home, const json_t *marker,
-                                    struct error *err)
+static int restore_save_config(const struct snapshot_home *home, const json_t *marker,
+                               struct error *err)
 {
-    const json_t *description = json_object_get(marker, "description");
+    const json_t *config_json = json_object_get(marker, "description");
     auto_config struct machine_config next = {0}, config = {0};
-    if (!description || home->config) // a cluster's machine keeps its description
+    if (!config_json || home->config) // a cluster's machine keeps its configuration
         return 0;
-    int r = machine_config_read(&next, description, ORIGIN_HOST, err);
+    int r = machine_config_read(&next, config_json, ORIGIN_HOST, err);
     if (r)
         return r;
     return json_is_true(json_object_get(marker, "planned"))
@@ -242,7 +242,7 @@ static int snapshots_put_in_place(const struct snapshot_home *home, const json_t
                                err);
     }
     if (!r)
-        r = restore_save_description(home, record, err);
+        r = restore_save_config(home, record, err);
     if (!r && !home->config)
         saved_machine_note_files(home->runtime_dir, home->machine);
     auto_close int snapshots = r ? -1 : snapshots_open(home, false, NULL);
@@ -327,7 +327,7 @@ static bool restore_is_made_by_ferry(const struct snapshot_home *home, const cha
     return disk ? disk->made_by_ferry : machine && inventory_is_inside(machine, path);
 }
 
-// A cluster's machine keeps its description. So only the disks that it still has are restored.
+// A cluster's machine keeps its configuration. So only the disks that it still has are restored.
 static int restore_plan_in_cluster(struct restore_plan *plan, const struct snapshot_source *source,
                                    struct error *err)
 {
@@ -356,7 +356,7 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
     if (!any)
         return error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks",
                          source->name);
-    int r = snapshots_read_description(&source->home, &plan->config, err);
+    int r = snapshots_read_config(&source->home, &plan->config, err);
     return r || !source->has_memory ? r : snapshot_source_check_state(source, err);
 }
 
@@ -572,7 +572,7 @@ int snapshot_restore_check(const struct snapshot_home *home, const char *name, s
     return r;
 }
 
-// The marker gets the description that the restore saves, which is the one for the next start.
+// The marker gets the configuration that the restore saves, which is the one for the next start.
 static int restore_record_plan(struct snapshot_restore *restore,
                                const struct snapshot_source *source,
                                const struct machine_config *planned, struct error *err)
@@ -630,7 +630,7 @@ static int restore_prepare(struct snapshot_restore *restore, const struct snapsh
 static int restore_check_unchanged(const struct snapshot_restore *restore, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    int r = snapshots_read_description(&restore->home, &config, err);
+    int r = snapshots_read_config(&restore->home, &config, err);
     return r || !machine_config_differences(&config, &restore->before)
                ? r
                : error_set(err, EBUSY,

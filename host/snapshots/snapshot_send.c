@@ -4,7 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"

@@ -39,7 +39,7 @@ int snapshot_source_open(struct snapshot_source *source, const struct snapshot_h
     source->has_memory = json_field_flag(source->record, "memory");
     // Never trust a record's paths in a cluster, because guests may be able to write to the pool.
     source->has_own_paths = !home->config && json_field_flag(source->record, "own_paths");
-    return snapshots_read_description(home, &source->present, err);
+    return snapshots_read_config(home, &source->present, err);
 }
 
 void snapshot_source_close(struct snapshot_source *source)

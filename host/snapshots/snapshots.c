@@ -172,8 +172,8 @@ bool snapshot_has_map(const struct disk_config *disk)
     return disk->base && block_overlay_map_path(disk->path, map) == 0 && access(map, F_OK) == 0;
 }
 
-// Only the map says whether a disk needs its base, because a description may also name the base of
-// a reflink copy.
+// Only the map says whether a disk needs its base, because a configuration may also name the base
+// of a reflink copy.
 static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *disk,
                               struct error *err)
 {
@@ -457,9 +457,9 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
         json_object_del(file, "layer"); // not recorded, because a merge can make a layer whole
         json_object_del(file, "since");
     }
-    json_auto_t *description = machine_config_to_json(&copy->config);
+    json_auto_t *config_json = machine_config_to_json(&copy->config);
     json_auto_t *next = copy->next ? machine_config_to_json(copy->next) : NULL;
-    if (!description || (copy->next && !next))
+    if (!config_json || (copy->next && !next))
         return error_set(err, ENOMEM, "out of memory");
     const struct snapshot_record fields = {.created = (uint64_t)time(NULL),
                                            .created_ns = clock_realtime_ns(),
@@ -471,7 +471,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
                                            .parent_created_ns =
                                                json_field_number(copy->parent_record, "created_ns"),
                                            .files = copy->files,
-                                           .description = description,
+                                           .description = config_json,
                                            .next = next};
     json_auto_t *record = snapshot_record_to_json(&fields);
     if (!record)
@@ -546,8 +546,8 @@ int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
     return r ? r : snapshots_write_file(&whole, to_path, 0, err);
 }
 
-int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
-                               struct error *err)
+int snapshots_read_config(const struct snapshot_home *home, struct machine_config *config,
+                          struct error *err)
 {
     if (!home->config)
         return saved_machine_read(home->runtime_dir, home->machine, config, err);
@@ -564,10 +564,10 @@ json_t *snapshot_read(const struct snapshot_home *home, const char *name,
     }
     int r = snapshot_file_path(home, name, "snapshot.json", path, err);
     json_t *record = r ? NULL : snapshots_read_record(home, path, err);
-    json_t *description = json_object_get(record, "description");
-    // A record from an older version has no description, so use the machine's current one.
+    json_t *config_json = json_object_get(record, "description");
+    // A record from an older version has no configuration, so use the machine's current one.
     if (record)
-        r = description ? machine_config_read(config, description, ORIGIN_HOST, err)
+        r = config_json ? machine_config_read(config, config_json, ORIGIN_HOST, err)
                         : saved_machine_read(home->runtime_dir, home->machine, config, err);
     if (!r)
         return record;
@@ -601,10 +601,10 @@ struct identification {
 static int snapshots_identify_disks(json_t *record, const struct identification *which,
                                     struct error *err)
 {
-    json_t *description = json_object_get(record, "description");
+    json_t *config_json = json_object_get(record, "description");
     auto_config struct machine_config then = {0};
     bool has_changed = false;
-    if (machine_config_read_part(&then, description, CONFIG_DISKS, ORIGIN_HOST, NULL) != 0)
+    if (machine_config_read_part(&then, config_json, CONFIG_DISKS, ORIGIN_HOST, NULL) != 0)
         return 0; // nothing can be restored from this snapshot
     for (struct disk_config *disk = then.disks; disk < then.disks + then.disk_count; disk++) {
         // The path of a writable disk is only the label of its copy.
@@ -626,7 +626,7 @@ static int snapshots_identify_disks(json_t *record, const struct identification 
         has_changed = true;
     }
     if (has_changed &&
-        json_object_update_new(description, machine_config_part_to_json(&then, CONFIG_DISKS)))
+        json_object_update_new(config_json, machine_config_part_to_json(&then, CONFIG_DISKS)))
         return error_set(err, ENOMEM, "out of memory");
     return has_changed;
 }
@@ -659,7 +659,7 @@ static int snapshots_identify_all(const struct snapshot_home *home, struct ident
     if (snapshots < 0)
         return 0;
     json_auto_t *names = snapshot_list_names(home, err);
-    int r = names ? snapshots_read_description(home, &config, err) : -err->code;
+    int r = names ? snapshots_read_config(home, &config, err) : -err->code;
     which.present = &config;
     for (size_t i = 0; i < json_array_size(names) && !r; i++)
         r = snapshots_identify(snapshots, json_string_value(json_array_get(names, i)), &which, err);

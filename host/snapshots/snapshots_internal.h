@@ -24,8 +24,8 @@ int snapshots_start_janitor(const struct snapshot_home *home);
 #define RESTORING "restoring"
 #define STAGING   RESTORING ".partial"
 // Replaces `config`, which may be {0}, with the machine's current configuration.
-int snapshots_read_description(const struct snapshot_home *home, struct machine_config *config,
-                               struct error *err);
+int snapshots_read_config(const struct snapshot_home *home, struct machine_config *config,
+                          struct error *err);
 // Writes the contents to a new file durably, and sets its modification time to `changed_ns` unless
 // that is 0.
 int snapshots_write_file(struct snapshot_layers *from, const char *to, uint64_t changed_ns,

@@ -1,4 +1,4 @@
-// Creates a machine from its description.
+// Creates a machine from its configuration.
 #include "programs/ferry-machine/machine_creation.h"
 
 #include <fcntl.h>
@@ -276,7 +276,7 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
         .config = p->config,
         .runtime_dir = request->runtime_dir,
         .new_disks = new_disks,
-        .new_description = p->saving.is_new && !request->again,
+        .has_new_config = p->saving.is_new && !request->again,
         .new_files = request->incoming != NULL,
         .is_next = p->saving.is_next,
         .takes_back = p->saving.takes_back,
@@ -520,8 +520,8 @@ int machine_creation_machine(struct process *p, struct error *err)
         taken = machine_files_check_macs(p->config, err);
     if (taken)
         return taken;
-    // A cluster's description keeps a base that the restored disk may no longer need. This creates
-    // nothing, and forgets such bases.
+    // A cluster's configuration keeps a base that the restored disk may no longer need. This
+    // creates nothing, and forgets such bases.
     if (p->request->has_checked_disks && machine_files_create_disks(p->config, 0, false, err) < 0)
         return -err->code;
     if (p->request->snapshot)

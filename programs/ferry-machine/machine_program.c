@@ -17,7 +17,7 @@
 #include "programs/ferry-machine/cluster_clone.h"
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/receiver_command.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 // A parsed start request. Its strings belong to the JSON document.
 struct parsed_request {
@@ -25,7 +25,7 @@ struct parsed_request {
     struct start_request request;
     struct machine_lease_params lease;
     struct disk_expectation expected;
-    struct grants grants; // its `devices` are the description
+    struct grants grants; // its `devices` are the configuration
 };
 
 static const char *text_of(const json_t *object, const char *key)
@@ -81,17 +81,17 @@ static int machine_program_read_lease(const json_t *object, struct machine_lease
     return 0;
 }
 
-static int machine_program_read_description(struct parsed_request *parsed, struct error *err)
+static int machine_program_read_config(struct parsed_request *parsed, struct error *err)
 {
     const json_t *trial = json_object_get(parsed->document, "trial");
-    const json_t *description = json_object_get(trial ? trial : parsed->document, "description");
+    const json_t *config_json = json_object_get(trial ? trial : parsed->document, "description");
     const json_t *granted = json_object_get(parsed->document, "grants");
     struct grants *grants = &parsed->grants;
     // Read debug_exit first, because it decides the exit status of the errors below.
-    json_auto_t *first = config_members_pick(description, CONFIG_DEBUG_EXIT);
+    json_auto_t *first = config_members_pick(config_json, CONFIG_DEBUG_EXIT);
     machine_config_from_json(&grants->devices, first, ORIGIN_HOST, &(struct error){0});
     int r =
-        description ? machine_config_from_json(&grants->devices, description, ORIGIN_HOST, err) : 0;
+        config_json ? machine_config_from_json(&grants->devices, config_json, ORIGIN_HOST, err) : 0;
     json_object_del(parsed->document, "description"); // no longer needed
     grants->config = granted ? text_of(granted, "config") : "the start request";
     grants->directory_count =
@@ -100,7 +100,7 @@ static int machine_program_read_description(struct parsed_request *parsed, struc
     parsed->request.grants = grants;
     // In a cluster, a machine's process has its UUID as its name.
     const char *name = text_of(parsed->document, "name");
-    parsed->request.name = granted || (name && !description) ? name : grants->devices.name;
+    parsed->request.name = granted || (name && !config_json) ? name : grants->devices.name;
     return r;
 }
 
@@ -156,7 +156,7 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
         return error_set(err, EPROTONOSUPPORT, "ferryd is too old: upgrade one version at a time");
     if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = machine_program_read_description(parsed, err);
+    int r = machine_program_read_config(parsed, err);
     if (request->observer)
         fcntl(request->observer, F_SETFD, FD_CLOEXEC);
     if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)

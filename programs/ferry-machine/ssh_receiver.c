@@ -62,13 +62,13 @@ struct ssh_receiver_options {
     char endpoint[96], paths[3][32];
     int fds[3];
     char new_disks[PATH_MAX];
-    bool direct;                      // other hosts may reach the address
-    struct peer_request descriptions; // also those of a user who has logged in
+    bool direct;                 // other hosts may reach the address
+    struct peer_request configs; // also those of a user who has logged in
 };
 
 static void ssh_receiver_free_options(struct ssh_receiver_options *o)
 {
-    peer_request_free(&o->descriptions);
+    peer_request_free(&o->configs);
 }
 
 // Stores a string from the request in a file.
@@ -105,7 +105,7 @@ static bool ssh_receiver_find_address(char *endpoint, size_t size)
 static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_receiver_options *o,
                                       const json_t *request, struct error *err)
 {
-    const json_t *description = json_object_get(request, "description");
+    const json_t *config_json = json_object_get(request, "description");
     const json_t *next_start = json_object_get(request, "next_start");
     const json_t *devices = json_object_get(request, "devices");
     const char *directory = json_field_text(request, "new_disks");
@@ -114,35 +114,33 @@ static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_rece
         return -err->code;
     if (*directory) // the plan reports a directory that is missing
         receiver->new_disks = o->new_disks;
-    if ((description &&
-         machine_config_read(&o->descriptions.requested, description, ORIGIN_SSH, err)) ||
-        (next_start &&
-         machine_config_read(&o->descriptions.next_start, next_start, ORIGIN_SSH, err)))
+    if ((config_json && machine_config_read(&o->configs.requested, config_json, ORIGIN_SSH, err)) ||
+        (next_start && machine_config_read(&o->configs.next_start, next_start, ORIGIN_SSH, err)))
         return error_prefix(err, "the description that `ferry migrate` has sent");
     if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
         return error_prefix(err, "the devices that `ferry migrate` has sent");
-    // The offer names files in the same words, so these descriptions keep their text.
-    int r = host_path_record_machine(&o->descriptions.requested, NULL, err);
+    // The offer names files in the same words, so these configurations keep their text.
+    int r = host_path_record_machine(&o->configs.requested, NULL, err);
     if (!r)
-        r = host_path_record_machine(&o->descriptions.next_start, NULL, err);
+        r = host_path_record_machine(&o->configs.next_start, NULL, err);
     return r ? r : host_path_resolve_machine(granted, NULL, err);
 }
 
 static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_receiver_options *o,
                                       const json_t *request, struct error *err)
 {
-    const json_t *description = json_object_get(request, "description");
+    const json_t *config_json = json_object_get(request, "description");
     const json_t *next_start = json_object_get(request, "next_start");
     struct start_request *start = &receiver->request;
     receiver->login = json_object_get(request, "login");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
     receiver->has_migrate_options = json_object_get(request, "devices") != NULL;
     start->origin = receiver->is_for_peer ? ORIGIN_PEER : ORIGIN_SSH;
-    start->requested = description ? &o->descriptions.requested : NULL;
-    start->next_start = description && next_start ? &o->descriptions.next_start : NULL;
+    start->requested = config_json ? &o->configs.requested : NULL;
+    start->next_start = config_json && next_start ? &o->configs.next_start : NULL;
     return config_origin_is_trusted(start->origin)
                ? ssh_receiver_trust_request(receiver, o, request, err)
-               : peer_request_admit(&o->descriptions, description, next_start, start->runtime_dir,
+               : peer_request_admit(&o->configs, config_json, next_start, start->runtime_dir,
                                     start->name, &start->grants->devices, err);
 }
 
@@ -186,11 +184,11 @@ static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
     if (*copy && !receiver->is_for_peer)
         json_object_set_new(plan, "snapshots",
                             snapshot_list(SNAPSHOTS_OF(receiver->request.runtime_dir, copy), NULL));
-    if (*o->descriptions.dropped)
+    if (*o->configs.dropped)
         json_array_append_new(
             json_object_get(plan, "notes"),
             json_sprintf("these settings stay behind, because the source can't choose them: %s",
-                         o->descriptions.dropped));
+                         o->configs.dropped));
     char address[sizeof(receiver->params.listen.text)];
     channel_address_format(&receiver->params.listen, address, sizeof(address));
     json_auto_t *answer =

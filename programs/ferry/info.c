@@ -20,7 +20,7 @@
 #include "programs/ferry/port.h"
 #include "programs/ferry/ps.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { TEXT_SIZE = 8192, NUMBER_SIZE = 32 };
 
@@ -328,17 +328,17 @@ static int info_here(const struct runtime_dir *dir, const char *name, void *opaq
 
 static int info_in_cluster(const char *name, void *common, struct error *err)
 {
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_spec struct machine_spec now = {0}, next = {0};
     json_auto_t *machine = ps_describe_in_cluster(common, name, DAEMON_CALL_MS, err);
     json_auto_t *live = NULL, *addresses = NULL, *params = json_pack("{s:s}", "name", name);
     struct error why = {0};
     if (!machine)
         return -err->code;
     const json_t *current = json_object_get(machine, "description");
-    cluster_description_read(&now, current, NULL);
-    cluster_description_read(&next, json_object_get(machine, "next") ?: current, NULL);
-    cluster_description_identify(&now, json_field_text(machine, "uuid"));
-    cluster_description_identify(&next, json_field_text(machine, "uuid"));
+    machine_spec_read(&now, current, NULL);
+    machine_spec_read(&next, json_object_get(machine, "next") ?: current, NULL);
+    machine_spec_identify(&now, json_field_text(machine, "uuid"));
+    machine_spec_identify(&next, json_field_text(machine, "uuid"));
     if (now.config.disk_count && !now.config.disks[0].size)
         now.config.disks[0].size = json_field_number(now.image, "disk_size");
     const json_t *growing = json_object_get(machine, "growing_disks");

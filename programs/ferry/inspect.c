@@ -25,9 +25,9 @@ static int inspect_saved(const char *runtime_dir, const char *name, struct error
 {
     auto_config struct machine_config config = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
-    json_auto_t *description = r ? NULL : machine_config_to_json(&config);
-    if (description)
-        output_json(description);
+    json_auto_t *config_json = r ? NULL : machine_config_to_json(&config);
+    if (config_json)
+        output_json(config_json);
     return r;
 }
 
@@ -72,10 +72,10 @@ static int inspect_running(const struct common_options *common, struct control_c
         fprintf(stderr, "note: %s\n", unknown.disk.message);
     if (unknown.nic.code)
         fprintf(stderr, "note: %s\n", unknown.nic.message);
-    json_auto_t *description = machine_config_to_json(&config);
-    if (!description)
+    json_auto_t *config_json = machine_config_to_json(&config);
+    if (!config_json)
         return error_set(err, ENOMEM, "out of memory");
-    output_json(description);
+    output_json(config_json);
     note_changes(common, name, &config);
     return 0;
 }

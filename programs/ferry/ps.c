@@ -30,7 +30,7 @@
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/table.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/recorded_process.h"
 
 // A busy host may be slow. A machine that takes longer than this is shown as hanging.
@@ -129,7 +129,7 @@ static void ps_add_location(json_t *machine, const struct machine_location *loca
     }
 }
 
-// Asks a running machine for its description. Returns NULL if it has ended meanwhile.
+// Asks a running machine for its configuration. Returns NULL if it has ended meanwhile.
 static json_t *describe_alive(const struct runtime_dir *dir, const char *name, json_t **record,
                               struct machine_location *location)
 {
@@ -215,8 +215,8 @@ static int ps_visit(const char *name, bool alive, void *opaque)
     return 0;
 }
 
-// A machine from before the host's last boot has only its saved description. An interrupted `ferry
-// run` leaves not even that.
+// A machine from before the host's last boot has only its saved configuration. An interrupted
+// `ferry run` leaves not even that.
 static int visit_saved(const char *name, void *opaque)
 {
     struct ps_options *o = opaque;
@@ -305,14 +305,14 @@ json_t *ps_describe_local(const struct runtime_dir *dir, const struct common_opt
 json_t *ps_describe_in_cluster(const struct common_options *common, const char *name,
                                int timeout_ms, struct error *err)
 {
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     json_t *machine = NULL, *nic;
     size_t i;
     if (daemon_call_for(common, timeout_ms, "vm.show", json_pack("{s:s}", "name", name), &machine,
                         err))
         return NULL;
-    cluster_description_read(&description, json_object_get(machine, "description"), NULL);
-    ps_add_config(machine, &description.config, json_field_text(description.image, "name"));
+    machine_spec_read(&spec, json_object_get(machine, "description"), NULL);
+    ps_add_config(machine, &spec.config, json_field_text(spec.image, "name"));
     json_object_set_new(machine, "addresses", json_array());
     json_array_foreach (json_object_get(machine, "cards"), i, nic)
         json_array_append(json_object_get(machine, "addresses"), json_object_get(nic, "ip"));

@@ -25,7 +25,7 @@
 #include "programs/ferry/kill.h"
 #include "programs/ferry/text/forwarding_text.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 struct rm_options {
     struct vm_options vm;
@@ -155,7 +155,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
         if (!is_left && rm_is_surprising(disk) && (!surprise || disk->made_by_ferry))
             surprise = disk;
     }
-    // Without a description, the directory only contains files left by an interrupted command.
+    // Without a configuration, the directory only contains files left by an interrupted command.
     if ((surprise && !surprise->made_by_ferry && !has_current) ||
         !saved_machine_exists(o->vm.common.runtime_dir, name))
         surprise = NULL;
@@ -326,9 +326,9 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
     const bool can_ask = !o->yes && isatty(STDIN_FILENO);
     json_auto_t *list = NULL;
     struct error why = {0};
-    auto_description struct cluster_description now = {0}, next = {0};
-    cluster_description_read(&now, json_object_get(machine, "description"), NULL);
-    cluster_description_read(&next, json_object_get(machine, "next"), NULL);
+    auto_spec struct machine_spec now = {0}, next = {0};
+    machine_spec_read(&now, json_object_get(machine, "description"), NULL);
+    machine_spec_read(&next, json_object_get(machine, "next"), NULL);
     const struct machine_config *config = next.given ? &next.config : &now.config;
     json_auto_t *volumes =
         o->vm.keep_disks ? NULL : rm_list_volumes(config, json_field_text(machine, "name"));

@@ -1,4 +1,4 @@
-// ferry run: makes a machine's description from options, and starts the machine
+// ferry run: makes a machine's configuration from options, and starts the machine
 #include <fcntl.h>
 #include <limits.h>
 #include <signal.h>
@@ -27,7 +27,7 @@
 #include "programs/ferry/guest/login_check.h"
 #include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/guest/stop_signals.h"
-#include "programs/ferry/options/description_options.h"
+#include "programs/ferry/options/config_options.h"
 #include "programs/ferry/options/lease_option.h"
 #include "programs/ferry/report/machine_report.h"
 #include "programs/ferry/snapshots/snapshots.h"
@@ -43,8 +43,8 @@ struct run_options {
     struct machine_config config;
     struct machine_lease_params lease;
     struct new_machine new_machine;
-    const char *name;   // NULL: that of the description, or a new one
-    json_t *cpu_time;   // what options change in the description; NULL: nothing
+    const char *name;   // NULL: that of the configuration, or a new one
+    json_t *cpu_time;   // what options change in the configuration; NULL: nothing
     const char *file;   // of --config, or NULL
     unsigned file_nics; // the first NICs come from --config
     struct run_command command;
@@ -67,7 +67,7 @@ static int run_describe_options(const struct machine_config *config, struct mach
     return 0;
 }
 
-// Options before --config have made the description `before`. Fails if the file has undone one.
+// Options before --config have made the configuration `before`. Fails if the file has undone one.
 static int run_check_overridden(const struct machine_config *before,
                                 const struct machine_config *config, struct error *err)
 {
@@ -115,8 +115,8 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 // The options that `ferry run` and `ferry create` share.
 #define OPTIONS_RUN_AND_CREATE                                                                     \
     TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),       \
-        OPTIONS_DESCRIPTION(struct run_options, config, new_machine.options, cpu_time,             \
-                            machine_option_add_disk, machine_option_add_net),                      \
+        OPTIONS_CONFIG(struct run_options, config, new_machine.options, cpu_time,                  \
+                       machine_option_add_disk, machine_option_add_net),                           \
         OPTIONS_MACHINE_SPECIAL(struct run_options, config),                                       \
         OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),                               \
         CALL_OPTION(                                                                               \
@@ -193,7 +193,7 @@ static const struct option_group run_groups[] = {
     {0},
 };
 
-// ---- from options to a complete description ----
+// ---- from options to a complete configuration ----
 
 // Adds the published ports, and checks that no other program uses one.
 static int publish_ports(struct run_options *o, struct error *err)
@@ -218,14 +218,14 @@ static int run_set_name(struct run_options *o, struct error *err)
     if (!(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
         return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
     snprintf(config->name, sizeof(config->name), "%s", o->name);
-    // A description without a UUID was written by hand, so its addresses are the user's choice.
+    // A configuration without a UUID was written by hand, so its addresses are the user's choice.
     for (unsigned i = 0; i < o->file_nics && !uuid_equal(&config->uuid, &none); i++)
         machine_config_forget_addresses(&config->nets[i]);
     config->uuid = none; // a machine with another name is another machine
     return 0;
 }
 
-// The user may also have changed the name in the copied description itself.
+// The user may also have changed the name in the copied configuration itself.
 static int run_forget_identity_of(const char *name, void *opaque)
 {
     struct run_options *o = opaque;
@@ -412,7 +412,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
         host_path_warn_of_shares(config, o->common.runtime_dir);
     if (!r)
         r = image_check_disks(config, err);
-    // ferryd's descriptions are complete.
+    // ferryd's configurations are complete.
     if (!r && !o->lease.epoch) {
         host_path_warn_of_disks(config, o->common.runtime_dir);
         image_check_sizes(config);
@@ -458,8 +458,8 @@ static int check_end(const struct run_options *o, struct error *err)
 
 // ---- the machine's process ----
 
-// A machine with a name stays until `ferry rm`. The cluster keeps the descriptions of its machines
-// itself.
+// A machine with a name stays until `ferry rm`. The cluster keeps the configurations of its
+// machines itself.
 static bool is_saved(const struct run_options *o)
 {
     return *o->config.name && !lease_option_params(&o->lease);
@@ -707,7 +707,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     }
     o.new_machine.runtime_dir = o.command.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO &&
-        host_path_check_description(o.file, &o.config, o.common.runtime_dir, &err) != 0)
+        host_path_check_config(o.file, &o.config, o.common.runtime_dir, &err) != 0)
         status = options_usage_error(command, "--config: %s", err.message);
     if (status == OPTIONS_GO) {
         status = strcmp(command->name, snapshot_import.name) == 0

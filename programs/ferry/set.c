@@ -39,8 +39,8 @@ struct change {
     const struct set_options *set;
     int restart; // enum restart_policy, or UNCHANGED
     unsigned restart_limit;
-    struct machine_config config;  // the saved description with the changes
-    struct machine_config before;  // the description without the changes
+    struct machine_config config;  // the saved configuration with the changes
+    struct machine_config before;  // the configuration without the changes
     const struct runtime_dir *dir; // of this host
     struct control_client *client; // NULL: the machine doesn't run
     // The running machine, whose devices libvirt or the control socket may have changed.
@@ -80,8 +80,8 @@ static int cli_set_restart(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec options[] = {
-    OPTIONS_DESCRIPTION(struct set_options, added, options, cpu_time, set_options_add_disk,
-                        set_options_add_net),
+    OPTIONS_CONFIG(struct set_options, added, options, cpu_time, set_options_add_disk,
+                   set_options_add_net),
     OPTIONS_MACHINE_SPECIAL_WITH(struct set_options, added,
                                  ". When removing a disk or NIC: unplug it without asking the "
                                  "guest instead, which loses unwritten data"),
@@ -111,7 +111,7 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// ---- the description ----
+// ---- the configuration ----
 
 static const struct machine_config *set_running(const struct change *change)
 {
@@ -243,7 +243,7 @@ static int set_change_memory(struct change *change, struct error *err)
     return r;
 }
 
-// A disk or network of a description.
+// A disk or network of a configuration.
 struct set_device {
     const struct machine_config *config;
     bool is_disk;
@@ -586,7 +586,7 @@ static int set_refuse_deferred(const struct change *change, struct error *err)
         output_text_of(json_array_get(deferred, 0), "change"));
 }
 
-// A running guest may still have a folder that the description no longer lists.
+// A running guest may still have a folder that the configuration no longer lists.
 static int set_resolve_paths(const struct change *change, struct set_options *o, struct error *err)
 {
     int r = change->client ? device_resolve_paths(change->client, &o->added, false, err) : 0;
@@ -599,7 +599,7 @@ static int set_resolve_paths(const struct change *change, struct set_options *o,
     return r;
 }
 
-// Tries the changes on a copy of the description, before a disk is created or enlarged.
+// Tries the changes on a copy of the configuration, before a disk is created or enlarged.
 static int set_check(struct change *change, struct set_options *o, struct error *err)
 {
     auto_config struct machine_config trial = {0};
@@ -651,7 +651,7 @@ static int set_create_disks(struct change *change, struct machine_config *added,
     return created;
 }
 
-// The description is saved only if the running machine has accepted the new devices and the
+// The configuration is saved only if the running machine has accepted the new devices and the
 // new CPU time settings.
 static int set_edit_with_devices(struct machine_config *config, void *opaque, struct error *err)
 {

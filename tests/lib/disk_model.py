@@ -237,7 +237,7 @@ class Hosts:
         except FileNotFoundError as error:
             raise Wrong(f"{what} has lost the file {error.filename.partition('/home/')[2]}") from error
 
-    def verify_description(self, machine):
+    def verify_config(self, machine):
         described = self.described_disks(machine)
         wanted = {key: attachment.read_only for key, attachment in machine.disks.items()}
         if {key: entry["read_only"] for key, entry in described.items()} != wanted:
@@ -264,7 +264,7 @@ class Hosts:
             machine.slots += [(attachment, slots[disk_id])] * (not known)
 
     def verify_machine(self, machine):
-        self.verify_description(machine)
+        self.verify_config(machine)
         wanted = {disk_id: summary(disk.data, read_only) for disk_id, (disk, read_only) in machine.disks.items()}
         if machine.runs and (found := machine.guest.disks()) != wanted:
             raise Wrong(f"the guest of {machine} reads something else\n{found} instead of {wanted}")

@@ -107,7 +107,7 @@ class Hosts:
             return [value + 1, -1]
         return [str(self.secret), "victim", None] if isinstance(value, str) else [str(self.secret)]
 
-    def description_lies(self):
+    def config_lies(self):
         """(path, value): a valid lie for each member of the host's part, also for those that are left out by default."""
         secret, limits = str(self.secret), {"operations_per_second": 999}
         machine = {"name": "victim", "kernel": secret, "initrd": secret, "firmware_vars": secret, "restart": "always",

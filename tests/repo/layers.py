@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 # test: quick
 """Checks who includes and calls whom: each folder only what LAYERS allows, and no circle between folders; and who starts which
-programs; and who knows the JSON of descriptions; and that no line is too dense. docs/internals/architecture.md explains the order."""
+programs; and who knows the JSON of configurations; and that no line is too dense. docs/internals/architecture.md explains the order."""
 
 import pathlib
 import re
@@ -224,15 +224,15 @@ REMOVES_FILES = {
 }
 # Only vmm/config/ knows the members of a description's JSON. These keys are in no call of another file, unless that file has
 # them in a format of its own, such as statistics, placement rules or the answers of methods.
-DESCRIPTION_KEY = re.compile(r'"(disks|nets|shares|vsock|kernel|initrd|append|firmware_vars|boot|oem_strings|tuning|virtio_console'
+CONFIG_KEY = re.compile(r'"(disks|nets|shares|vsock|kernel|initrd|append|firmware_vars|boot|oem_strings|tuning|virtio_console'
                              r'|guest_agent|rng|on_reboot|on_triple_fault|on_panic|temporary|debug_exit'
                              r'|no_links|sector_size|reconnect_delay_ns)"')
 JSON_CALL = re.compile(r"\b(?:json_\w+|output_\w+_of) ?\([^;]*")
-INTO_DESCRIPTION = re.compile(
-    r"\b(?:json_(?:object_(?:get|set|set_new|del|foreach)|field_\w+)|output_\w+_of) ?\([\w>.-]*description,"
+INTO_CONFIG_JSON = re.compile(
+    r"\b(?:json_(?:object_(?:get|set|set_new|del|foreach)|field_\w+)|output_\w+_of) ?\([\w>.-]*(?:config_json|description),"
     r'|\b(?:json_object_get|json_field_\w+)\(\s*json_object_get\(\w+, "(?:description|next|next_start)"\)'
-    r"|\bjson_loads\([^;]*(?:\.|->)(?:description|next)\b"
-    r"|hardware(?:\.|->)settings|(?:description|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|nic_to_json|hardware_put_settings)")
+    r"|\bjson_loads\([^;]*(?:\.|->)(?:config_text|next)\b"
+    r"|hardware(?:\.|->)settings|(?:spec|record)(?:\.|->)stored\b|\bguest_(?:disk_to_json|nic_to_json|hardware_put_settings)")
 OTHER_FORMATS = {
     "cluster/api/backups/restore.c": "nets",
     "cluster/api/methods/api_disks.c": "disks",
@@ -419,24 +419,24 @@ def check_removals():
         print(f"# {line}")
     return works and not faults
 
-def description_faults(path, text):
-    """The places at which a file looks into the JSON of a description."""
+def config_json_faults(path, text):
+    """The places at which a file looks into the JSON of a configuration."""
     if path.startswith("vmm/config/"):
         return []
     code = re.sub(r"//.*", "", text)
-    keys = {key for call in JSON_CALL.findall(code) for key in DESCRIPTION_KEY.findall(call)}
-    found = [f'"{key}"' for key in sorted(keys - set(OTHER_FORMATS.get(path, "").split()))] + INTO_DESCRIPTION.findall(code)
+    keys = {key for call in JSON_CALL.findall(code) for key in CONFIG_KEY.findall(call)}
+    found = [f'"{key}"' for key in sorted(keys - set(OTHER_FORMATS.get(path, "").split()))] + INTO_CONFIG_JSON.findall(code)
     return [f"{path}: {what}: use struct machine_config, or list a key of another format in OTHER_FORMATS" for what in found]
 
 
-def check_descriptions():
-    works = (description_faults("programs/ferry/x.c", 'json_array_foreach (json_object_get(a, "disks"), i, disk)')
-             and description_faults("programs/ferry/x.c", 'json_field_number(q->description, "cpus");')
-             and description_faults("programs/ferry/x.c", "json_loads(entry->machine.next, 0, NULL);")
-             and description_faults("programs/ferry/x.c", 'json_pack("{s:s,\n s:s}", "name", f(a), "append", b);')
-             and not description_faults("programs/ferry/x.c", 'json_object_get(record, "description");'))
-    faults = [fault for name, text in sources("*.[ch]") for fault in description_faults(name, text)]
-    print(f"{'ok' if works and not faults else 'not ok'} - only vmm/config knows the JSON of descriptions", *faults, sep="\n# ")
+def check_config_json():
+    works = (config_json_faults("programs/ferry/x.c", 'json_array_foreach (json_object_get(a, "disks"), i, disk)')
+             and config_json_faults("programs/ferry/x.c", 'json_field_number(q->config_json, "cpus");')
+             and config_json_faults("programs/ferry/x.c", "json_loads(entry->machine.next, 0, NULL);")
+             and config_json_faults("programs/ferry/x.c", 'json_pack("{s:s,\n s:s}", "name", f(a), "append", b);')
+             and not config_json_faults("programs/ferry/x.c", 'json_object_get(record, "description");'))
+    faults = [fault for name, text in sources("*.[ch]") for fault in config_json_faults(name, text)]
+    print(f"{'ok' if works and not faults else 'not ok'} - only vmm/config knows the JSON of configurations", *faults, sep="\n# ")
     return works and not faults
 
 
@@ -576,7 +576,7 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_coverage(), check_descriptions(), check_removals(), check_paths(), check_forks(), check_one_way(), check_density(), check_symbols()]
+    others = [check_coverage(), check_config_json(), check_removals(), check_paths(), check_forks(), check_one_way(), check_density(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

@@ -309,7 +309,7 @@ static void change_next_start(struct fixture *f)
     machine.value.machine.desired = DESIRED_RUNNING;
     machine.value.machine.restart = CLUSTER_RESTART_ALWAYS;
     machine.value.machine.memory = 64;
-    machine.value.machine.description = strdup("{\"disks\":[{\"path\":\"/a\"}]}");
+    machine.value.machine.config_text = strdup("{\"disks\":[{\"path\":\"/a\"}]}");
     machine.value.machine.next = strdup(CHANGED);
     machine.value.machine.next_memory = 96;
     add(f, &machine);
@@ -322,7 +322,7 @@ START_TEST(test_changes_are_valid_from_the_next_start_on)
     change_next_start(&f);
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     end_commit(&f, CHANGE_COMMITTED);
-    ck_assert_str_eq(machine_of(&f)->description, CHANGED);
+    ck_assert_str_eq(machine_of(&f)->config_text, CHANGED);
     ck_assert_uint_eq(machine_of(&f)->memory, 96);
     ck_assert_ptr_null(machine_of(&f)->next);
     // The added disk is new until the machine has run with it.
@@ -338,7 +338,7 @@ END_TEST
 
 START_TEST(test_a_disk_is_new_only_until_the_machine_has_run_with_it)
 {
-    struct machine_record machine = {.description = CHANGED, .next = CHANGED};
+    struct machine_record machine = {.config_text = CHANGED, .next = CHANGED};
     // The change was made while the second disk was new. The machine has run with it since.
     ck_assert_uint_eq(machine_record_new_disks(&machine, 2), 2);
     ck_assert_uint_eq(machine_record_new_disks(&machine, 0), 0);
@@ -502,7 +502,7 @@ END_TEST
 static void query_receiver(const char *script, struct local_report *report)
 {
     char root[] = "/tmp/ferry-unit-XXXXXX", program[64], command[64];
-    const struct local_start start = {.uuid = UUID, .name = "a", .description = "{}"};
+    const struct local_start start = {.uuid = UUID, .name = "a", .config_text = "{}"};
     struct error err = {0};
     struct local_machines machines;
     siginfo_t exited;
@@ -543,7 +543,7 @@ END_TEST
 START_TEST(test_a_receiver_without_a_place_starts_nothing)
 {
     char root[] = "/tmp/ferry-unit-XXXXXX", command[64];
-    const struct local_start start = {.uuid = UUID, .name = "a", .description = "{}"};
+    const struct local_start start = {.uuid = UUID, .name = "a", .config_text = "{}"};
     struct error err = {0};
     struct local_machines machines;
     ck_assert_ptr_nonnull(mkdtemp(root));

@@ -180,7 +180,7 @@ END_TEST
 
 // ---- machines ----
 
-#define DESCRIPTION                                                                                \
+#define CONFIG_TEXT                                                                                \
     "{'name': 'web', 'kernel': '/k', 'append': 'a', 'disks': [{'path': 'p:own'}], 'nets': "        \
     "[{'kind': 'named', "                                                                          \
     "'network': 'lan'}]}"
@@ -188,9 +188,9 @@ END_TEST
 // Returns a new text: DESCRIPTION with these members.
 static char *describe(const char *members)
 {
-    json_auto_t *description = scene_parse(DESCRIPTION);
-    json_object_update_new(description, scene_parse(members));
-    return json_dumps(description, 0);
+    json_auto_t *config_json = scene_parse(CONFIG_TEXT);
+    json_object_update_new(config_json, scene_parse(members));
+    return json_dumps(config_json, 0);
 }
 
 static void add_machine(const char *uuid, const char *tenant, const char *members)
@@ -198,7 +198,7 @@ static void add_machine(const char *uuid, const char *tenant, const char *member
     struct record machine = {record_key_of(RECORD_MACHINE, uuid),
                              {.machine = {.mod = 1,
                                           .name = "web",
-                                          .description = describe(members),
+                                          .config_text = describe(members),
                                           .path_policy = strdup("{}")}}};
     struct record owner = {record_key_of(RECORD_OWNER, uuid),
                            {.owner = {.mod = 1, .stage = OWNER_STARTED, .ran = true}}};
@@ -298,14 +298,14 @@ static const struct {
     {false, false, "{'nets': [{'kind': 'user', 'allow': ['host']}]}"},
 };
 
-// A running machine has two descriptions, and the edit may hide in either one.
-START_TEST(each_written_description_is_checked)
+// A running machine has two configurations, and the edit may hide in either one.
+START_TEST(each_written_config_is_checked)
 {
     enum { IN_NEXT, IN_BOTH, IN_PRESENT, PLACES };
     char *edited = describe(edits[_i / PLACES].members);
     struct machine_record *after = begin_change(OWN);
-    after->next = _i % PLACES == IN_PRESENT ? after->description : edited;
-    after->description = _i % PLACES == IN_NEXT ? after->description : edited;
+    after->next = _i % PLACES == IN_PRESENT ? after->config_text : edited;
+    after->config_text = _i % PLACES == IN_NEXT ? after->config_text : edited;
     ck_assert_int_eq(record_rules_check(&call, &change) == 0, edits[_i / PLACES].by_tenant);
     ck_assert_uint_eq(reservations, edits[_i / PLACES].by_tenant);
     *caller.tenant = 0;
@@ -315,16 +315,16 @@ START_TEST(each_written_description_is_checked)
 }
 END_TEST
 
-START_TEST(an_unchanged_next_description_hides_no_edit)
+START_TEST(an_unchanged_next_config_hides_no_edit)
 {
     struct machine_entry *entry = (struct machine_entry *)record_view_machine(&call.view, OWN);
     char *edited = describe("{'kernel': '/other'}");
     entry->machine.next = describe("{}");
     entry->owner.stage = _i ? OWNER_STARTED : OWNER_NONE;
     struct machine_record *after = begin_change(OWN);
-    after->description = edited;
+    after->config_text = edited;
     ck_assert_int_eq(record_rules_check(&call, &change), -EPERM);
-    after->description = entry->machine.description;
+    after->config_text = entry->machine.config_text;
     after->next = NULL;
     ck_assert_int_eq(record_rules_check(&call, &change), 0);
     ck_assert_int_eq(record_rules_origin(&call), ORIGIN_TENANT);
@@ -360,7 +360,7 @@ START_TEST(a_tenants_texts_are_limited)
     static char text[TENANT_TEXT_LIMIT + 2];
     memset(text, ' ', sizeof(text) - 1);
     struct machine_record *after = begin_change(OWN);
-    memcpy(text, _i ? after->description : "{}", _i ? strlen(after->description) : 2);
+    memcpy(text, _i ? after->config_text : "{}", _i ? strlen(after->config_text) : 2);
     *(_i ? &after->next : &after->placement) = text;
     ck_assert_int_eq(record_rules_check(&call, &change), -EFBIG);
     text[TENANT_TEXT_LIMIT] = 0;
@@ -377,13 +377,13 @@ int main(void)
     tcase_add_test(tests, a_certificate_gives_only_what_its_unit_says);
     tcase_add_loop_test(tests, a_token_counts_while_it_is_whole_and_known_to_be_valid, 0, 5);
     tcase_add_loop_test(tests, a_tenant_finds_only_its_own_machines, 0, 2);
-    tcase_add_loop_test(tests, each_written_description_is_checked, 0, 3 * COUNT(edits));
+    tcase_add_loop_test(tests, each_written_config_is_checked, 0, 3 * COUNT(edits));
     tcase_add_test(tests, a_machine_stays_with_its_tenant);
     tcase_add_test(tests, a_start_needs_quota_and_spares_bases);
     tcase_add_loop_test(tests, a_tenants_texts_are_limited, 0, 2);
     tcase_add_test(tests, a_client_host_changes_only_itself);
     tcase_add_test(tests, tokens_give_no_new_rights_and_belong_to_their_tenant);
-    tcase_add_loop_test(tests, an_unchanged_next_description_hides_no_edit, 0, 2);
+    tcase_add_loop_test(tests, an_unchanged_next_config_hides_no_edit, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -76,9 +76,9 @@ static bool disk_may_add(struct disk_identity disk, struct disk_identity backed_
     struct error err = {0};
     ck_assert_int_eq(machine_config_add_disk(&config, "/disk", &err), 0);
     config.disks[0].identity = backed_up;
-    json_auto_t *description = machine_config_part_to_json(&config, CONFIG_DISKS);
+    json_auto_t *config_json = machine_config_part_to_json(&config, CONFIG_DISKS);
     const json_t *summary = add(list, "db", ONE, 0, (struct backup_line){0});
-    const struct backup_head head = {summary, description};
+    const struct backup_head head = {summary, config_json};
     config.disks[0].identity = disk;
     return backup_line_continue(&head, &config, &(struct backup_line){0}, &err) == 0;
 }

@@ -60,7 +60,7 @@ START_TEST(test_tenants_have_labels_of_their_own)
 }
 END_TEST
 
-START_TEST(test_constraints_follow_from_the_description)
+START_TEST(test_constraints_follow_from_the_config)
 {
     struct constraints constraints;
     ck_assert_int_eq(constraints_read(&constraints, "", NULL, "x86-64-v3,-avx,+gfni"), 0);
@@ -248,7 +248,7 @@ int main(void)
     TCase *tcase = tcase_create("constraints");
 #define COUNT(list) ((int)(sizeof(list) / sizeof((list)[0])))
     tcase_add_loop_test(tcase, test_constraints_are_checked, 0, COUNT(constraints_cases));
-    tcase_add_test(tcase, test_constraints_follow_from_the_description);
+    tcase_add_test(tcase, test_constraints_follow_from_the_config);
     tcase_add_test(tcase, test_tenants_have_labels_of_their_own);
     tcase_add_test(tcase, test_tenants_have_rules_for_their_own_machines);
     tcase_add_loop_test(tcase, test_paths_stay_in_their_pool, 0, COUNT(path_cases));

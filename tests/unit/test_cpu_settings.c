@@ -1,4 +1,4 @@
-// Tests the CPU time settings in a machine's description: option texts, JSON in both directions,
+// Tests the CPU time settings in a machine's configuration: option texts, JSON in both directions,
 // the settings of each vCPU, and errors. Also tests the control groups that they result in, with a
 // directory of plain files.
 #include <check.h>
@@ -122,7 +122,7 @@ START_TEST(json_round_trip)
 END_TEST
 
 // Older versions took such numbers of CPUs from the command line, too.
-START_TEST(caps_without_a_unit_in_saved_descriptions)
+START_TEST(caps_without_a_unit_in_saved_configs)
 {
     struct cpu_settings settings = {0};
     struct error err = {0};
@@ -424,7 +424,7 @@ int main(void)
     tcase_add_loop_test(tc, option_texts, 0, sizeof(texts) / sizeof(texts[0]));
     tcase_add_test(tc, a_vcpu_comes_before_the_machine);
     tcase_add_test(tc, json_round_trip);
-    tcase_add_test(tc, caps_without_a_unit_in_saved_descriptions);
+    tcase_add_test(tc, caps_without_a_unit_in_saved_configs);
     tcase_add_loop_test(tc, bad_json_is_refused, 0, sizeof(bad_json) / sizeof(bad_json[0]));
     tcase_add_test(tc, groups_of_version_1);
     tcase_add_test(tc, groups_of_version_2);

@@ -1,4 +1,4 @@
-// What the gate of descriptions lets pass must be exactly what was allowed, and restrictions must
+// What the gate of configurations lets pass must be exactly what was allowed, and restrictions must
 // survive it (docs/internals/gate.md). Each row differs from a harmless one in a single member.
 // test_origins.c has the members that never pass, and test_grants.c the options' messages.
 #include <string.h>
@@ -29,12 +29,12 @@ static struct error err;
 
 static json_t *describe(const char *members)
 {
-    json_t *description = scene_parse(
+    json_t *config_json = scene_parse(
         "{'name': 'web', 'uuid': '11111111-1111-4111-8111-111111111111', 'kernel': '/k', "
         "'disks': [{'path': '@', " DISK_UUID "}], 'nets': [{" MAC
         ", 'kind': 'named', 'network': 'lan'}]}");
-    json_object_update_new(description, scene_parse(members));
-    return description;
+    json_object_update_new(config_json, scene_parse(members));
+    return config_json;
 }
 
 static void read_both(const char *offered, const char *recorded)
@@ -214,10 +214,10 @@ static const struct {
 
 START_TEST(a_restored_nic_keeps_its_restrictions_and_gets_no_rights)
 {
-    json_auto_t *description = describe(restores[_i].claimed);
+    json_auto_t *config_json = describe(restores[_i].claimed);
     auto_claims struct claimed_settings claims;
     const char *asked = restores[_i].asked;
-    ck_assert(!claimed_settings_read(&claims, description, &err) &&
+    ck_assert(!claimed_settings_read(&claims, config_json, &err) &&
               (!asked || !machine_config_add_net(&record, asked, &err)));
     ck_assert_int_eq(claimed_settings_add_nic(&claims, &(struct guest_nic){0},
                                               asked ? &record.nets[0] : NULL, restores[_i].grant,
@@ -229,10 +229,10 @@ END_TEST
 
 START_TEST(a_restored_machine_keeps_its_limits)
 {
-    json_auto_t *description = describe(RESTRICTED(DISK_UUID));
+    json_auto_t *config_json = describe(RESTRICTED(DISK_UUID));
     auto_claims struct claimed_settings claims;
     struct disk_config disk = {0};
-    ck_assert(!claimed_settings_read(&claims, description, &err) &&
+    ck_assert(!claimed_settings_read(&claims, config_json, &err) &&
               !machine_config_add_net(&record, "user", &err));
     ck_assert(!claimed_settings_add_nic(&claims, &(struct guest_nic){0}, _i ? record.nets : NULL,
                                         NIC_GETS_NOTHING, &config, &err) &&
@@ -276,7 +276,7 @@ START_TEST(only_whole_rules_are_taken)
 }
 END_TEST
 
-START_TEST(rules_survive_their_description)
+START_TEST(rules_survive_their_config)
 {
     const char *nic = _i ? "lan,open=none"
                          : "lan,ip=10.0.0.9,router,open=tcp:1-9@10.0.0.0/8,open=udp:53@10.0.0.1/32";
@@ -319,7 +319,7 @@ int main(void)
                         COUNT(restores));
     tcase_add_loop_test(tests, a_restored_machine_keeps_its_limits, 0, 2);
     tcase_add_test(tests, only_whole_rules_are_taken);
-    tcase_add_loop_test(tests, rules_survive_their_description, 0, 2);
+    tcase_add_loop_test(tests, rules_survive_their_config, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

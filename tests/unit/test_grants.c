@@ -109,7 +109,7 @@ START_TEST(hostile_names_are_not_pasted)
 }
 END_TEST
 
-START_TEST(options_replace_what_the_description_names)
+START_TEST(options_replace_what_the_config_names)
 {
     describe("{" MACHINE ", \"disks\": [{\"id\": \"disk2\", \"path\": \"/etc/shadow\","
              "\"cache\": \"unsafe\"}], \"nets\": [{\"kind\": \"tap\", \"interface\": \"theirs\","
@@ -253,10 +253,10 @@ START_TEST(the_gate_checks_each_value)
                                           "{\"nets\": [{\"mac\": \"x\"}]}",
                                           "{\"vsock\": {\"cid\": 2}}"};
     for (size_t i = 0; i < sizeof(invalid) / sizeof(invalid[0]); i++) {
-        json_auto_t *description = json_loads(invalid[i], 0, NULL);
+        json_auto_t *config_json = json_loads(invalid[i], 0, NULL);
         auto_hardware struct guest_hardware hardware;
-        ck_assert_ptr_nonnull(description);
-        ck_assert_msg(guest_hardware_read(&hardware, description, ORIGIN_STREAM, &err) == -EINVAL,
+        ck_assert_ptr_nonnull(config_json);
+        ck_assert_msg(guest_hardware_read(&hardware, config_json, ORIGIN_STREAM, &err) == -EINVAL,
                       "%s", invalid[i]);
     }
 }
@@ -275,8 +275,8 @@ START_TEST(allowed_named_networks)
 }
 END_TEST
 
-// A description of this side, as a cluster's record is one.
-START_TEST(a_description_of_this_side_decides)
+// A configuration of this side, as a cluster's record is one.
+START_TEST(a_config_of_this_side_decides)
 {
     static char file[PATH_MAX];
     snprintf(file, sizeof(file), "%s", in_root("web.json"));
@@ -304,7 +304,7 @@ int main(void)
     tcase_add_test(tests, a_machine_without_files_needs_nothing);
     tcase_add_test(tests, what_nobody_allowed_is_refused_with_the_options);
     tcase_add_test(tests, hostile_names_are_not_pasted);
-    tcase_add_test(tests, options_replace_what_the_description_names);
+    tcase_add_test(tests, options_replace_what_the_config_names);
     tcase_add_test(tests, uefi_variables_need_an_option);
     tcase_add_test(tests, a_machine_starts_with_something);
     tcase_add_test(tests, options_name_a_device);
@@ -315,7 +315,7 @@ int main(void)
     tcase_add_test(tests, an_option_for_ports_lifts_no_rule);
     tcase_add_test(tests, the_gate_checks_each_value);
     tcase_add_test(tests, allowed_named_networks);
-    tcase_add_test(tests, a_description_of_this_side_decides);
+    tcase_add_test(tests, a_config_of_this_side_decides);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -109,14 +109,14 @@ static void tear_down(void)
     record_view_free(&cluster.view);
 }
 
-static void create_machine(const char *description)
+static void create_machine(const char *config_text)
 {
     put(RECORD_MACHINE, UUID,
         (union record_value){.machine = {.name = "web",
                                          .desired = DESIRED_RUNNING,
                                          .cpus = 1,
                                          .memory = 100,
-                                         .description = (char *)(uintptr_t)description}});
+                                         .config_text = (char *)(uintptr_t)config_text}});
     put(RECORD_OWNER, UUID, (union record_value){0});
 }
 
@@ -401,7 +401,7 @@ START_TEST(test_a_waiting_machine_does_not_take_the_capacity_of_a_restart)
 
     union record_value stopped = {
         .machine = {.name = "db", .desired = DESIRED_STOPPED, .cpus = 1, .memory = 90}};
-    stopped.machine.description = machine()->machine.description;
+    stopped.machine.config_text = machine()->machine.config_text;
     put(RECORD_MACHINE, other, stopped);
     put(RECORD_OWNER, other, (union record_value){.owner = {.ran = true, .home = "a"}});
     put(RECORD_STATE, other,

@@ -18,9 +18,9 @@ static struct named_machines named;
 
 static void set_machine(unsigned index, const char *name, uint64_t revision)
 {
-    static char description[] =
+    static char config_text[] =
         "{\"nets\":[{\"kind\":\"named\",\"network\":\"lan\",\"mac\":\"02:00:00:00:00:01\"}]}";
-    machines[index].machine = (struct machine_record){.mod = revision, .description = description};
+    machines[index].machine = (struct machine_record){.mod = revision, .config_text = config_text};
     strcpy(machines[index].machine.name, name);
 }
 

@@ -63,8 +63,8 @@ static void prune(void)
 
 static void describe(struct machine_config *config, const char *name, const char *text)
 {
-    json_auto_t *description = scene_parse(text);
-    ck_assert_msg(!machine_config_read(config, description, ORIGIN_HOST, &err), "%s", err.message);
+    json_auto_t *config_json = scene_parse(text);
+    ck_assert_msg(!machine_config_read(config, config_json, ORIGIN_HOST, &err), "%s", err.message);
     strcpy(config->name, name);
 }
 
@@ -108,7 +108,7 @@ static const struct {
     {KEPT, {{WEB, "{}"}}},
     {KEPT, {{WEB, "{'disks': 1}"}}},
     {KEPT, {{WEB, SCENE_UNREADABLE}}},
-    // An incomplete copy goes, unless the description says that its migration has ended.
+    // An incomplete copy goes, unless the configuration says that its migration has ended.
     {PRUNED, {{WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 3, " STATES("1, 2, 3"))}}},
     {KEPT, {{WEB_DISKS, COPIES(USERS("incomplete") STATES("1"))}}},
     {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))}, {WEB, SCENE_GONE}}},
@@ -469,10 +469,10 @@ static void leave(const char *disk)
 }
 
 // Returns an enum incoming_way, or REFUSED.
-static int choose(const char *description)
+static int choose(const char *config_text)
 {
     char path[PATH_MAX];
-    describe(&arriving, "web", description);
+    describe(&arriving, "web", config_text);
     refresh();
     strcpy(path, scene_path(WEB_DISK));
     if (incoming_disks_choose(&incoming, &inventory, web, &arriving, 0, false, path, &err) != 0)
@@ -589,8 +589,8 @@ START_TEST(a_crash_leaves_a_staged_copy_only_if_that_is_the_disk)
     enum { BEFORE_COMMIT, AFTER_COMMIT, AND_AN_EDIT };
     leave("user.img");
     const char *staged = receive();
-    json_auto_t *description = machine_config_to_json(&arriving);
-    ck_assert(_i == BEFORE_COMMIT || json_dump_file(description, WEB, 0) == 0);
+    json_auto_t *config_json = machine_config_to_json(&arriving);
+    ck_assert(_i == BEFORE_COMMIT || json_dump_file(config_json, WEB, 0) == 0);
     prune();
     ck_assert_int_eq(scene_has(staged), _i != BEFORE_COMMIT);
     if (_i == AND_AN_EDIT)
@@ -661,7 +661,7 @@ START_TEST(a_file_that_the_user_has_taken_back_is_not_replaced)
 }
 END_TEST
 
-// The description has been saved, but the machine stays at the source.
+// The configuration has been saved, but the machine stays at the source.
 START_TEST(a_copy_that_never_ran_becomes_an_old_one)
 {
     leave(WEB_DISK);

@@ -81,11 +81,11 @@ START_TEST(credentials_for_root)
     create();
     ck_assert_uint_eq(config.oem_string_count, 2);
     ck_assert_ptr_nonnull(strstr(config.oem_strings[1], "ssh.authorized_keys.root="));
-    // The private host key is no part of the description.
+    // The private host key is no part of the configuration.
     login_load_secret(&config, directory);
     ck_assert_ptr_nonnull(strstr(config.secret_oem_string, "tmpfiles.extra="));
-    json_auto_t *description = machine_config_to_json(&config), *login = login_export(directory);
-    auto_free char *text = json_dumps(description, 0), *exported = json_dumps(login, 0);
+    json_auto_t *config_json = machine_config_to_json(&config), *login = login_export(directory);
+    auto_free char *text = json_dumps(config_json, 0), *exported = json_dumps(login, 0);
     ck_assert_ptr_null(strstr(text, "tmpfiles.extra="));
     ck_assert_ptr_nonnull(strstr(exported, config.secret_oem_string));
 }

@@ -1,4 +1,4 @@
-// Each member of a description lies through each origin that isn't trusted, and the machine gets
+// Each member of a configuration lies through each origin that isn't trusted, and the machine gets
 // nothing more of the host (docs/internals/gate.md).
 #include <check.h>
 #include <string.h>
@@ -8,7 +8,7 @@
 #include "tests/unit/run_suite.h"
 #include "tests/unit/runtime_root.h"
 #include "vmm/config/claimed_settings.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 #define TRUTH                                                                                      \
     "{'name': 'web', 'kernel': '/k', 'initrd': '/i', 'disks': [{'path': '/d'}], 'nets': "          \
@@ -60,15 +60,15 @@ static json_t *parse(const char *text)
 
 static json_t *truth_with(const char *lie)
 {
-    json_t *description = parse(TRUTH);
-    ck_assert_int_eq(json_object_update_new(description, parse(lie)), 0);
-    return description;
+    json_t *config_json = parse(TRUTH);
+    ck_assert_int_eq(json_object_update_new(config_json, parse(lie)), 0);
+    return config_json;
 }
 
 static void read_trusted(struct machine_config *config, const char *lie)
 {
-    json_auto_t *description = truth_with(lie);
-    ck_assert_msg(machine_config_read(config, description, ORIGIN_HOST, &err) == 0, "%s",
+    json_auto_t *config_json = truth_with(lie);
+    ck_assert_msg(machine_config_read(config, config_json, ORIGIN_HOST, &err) == 0, "%s",
                   err.message);
 }
 
@@ -106,7 +106,7 @@ END_TEST
 START_TEST(the_parser_refuses_each_lie)
 {
     auto_config struct machine_config honest = {0}, config = {0};
-    auto_description struct cluster_description record = {0};
+    auto_spec struct machine_spec record = {0};
     json_auto_t *lie = parse(lies[_i]), *own = parse("{'cpus': 2}");
     read_trusted(&honest, "{}");
     for (enum config_origin origin = ORIGIN_TENANT; origin < ORIGIN_END; origin++) {
@@ -121,23 +121,23 @@ START_TEST(the_parser_refuses_each_lie)
                                         origin, &err),
             -EPERM);
         ck_assert_uint_eq(machine_config_differences(&config, &honest), 0);
-        ck_assert_int_eq(cluster_description_make(&record, &honest, NULL, &err), 0);
-        ck_assert_int_eq(cluster_description_change(&record, lie, origin, &err), -EPERM);
-        ck_assert_int_eq(cluster_description_change(&record, own, origin, &err), 0);
+        ck_assert_int_eq(machine_spec_make(&record, &honest, NULL, &err), 0);
+        ck_assert_int_eq(machine_spec_change(&record, lie, origin, &err), -EPERM);
+        ck_assert_int_eq(machine_spec_change(&record, own, origin, &err), 0);
         ck_assert_uint_eq(machine_config_differences(&record.config, &honest) & ~CONFIG_NAME,
                           CONFIG_CPUS);
     }
 }
 END_TEST
 
-// Returns false if the gate refuses the description.
+// Returns false if the gate refuses the configuration.
 static bool pass_gate(struct machine_config *config, const char *lie, enum config_origin origin)
 {
-    json_auto_t *description = truth_with(lie);
+    json_auto_t *config_json = truth_with(lie);
     auto_offer struct machine_offer offer = {0};
     struct net_config nic;
     ck_assert_int_eq(machine_config_reset(config, CONFIG_ALL, &err), 0);
-    if (machine_offer_read(&offer, description, origin, &err) != 0)
+    if (machine_offer_read(&offer, config_json, origin, &err) != 0)
         return false;
     ck_assert_int_eq(machine_offer_describe(&offer, config, &err), 0);
     if (machine_offer_plain_nic(&offer, 0, &nic))
@@ -198,9 +198,9 @@ END_TEST
 // Returns the claims as options.
 static char *restore_settings(struct machine_config *config, const char *lie, bool is_accepted)
 {
-    json_auto_t *description = truth_with(lie);
+    json_auto_t *config_json = truth_with(lie);
     auto_claims struct claimed_settings claims;
-    ck_assert_int_eq(claimed_settings_read(&claims, description, &err), 0);
+    ck_assert_int_eq(claimed_settings_read(&claims, config_json, &err), 0);
     char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
     read_trusted(config, "{'nets': []}");
     ck_assert_int_eq(claimed_settings_add_nic(&claims, &(struct guest_nic){0}, NULL,
@@ -229,12 +229,12 @@ END_TEST
 
 START_TEST(listed_claims_are_safe_to_paste)
 {
-    json_auto_t *description = truth_with(
+    json_auto_t *config_json = truth_with(
         "{'restart': 'on-failure:3', 'shares': [{'path': '/a b;$(x)', 'mount': '/srv'}], 'nets': ["
         "{'kind': 'user', 'forward': ['tcp=127.0.0.1/20001:22', 'tcp=8080:80']}, {'kind': "
         "'user'}]}");
     auto_claims struct claimed_settings claims;
-    ck_assert_int_eq(claimed_settings_read(&claims, description, &err), 0);
+    ck_assert_int_eq(claimed_settings_read(&claims, config_json, &err), 0);
     auto_free char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
     ck_assert_str_eq(options,
                      "--net net0=user,tcp=8080:80 --share /a?b???x?:/srv --restart on-failure:3");
@@ -248,12 +248,12 @@ START_TEST(a_record_keeps_the_members_that_do_not_change)
                                 "'/d', 'newer': 1}], 'image': {}}");
     json_auto_t *expected =
         parse("{'cpus': 2, 'newer': [1], 'disks': [{'path': '/d', 'newer': 1}], 'image': {}}");
-    auto_description struct cluster_description record = {0};
-    ck_assert_int_eq(cluster_description_read(&record, stored, &err), -EINVAL);
+    auto_spec struct machine_spec record = {0};
+    ck_assert_int_eq(machine_spec_read(&record, stored, &err), -EINVAL);
     ck_assert_str_eq(machine_config_first_disk(&record.config), "/d");
     record.config.cpus = 2;
     record.config.screen = false;
-    json_auto_t *written = cluster_description_to_json(&record);
+    json_auto_t *written = machine_spec_to_json(&record);
     ck_assert(json_equal(written, expected));
 }
 END_TEST

@@ -6,7 +6,7 @@
 #include "cluster/records/path_policy.h"
 #include "cluster/records/records.h"
 #include "tests/unit/run_suite.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 static json_t *make_facts(void)
 {
@@ -92,20 +92,20 @@ START_TEST(hosts_offer)
     struct error err = {0};
     json_t *facts = make_facts();
     snprintf(text, sizeof(text), "{%s}", cases[_i].member);
-    struct machine_record machine = {.description = text};
+    struct machine_record machine = {.config_text = text};
     char *path_policy = path_policy_update(NULL, &machine, trust_level_called(cases[_i].who));
-    auto_description struct cluster_description description = {0};
-    ck_assert_msg(cluster_description_parse(&description, text, &err) == 0, "%s", err.message);
-    int r = path_policy_resolve_description(facts, path_policy, &description, &err);
+    auto_spec struct machine_spec spec = {0};
+    ck_assert_msg(machine_spec_parse(&spec, text, &err) == 0, "%s", err.message);
+    int r = path_policy_resolve_spec(facts, path_policy, &spec, &err);
     ck_assert_msg((r == 0) == (cases[_i].expected != NULL), "%s: %s", text, err.message);
-    char *resolved = cluster_description_to_text(&description);
+    char *resolved = machine_spec_to_text(&spec);
     char path[100];
     snprintf(path, sizeof(path), "%s", cases[_i].expected ? cases[_i].expected : "");
     char *bar = strchr(path, '|');
     if (bar)
         *bar = '/';
     ck_assert_msg(strstr(resolved, path) != NULL, "%s: %s", text, resolved);
-    ck_assert_int_eq(json_integer_value(json_object_get(description.config.path_rules, path)),
+    ck_assert_int_eq(json_integer_value(json_object_get(spec.config.path_rules, path)),
                      bar ? bar - path : 0);
     free(resolved);
     free(path_policy);
@@ -117,15 +117,15 @@ END_TEST
 // files.
 START_TEST(only_plain_paths_of_root_keep_their_links)
 {
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     json_auto_t *facts = make_facts();
     const char *text = "{\"image\": {}, \"kernel\": \"/opt/linux\", \"disks\": ["
                        "{\"path\": \"/mnt/web-1/disk\"}, {\"path\": \"disks:a\"}, "
                        "{\"path\": \"/srv/disks/b\"}]}";
-    ck_assert(!cluster_description_parse(&description, text, NULL) &&
-              !path_policy_resolve_description(facts, NULL, &description, NULL));
+    ck_assert(!machine_spec_parse(&spec, text, NULL) &&
+              !path_policy_resolve_spec(facts, NULL, &spec, NULL));
     json_auto_t *expected = json_pack("{s:i, s:i}", "/opt/linux", 0, "/mnt/", 0);
-    ck_assert(json_equal(description.config.path_rules, expected));
+    ck_assert(json_equal(spec.config.path_rules, expected));
 }
 END_TEST
 
@@ -137,10 +137,10 @@ static bool is_local(const struct machine_record *machine, const char *path)
     return path_policy_resolve(NULL, machine->path_policy, path, out, NULL, &err) == 0;
 }
 
-static struct machine_record change(const struct machine_record *before, const char *description,
+static struct machine_record change(const struct machine_record *before, const char *config_text,
                                     enum trust_level caller)
 {
-    struct machine_record after = {.description = (char *)(uintptr_t)description};
+    struct machine_record after = {.config_text = (char *)(uintptr_t)config_text};
     after.path_policy = path_policy_update(before, &after, caller);
     ck_assert_ptr_nonnull(after.path_policy);
     return after;
@@ -165,7 +165,7 @@ START_TEST(changes_raise_nothing)
         change(&reads, "{\"disks\": [{\"path\": \"/a\"}]}", TRUST_OPERATOR);
     ck_assert_ptr_null(strstr(writes.path_policy, "write"));
     // An old record keeps what it has.
-    struct machine_record old = {.description = (char *)"{\"kernel\": \"/a\"}"};
+    struct machine_record old = {.config_text = (char *)"{\"kernel\": \"/a\"}"};
     struct machine_record now =
         change(&old, "{\"kernel\": \"/a\", \"initrd\": \"/b\"}", TRUST_OPERATOR);
     ck_assert(is_local(&old, "/a"));
@@ -219,10 +219,10 @@ END_TEST
 START_TEST(client_hosts_raise_nothing)
 {
     char kernel[] = "{\"kernel\": \"/a\"}", none[] = "{}", local[] = "{\"read /a\": \"local\"}";
-    const struct machine_record plain = {.description = none, .path_policy = none};
-    const struct machine_record approved = {.description = kernel, .path_policy = local};
-    const struct machine_record theirs = {.description = kernel, .path_policy = none};
-    const struct machine_record old = {.description = kernel};
+    const struct machine_record plain = {.config_text = none, .path_policy = none};
+    const struct machine_record approved = {.config_text = kernel, .path_policy = local};
+    const struct machine_record theirs = {.config_text = kernel, .path_policy = none};
+    const struct machine_record old = {.config_text = kernel};
     ck_assert(path_policy_is_kept(NULL, &theirs));
     ck_assert(!path_policy_is_kept(NULL, &approved));
     ck_assert(!path_policy_is_kept(NULL, &old));
@@ -235,14 +235,14 @@ START_TEST(client_hosts_raise_nothing)
 }
 END_TEST
 
-// Another host, of a newer version, may understand the description.
-START_TEST(an_unreadable_description_hides_no_path)
+// Another host, of a newer version, may understand the configuration.
+START_TEST(an_unreadable_config_hides_no_path)
 {
     char hidden[] = "{\"kernel\": 1, \"newer\": \"/a\"}", none[] = "{}";
     char local[] = "{\"read /a\": \"local\"}";
-    const struct machine_record plain = {.description = none, .path_policy = none};
+    const struct machine_record plain = {.config_text = none, .path_policy = none};
     struct machine_record after = {
-        .description = _i ? none : hidden, .next = _i ? hidden : NULL, .path_policy = local};
+        .config_text = _i ? none : hidden, .next = _i ? hidden : NULL, .path_policy = local};
     ck_assert(!path_policy_is_kept(&plain, &after) && !path_policy_is_kept(NULL, &after));
     ck_assert(path_policy_is_kept(&after, &after));
     after.path_policy = none;
@@ -255,9 +255,9 @@ START_TEST(each_raised_path_is_noticed)
     char both[] = "{\"kernel\": \"/a\", \"initrd\": \"/b\"}", none[] = "{}";
     char levels[][32] = {"{\"read /a\": \"admin\"}", "{\"read /b\": \"admin\"}",
                          "{\"read /snapshot\": \"admin\"}"};
-    const struct machine_record before = {.description = both, .path_policy = none};
+    const struct machine_record before = {.config_text = both, .path_policy = none};
     const struct machine_record after = {
-        .description = both, .path_policy = levels[_i], .restore = "/snapshot"};
+        .config_text = both, .path_policy = levels[_i], .restore = "/snapshot"};
     ck_assert(!path_policy_is_kept(&before, &after));
 }
 END_TEST
@@ -275,14 +275,14 @@ END_TEST
 // A disk that counts as local needs no lock that other hosts see.
 START_TEST(only_a_pool_that_is_not_shared_is_local)
 {
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     json_auto_t *facts = make_facts();
     const char *text =
         "{\"disks\": [{\"path\": \"disks:a\"}, {\"path\": \"/srv/b\"}, {\"path\": \"san:c\"}]}";
-    ck_assert(!cluster_description_parse(&description, text, NULL) &&
-              !path_policy_resolve_description(facts, NULL, &description, NULL));
+    ck_assert(!machine_spec_parse(&spec, text, NULL) &&
+              !path_policy_resolve_spec(facts, NULL, &spec, NULL));
     for (unsigned i = 0; i < 3; i++)
-        ck_assert_int_eq(description.config.disks[i].is_local, i == 2);
+        ck_assert_int_eq(spec.config.disks[i].is_local, i == 2);
 }
 END_TEST
 
@@ -291,14 +291,14 @@ START_TEST(only_an_administrator_widens_the_reach)
     char wide[] = "{\"nets\": [{\"kind\": \"user\", \"allow\": [\"host\"]}]}", none[] = "{}";
     char allowed[] = "{\"reach host\": \"admin\"}";
     struct machine_record machine = {
-        .description = _i ? none : wide, .next = _i ? wide : NULL, .path_policy = none};
+        .config_text = _i ? none : wide, .next = _i ? wide : NULL, .path_policy = none};
     ck_assert_int_eq(path_policy_check_reach(&machine, &(struct error){0}), -EPERM);
     machine.path_policy = allowed;
     ck_assert_int_eq(path_policy_check_reach(&machine, &(struct error){0}), 0);
-    auto_description struct cluster_description description = {0};
-    ck_assert(!cluster_description_parse(&description, wide, NULL) &&
-              !path_policy_limit_networks(&description.config, "internet", NULL));
-    ck_assert_str_eq(description.config.nets[0].allow, "internet"); // a tenant's limit wins
+    auto_spec struct machine_spec spec = {0};
+    ck_assert(!machine_spec_parse(&spec, wide, NULL) &&
+              !path_policy_limit_networks(&spec.config, "internet", NULL));
+    ck_assert_str_eq(spec.config.nets[0].allow, "internet"); // a tenant's limit wins
 }
 END_TEST
 
@@ -338,7 +338,7 @@ int main(void)
     tcase_add_test(tc, only_the_seed_is_a_read_only_disk_with_write_access);
     tcase_add_test(tc, client_hosts_raise_nothing);
     tcase_add_test(tc, keys_are_not_offered);
-    tcase_add_loop_test(tc, an_unreadable_description_hides_no_path, 0, 2);
+    tcase_add_loop_test(tc, an_unreadable_config_hides_no_path, 0, 2);
     tcase_add_loop_test(tc, each_raised_path_is_noticed, 0, 3);
     tcase_add_test(tc, a_migration_creates_no_file_in_a_read_only_directory);
     tcase_add_test(tc, only_a_pool_that_is_not_shared_is_local);

@@ -151,10 +151,10 @@ START_TEST(test_machines_cannot_share_ports_or_taps)
     for (char name[2] = "a"; name[0] <= 'c'; name[0]++)
         set_host(name, "{\"nets\": [\"t0\", \"t1\"]}", false, false);
     struct machine_record machine = {
-        .memory = 1, .desired = DESIRED_RUNNING, .description = (char *)(uintptr_t)claims[_i].old};
+        .memory = 1, .desired = DESIRED_RUNNING, .config_text = (char *)(uintptr_t)claims[_i].old};
     set_machine("old", &machine,
                 &(struct owner_record){STARTED, .incarnation = 2, MIGRATION(MIGRATION_INCOMING)});
-    machine.description = (char *)(uintptr_t)claims[_i].new;
+    machine.config_text = (char *)(uintptr_t)claims[_i].new;
     set_machine("new", &machine,
                 &(struct owner_record){.stage = OWNER_STARTED, .host = "c", .incarnation = 2});
     ck_assert_str_eq(hosts_without(PLACEMENT_CLAIMED), claims[_i].conflict ? "ab" : "");
@@ -214,7 +214,7 @@ END_TEST
 #define POOL_WITH(more)                                                                            \
     "{\"pools\":[{\"name\":\"data\",\"path\":\"/d\",\"shared\":false," more "},"                   \
     "{\"name\":\"more\",\"path\":\"/m\",\"shared\":true}]}"
-#define WITH_DISK .description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"data:d\"}]}"
+#define WITH_DISK .config_text = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"data:d\"}]}"
 
 // Its files may be on one host only.
 START_TEST(test_a_machine_is_bound_to_a_host)
@@ -249,10 +249,10 @@ END_TEST
 
 START_TEST(test_only_a_drain_or_an_operator_moves_a_pinned_machine)
 {
-    static char description[] = "{\"kernel\":\"/boot/k\"}";
-    const struct machine_record pinned = {.description = description},
-                                requested = {.description = description, .migrate_to = "b"},
-                                bound = {.description = description, .host = "b"};
+    static char config_text[] = "{\"kernel\":\"/boot/k\"}";
+    const struct machine_record pinned = {.config_text = config_text},
+                                requested = {.config_text = config_text, .migrate_to = "b"},
+                                bound = {.config_text = config_text, .host = "b"};
     const struct owner_record runs = {STARTED, .incarnation = 2, .ran = true},
                               lost = {STARTED, .incarnation = 1, .ran = true};
     set_machine("new", &pinned, &runs);
@@ -291,7 +291,7 @@ START_TEST(test_a_failover_needs_the_pending_resources)
 {
     static char now[] = "{\"kernel\":\"/boot/k\"}", next[] = "{\"kernel\":\"data:k\"}";
     const struct machine_record machine = {
-        .desired = DESIRED_RUNNING, .description = now, .next = next};
+        .desired = DESIRED_RUNNING, .config_text = now, .next = next};
     set_host("a", SHARED_POOL, false, false);
     set_machine("new", &machine, &(struct owner_record){STARTED, .incarnation = 2, .ran = true});
     ck_assert_ptr_nonnull(strstr(fate_of_new(), "'data:k' is in a pool that no other host"));
@@ -309,15 +309,15 @@ END_TEST
 // space.
 START_TEST(test_a_running_machine_takes_its_disks_along)
 {
-    static char description[] = "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, "
+    static char config_text[] = "{\"disks\":[{\"path\":\"data:d\"},{\"path\":\"data:e\"}, "
                                 "{\"path\":\"more:f\",\"read_only\":true}]}";
     static char overlay[] = "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\"}]}";
     static char read_only[] =
         "{\"disks\":[{\"path\":\"data:d\",\"base\":\"data:base\",\"read_only\":true}]}";
-    const struct machine_record disks = {.description = description},
-                                based = {.description = overlay},
-                                fixed = {.description = read_only},
-                                pinned = {.description = description, .host = "b"};
+    const struct machine_record disks = {.config_text = config_text},
+                                based = {.config_text = overlay},
+                                fixed = {.config_text = read_only},
+                                pinned = {.config_text = config_text, .host = "b"};
     struct owner_record runs = {STARTED, .incarnation = 2, .ran = true, .usage.disks = "2 3 9000"};
     struct owner_record stopped = {.home = "a", .ran = true};
     set_host("a", LOCAL_POOL, false, false);
@@ -371,7 +371,7 @@ static const struct {
 START_TEST(test_vendor_addresses_and_tsc)
 {
     const struct machine_record machine = {
-        .description = (char *)(uintptr_t)"{\"cpu\":\"x86-64-v3,phys-bits=46\"}"};
+        .config_text = (char *)(uintptr_t)"{\"cpu\":\"x86-64-v3,phys-bits=46\"}"};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
     set_host("a", HOST_WITH("vendor=GenuineIntel,phys-bits=46,tsc-khz=2400000"), false, false);
     set_host("b", processors[_i].facts, false, false);
@@ -386,7 +386,7 @@ END_TEST
 
 START_TEST(test_no_machine_starts_without_kvm)
 {
-    const struct machine_record machine = {.description = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
+    const struct machine_record machine = {.config_text = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
     const struct owner_record nowhere = {0};
     set_host("a", "{\"cpu_model\":\"\"}", false, false);
     set_host("b", "{}", false, false); // ferry 0.2.0 doesn't say
@@ -399,7 +399,7 @@ END_TEST
 // A guest that sees the CPU of its host stays with this model while it runs.
 START_TEST(test_a_migration_needs_the_same_cpu)
 {
-    const struct machine_record host_cpu = {.description = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
+    const struct machine_record host_cpu = {.config_text = (char *)(uintptr_t)"{\"cpu\":\"host\"}"};
     const struct owner_record nowhere = {0}, runs = {STARTED, .incarnation = 2};
     set_host("a", "{\"cpu_id\":\"x\"}", false, false);
     set_host("b", "{\"cpu_id\":\"x\"}", false, false);

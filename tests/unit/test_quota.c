@@ -23,7 +23,7 @@ static struct machine_record machine_of(const char *tenant, uint32_t cpus, bool 
         .cpus = cpus,
         .memory = (uint64_t)cpus << 30,
         .desired = runs ? DESIRED_RUNNING : DESIRED_STOPPED,
-        .description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\",\"size\":1000},"
+        .config_text = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\",\"size\":1000},"
                                           "{\"path\":\"seed\",\"read_only\":true}]}",
         .placement = (char *)(uintptr_t)"{\"labels\":[\"license:sql\"]}",
     };
@@ -115,7 +115,7 @@ START_TEST(disks_of_unknown_size_have_no_place_in_a_limit)
     struct change change;
     struct error err = {0};
     struct machine_record after = machine_of("acme", 1, false);
-    after.description = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\"}]}";
+    after.config_text = (char *)(uintptr_t)"{\"disks\":[{\"path\":\"a\"}]}";
     set_limits("{\"disk\":1000000}");
     change_clear(&change);
     ck_assert_int_eq(quota_reserve(&view, "new", &after, &change, &err), -EDQUOT);
@@ -153,11 +153,11 @@ START_TEST(machines_count_from_their_start_to_their_end)
     ck_assert_int_eq(reserve("b", machine_of("acme", 3, true)), -EDQUOT);
     set_limits("{\"disk\": 5000}");
     struct machine_record machine = machine_of("acme", 1, false);
-    machine.description =
+    machine.config_text =
         (char[]){"{\"image\": {\"disk_size\": 500}, \"disks\": [{\"path\": \"a\"}, "
                  "{\"path\": \"b\", \"size\": 501}]}"};
     ck_assert_int_eq(reserve("new", machine), -EDQUOT);
-    machine.description =
+    machine.config_text =
         (char[]){"{\"disks\": [{\"path\": \"a\"}, {\"path\": \"b\", \"size\": 1}]}"};
     ck_assert_int_eq(reserve("new", machine), -EDQUOT);
 }

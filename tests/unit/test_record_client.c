@@ -26,7 +26,7 @@ static void fill(struct store_server *server)
     }
     for (int i = 0; i < MACHINES; i++) {
         snprintf(name, sizeof(name), "%08d-3a51-4a5a-9a7f-2b7c3c1d5e01", i);
-        value = (union record_value){.machine.description = facts};
+        value = (union record_value){.machine.config_text = facts};
         store_server_put(server, RECORD_MACHINE, name, &value);
         value = (union record_value){.owner.usage.since_ms = 1};
         store_server_put(server, RECORD_OWNER, name, &value);

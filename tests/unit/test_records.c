@@ -51,7 +51,7 @@ static const union record_value samples[RECORD_KINDS] = {
                                     .migrate_revision = 77,
                                     .migrate_with = {300000000, 1 << 20, 200, false},
                                     .cancel_migration = "c",
-                                    .description = "{\"kernel\":\"/k\"}",
+                                    .config_text = "{\"kernel\":\"/k\"}",
                                     .placement = "{\"labels\":[\"web\"]}"}},
     [RECORD_OWNER] = {.owner = {.stage = OWNER_STARTED,
                                 .host = "a",
@@ -349,7 +349,7 @@ START_TEST(test_view)
         snprintf(name, sizeof(name), "h%02d", i);
         change_put(&change, RECORD_HOST_STATUS, name)->host_status.incarnation = (uint64_t)i;
         snprintf(name, sizeof(name), "u%02d", i);
-        change_put(&change, RECORD_MACHINE, name)->machine.description = "{}";
+        change_put(&change, RECORD_MACHINE, name)->machine.config_text = "{}";
         ck_assert_int_eq(record_view_apply(&view, &change, 100 - (uint64_t)i), 0);
     }
     ck_assert_uint_eq(view.host_count, 41);
@@ -360,7 +360,7 @@ START_TEST(test_view)
         ck_assert_uint_eq(record_view_host(&view, name)->status.incarnation, i);
     }
     ck_assert_ptr_null(record_view_host(&view, "h41"));
-    ck_assert_str_eq(record_view_machine(&view, "u07")->machine.description, "{}");
+    ck_assert_str_eq(record_view_machine(&view, "u07")->machine.config_text, "{}");
     change_clear(&change);
     change_remove(&change, RECORD_MACHINE, "u07");
     ck_assert_int_eq(record_view_apply(&view, &change, 101), 0);
@@ -477,10 +477,10 @@ END_TEST
 // The machine may have arrived since, and the other cluster has removed its disks then.
 START_TEST(test_an_offer_from_a_backup_keeps_its_disks)
 {
-    char description[] = "{\"disks\":[{\"path\":\"far:shop-0123abcd/disk\"}]}";
+    char config_text[] = "{\"disks\":[{\"path\":\"far:shop-0123abcd/disk\"}]}";
     struct machine_entry entry = {
         .uuid = "u",
-        .machine = {.mod = 1, .name = "shop", .ticket = "t", .description = description},
+        .machine = {.mod = 1, .name = "shop", .ticket = "t", .config_text = config_text},
         .owner = {.mod = 1, .host = "berlin:", .migration.stage = MIGRATION_INCOMING}};
     struct change change;
     change_clear(&change);

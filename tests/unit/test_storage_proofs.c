@@ -15,7 +15,7 @@
 #define PROOF(name) "\"proof\": \"" name "\""
 
 static char facts[] = "{\"pools\": [{\"name\": \"srv\", \"path\": \"/srv\", \"shared\": true}]}";
-static char description[] = "{\"kernel\": \"/boot/k\", \"disks\": [{\"path\": \"/srv/disk\"}]}";
+static char config_text[] = "{\"kernel\": \"/boot/k\", \"disks\": [{\"path\": \"/srv/disk\"}]}";
 
 #define PROVED    "1 2 3" // the start compares the marker with the stamp that has the proof
 #define REFUSED   ""      // no marker has this stamp
@@ -59,11 +59,11 @@ START_TEST(another_host_needs_the_proof_of_the_last_one)
         {"b", .host = {.mod = 1, .facts = facts, .storage = b}, .status = {.mod = 1}},
     };
     const struct record_view view = {.hosts = hosts, .host_count = COUNT(hosts)};
-    struct machine_entry entry = {.machine.description = description,
+    struct machine_entry entry = {.machine.config_text = config_text,
                                   .owner = {.ran = true, .disks.last_host = "a"}};
     strcpy(entry.owner.disks.proofs, starts[_i].recorded ?: "");
     strcpy(entry.machine.host, starts[_i].bound_to ?: "");
-    json_auto_t *list = storage_expect(&view, &entry, "b", description, 0, starts[_i].is_incoming);
+    json_auto_t *list = storage_expect(&view, &entry, "b", config_text, 0, starts[_i].is_incoming);
     const json_t *stamp = json_object_get(json_array_get(list, 0), "stamp");
     ck_assert_pstr_eq(json_string_value(stamp), starts[_i].stamp);
 }
@@ -76,9 +76,9 @@ START_TEST(the_last_host_needs_its_marker)
     struct host_entry host = {"a", .host = {.mod = 1, .facts = facts, .storage = storage},
                               .status = {.mod = 1}};
     const struct record_view view = {.hosts = &host, .host_count = 1};
-    const struct machine_entry entry = {.machine.description = description,
+    const struct machine_entry entry = {.machine.config_text = config_text,
                                         .owner = {.ran = !_i, .disks.last_host = "a"}};
-    json_auto_t *list = storage_expect(&view, &entry, "a", description, (uint32_t)_i, false);
+    json_auto_t *list = storage_expect(&view, &entry, "a", config_text, (uint32_t)_i, false);
     ck_assert_str_eq(json_field_text(json_array_get(list, 0), "marker"), "m");
     ck_assert_ptr_null(json_object_get(json_array_get(list, 0), "stamp"));
 }
@@ -107,9 +107,9 @@ START_TEST(the_name_of_the_last_host_is_no_proof)
     };
     const struct record_view view = {.hosts = hosts, .host_count = COUNT(hosts)};
     const struct machine_entry entry = {
-        .machine.description = description,
+        .machine.config_text = config_text,
         .owner = {.ran = true, .disks = {.last_host = "a", .proofs = "p"}}};
-    json_auto_t *list = storage_expect(&view, &entry, "a", description, 0, false);
+    json_auto_t *list = storage_expect(&view, &entry, "a", config_text, 0, false);
     const json_t *stamp = json_object_get(json_array_get(list, 0), "stamp");
     ck_assert_pstr_eq(json_string_value(stamp), returns[_i].stamp);
 }

@@ -34,10 +34,10 @@ static void pick_records_of_host(struct host_entry *host)
 
 static void pick_records_of_machine(struct machine_entry *entry)
 {
-    static char description[] = "{\"disks\":[{\"path\":\"own:disk\"}]}";
+    static char config_text[] = "{\"disks\":[{\"path\":\"own:disk\"}]}";
     entry->machine = (struct machine_record){.mod = !rarely(),
                                              .desired = pick(2) ? DESIRED_RUNNING : DESIRED_STOPPED,
-                                             .description = description};
+                                             .config_text = config_text};
     entry->owner = (struct owner_record){.mod = !rarely(),
                                          .stage = pick(OWNER_STARTED + 1),
                                          .incarnation = rarely() ? 1 : 2,

@@ -50,7 +50,7 @@ static void set_up(void)
 #define NO                   false
 
 static const struct {
-    const char *description;
+    const char *config_text;
     enum resource_kind kind; // of the last resource
     enum resource_class class;
     bool on_b, on_c;
@@ -85,9 +85,9 @@ static const struct {
     {NIC("socket", "path", "/srv/s"), RESOURCE_SOCKET, RESOURCE_PINNED, NO, NO},
 };
 
-static void classify(struct whereabouts *where, const char *description)
+static void classify(struct whereabouts *where, const char *config_text)
 {
-    entry.machine.description = (char *)description;
+    entry.machine.config_text = (char *)config_text;
     whereabouts_of(where, &view, &entry);
 }
 
@@ -97,7 +97,7 @@ START_TEST(each_resource_has_a_class)
     auto_whereabouts struct whereabouts where = {0};
     const int row = _i % COUNT(rows);
     hosts[0].status.fenced = hosts[1].status.fenced = _i != row;
-    classify(&where, rows[row].description);
+    classify(&where, rows[row].config_text);
     ck_assert_uint_gt(where.count, 0);
     const struct resource *last = &where.resources[where.count - 1];
     ck_assert_int_eq(last->kind, rows[row].kind);
@@ -190,7 +190,7 @@ END_TEST
 
 START_TEST(a_stopped_machine_reports_what_the_upgrade_cost)
 {
-    entry.machine.description = (char *)MEMBER("kernel", "/vm/k");
+    entry.machine.config_text = (char *)MEMBER("kernel", "/vm/k");
     entry.machine.desired = DESIRED_STOPPED;
     ck_assert_int_eq(verdict_of_machine(&view, &entry).kind, VERDICT_FINE);
     entry.owner.disks.protection = 0;
@@ -200,7 +200,7 @@ END_TEST
 
 START_TEST(only_a_lost_disk_calls_for_a_backup)
 {
-    entry.machine.description = (char *)(_i ? DISK("own:x") : ISO("own:x"));
+    entry.machine.config_text = (char *)(_i ? DISK("own:x") : ISO("own:x"));
     hosts[0].status.fenced = hosts[0].status.declared_dead = true;
     const struct verdict verdict = verdict_of_machine(&view, &entry);
     ck_assert_ptr_nonnull(strstr(verdict.reason, _i ? "restore a backup" : "no backup"));

@@ -1,19 +1,19 @@
 // The table of built-in devices: the PCI devices of which a machine has at most one. It makes each
-// device's constants, its member of struct machine_config, its key in the description's JSON, its
+// device's constants, its member of struct machine_config, its key in the configuration's JSON, its
 // PCI slot, and the call that creates it. CONTRIBUTING.md has the recipe for a new device.
 #pragma once
 
 #include <stdbool.h>
 
-// When a description has a device's key.
+// When a configuration has a device's key.
 enum builtin_key {
     BUILTIN_KEY_ALWAYS,
-    BUILTIN_KEY_IF_ON, // so versions that don't know the device accept all other descriptions
+    BUILTIN_KEY_IF_ON, // so versions that don't know the device accept all other configurations
 };
 
 // SETTING(NAME, position, id, create, key, default, enum builtin_key) is a device that a boolean of
-// the description switches on. It defines BUILTIN_NAME, CONFIG_NAME, and `bool key` in the struct.
-// Tenants and other hosts may set the boolean, so the device must open nothing of the host.
+// the configuration switches on. It defines BUILTIN_NAME, CONFIG_NAME, and `bool key` in the
+// struct. Tenants and other hosts may set the boolean, so the device must open nothing of the host.
 // OTHER(NAME, position, id, create, member) is a device that exists if another member is set.
 //
 // Devices get their slots, are created and are saved in the order of their positions. The JSON has

@@ -16,11 +16,11 @@
 
 enum { ALLOW_SIZE = 4096, NIC_TEXT_SIZE = 4 * NET_FORWARDS_SIZE, CPU_LIST_SIZE = 4096 };
 
-int claimed_settings_read(struct claimed_settings *claims, const json_t *description,
+int claimed_settings_read(struct claimed_settings *claims, const json_t *config_json,
                           struct error *err)
 {
     json_auto_t *members =
-        config_members_pick(description, CLAIMS_ON_HOST | CONFIG_DISKS | CONFIG_LINEAGE);
+        config_members_pick(config_json, CLAIMS_ON_HOST | CONFIG_DISKS | CONFIG_LINEAGE);
     const char *key;
     json_t *value;
     *claims = (struct claimed_settings){0};

@@ -1,4 +1,4 @@
-// The host's part of a description in a backup (docs/internals/gate.md). It has two kinds of
+// The host's part of a configuration in a backup (docs/internals/gate.md). It has two kinds of
 // settings:
 //
 //   restrictions   limits, caps, closed ports, and addresses that the guest may not reach. They
@@ -24,8 +24,8 @@ struct claimed_settings {
 };
 #define auto_claims __attribute__((cleanup(claimed_settings_free)))
 
-// Reads a hostile description. Free `claims` even after a failure.
-int claimed_settings_read(struct claimed_settings *claims, const json_t *description,
+// Reads a hostile configuration. Free `claims` even after a failure.
+int claimed_settings_read(struct claimed_settings *claims, const json_t *config_json,
                           struct error *err);
 void claimed_settings_free(struct claimed_settings *claims);
 

@@ -1,4 +1,5 @@
-// Sets of a description's members, for code that compares descriptions or changes a part of one.
+// Sets of a configuration's members, for code that compares configurations or changes a part of
+// one.
 #pragma once
 
 #include <stdint.h>

@@ -1,4 +1,4 @@
-// Where the bytes of a description come from. Each parser demands that, and so decides what the
+// Where the bytes of a configuration come from. Each parser demands that, and so decides what the
 // bytes may say (docs/internals/gate.md).
 #pragma once
 
@@ -31,7 +31,7 @@ static inline bool config_origin_is_trusted(enum config_origin origin)
 // For messages: "a backup".
 const char *config_origin_name(enum config_origin origin);
 
-// Refuses the first member of a description, or of a part of one, that the origin may not choose:
+// Refuses the first member of a configuration, or of a part of one, that the origin may not choose:
 // -EPERM with a message. Doesn't check the values.
 int config_origin_check(enum config_origin origin, const json_t *object, struct error *err);
 // Returns that error for the member `key`.

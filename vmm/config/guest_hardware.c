@@ -13,8 +13,8 @@ static const char *const guest_disk_members[] = {"id",          "slot",   "read_
                                                  "sector_size", "serial", NULL};
 static const char *const guest_nic_members[] = {"id", "slot", "mac", "queues", "link", NULL};
 
-// The values are checked by the code that checks a user's description. For that, they go into a
-// trial description, in which placeholders stand for the host's part.
+// The values are checked by the code that checks a user's configuration. For that, they go into a
+// trial configuration, in which placeholders stand for the host's part.
 
 static int guest_hardware_try_disk(struct machine_config *trial, const json_t *disk,
                                    struct error *err)
@@ -40,11 +40,11 @@ static int guest_hardware_try_nic(struct machine_config *trial, const json_t *ni
 }
 
 static int
-guest_hardware_try_list(struct machine_config *trial, const json_t *description, const char *key,
+guest_hardware_try_list(struct machine_config *trial, const json_t *config_json, const char *key,
                         int (*try_device)(struct machine_config *, const json_t *, struct error *),
                         struct error *err)
 {
-    const json_t *list = json_object_get(description, key), *device;
+    const json_t *list = json_object_get(config_json, key), *device;
     size_t i;
     if (list && !json_is_array(list))
         return error_set(err, EINVAL, "%s: must be an array", key);
@@ -57,9 +57,9 @@ guest_hardware_try_list(struct machine_config *trial, const json_t *description,
 }
 
 static int guest_hardware_try(struct machine_config *trial, json_t *settings,
-                              const json_t *description, struct error *err)
+                              const json_t *config_json, struct error *err)
 {
-    const json_t *vsock = json_object_get(description, "vsock");
+    const json_t *vsock = json_object_get(config_json, "vsock");
     json_auto_t *members = json_pack("{s:s, s:s}", "name", "trial", "kernel", "trial");
     if (json_object_update(members, settings) != 0 ||
         (vsock && !json_is_null(vsock) &&
@@ -69,8 +69,8 @@ static int guest_hardware_try(struct machine_config *trial, json_t *settings,
         return error_set(err, ENOMEM, "out of memory");
     int r = config_read_members(trial, members, err);
     if (!r)
-        r = guest_hardware_try_list(trial, description, "disks", guest_hardware_try_disk, err);
-    return r ? r : guest_hardware_try_list(trial, description, "nets", guest_hardware_try_nic, err);
+        r = guest_hardware_try_list(trial, config_json, "disks", guest_hardware_try_disk, err);
+    return r ? r : guest_hardware_try_list(trial, config_json, "nets", guest_hardware_try_nic, err);
 }
 
 static void guest_hardware_take(struct guest_hardware *hardware, const struct machine_config *trial)
@@ -103,21 +103,21 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
     }
 }
 
-int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
+int guest_hardware_read(struct guest_hardware *hardware, const json_t *config_json,
                         enum config_origin origin, struct error *err)
 {
     auto_config struct machine_config trial = {0};
-    json_auto_t *settings = config_members_pick(description, CONFIG_GUEST_SETTINGS);
+    json_auto_t *settings = config_members_pick(config_json, CONFIG_GUEST_SETTINGS);
     *hardware = (struct guest_hardware){.settings = json_deep_copy(settings),
                                         .given = config_members_in(settings),
-                                        .has_kernel = *json_field_text(description, "kernel"),
-                                        .has_initrd = *json_field_text(description, "initrd")};
-    if (!json_is_object(description))
+                                        .has_kernel = *json_field_text(config_json, "kernel"),
+                                        .has_initrd = *json_field_text(config_json, "initrd")};
+    if (!json_is_object(config_json))
         return error_set(err, EINVAL, "the description from %s must be an object",
                          config_origin_name(origin));
     if (machine_config_init(&trial) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = guest_hardware_try(&trial, hardware->settings, description, err);
+    int r = guest_hardware_try(&trial, hardware->settings, config_json, err);
     if (r)
         return r;
     machine_slots_assign(&trial); // before a host leaves out a device, such as the vsock
@@ -131,8 +131,8 @@ int guest_hardware_read(struct guest_hardware *hardware, const json_t *descripti
 int guest_hardware_of(struct guest_hardware *hardware, const struct machine_config *config,
                       struct error *err)
 {
-    json_auto_t *description = machine_config_to_json(config);
-    return guest_hardware_read(hardware, description, ORIGIN_HOST, err);
+    json_auto_t *config_json = machine_config_to_json(config);
+    return guest_hardware_read(hardware, config_json, ORIGIN_HOST, err);
 }
 
 void guest_hardware_free(struct guest_hardware *hardware)

@@ -24,7 +24,7 @@ struct guest_nic {
 };
 
 struct guest_hardware {
-    json_t *settings;     // private: the members of CONFIG_GUEST_SETTINGS that the description has
+    json_t *settings; // private: the members of CONFIG_GUEST_SETTINGS that the configuration has
     config_members given; // which ones these are
     unsigned cpus;
     uint64_t memory; // bytes
@@ -35,17 +35,18 @@ struct guest_hardware {
     unsigned disk_count;
     struct guest_nic nics[MACHINE_NETS_LIMIT];
     unsigned nic_count;
-    bool has_net_none;  // the description says "none" instead of listing no NICs
+    bool has_net_none;  // the configuration says "none" instead of listing no NICs
     uint32_t vsock_cid; // 0: no such device
 };
 
 #define auto_hardware __attribute__((cleanup(guest_hardware_free)))
 
-// The gate. Takes the members of the allow list from a hostile description, checks each value, and
-// ignores all other members. Returns 0 or -errno with a message. Free `hardware` in either case.
-int guest_hardware_read(struct guest_hardware *hardware, const json_t *description,
+// The gate. Takes the members of the allow list from a hostile configuration, checks each value,
+// and ignores all other members. Returns 0 or -errno with a message. Free `hardware` in either
+// case.
+int guest_hardware_read(struct guest_hardware *hardware, const json_t *config_json,
                         enum config_origin origin, struct error *err);
-// The same for the guest's part of a description of this host.
+// The same for the guest's part of a configuration of this host.
 int guest_hardware_of(struct guest_hardware *hardware, const struct machine_config *config,
                       struct error *err);
 void guest_hardware_free(struct guest_hardware *hardware);

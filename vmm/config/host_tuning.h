@@ -27,8 +27,8 @@ int host_tuning_set_numa_node(void *to, const char *text, struct error *err);
 int host_tuning_set_io_affinity(void *to, const char *text, struct error *err);
 
 struct machine_config;
-// The member "tuning" of a description. Without any setting, its value is JSON's null.
+// The member "tuning" of a configuration. Without any setting, its value is JSON's null.
 int host_tuning_read(struct machine_config *config, const json_t *value, struct error *err);
 json_t *host_tuning_write(const struct machine_config *config);
-// Checks the settings against the rest of the description.
+// Checks the settings against the rest of the configuration.
 int host_tuning_check(const struct machine_config *config, struct error *err);

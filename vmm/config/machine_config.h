@@ -1,4 +1,4 @@
-// The description of a machine. `ferry run` builds it from its options, --config reads it from a
+// The configuration of a machine. `ferry run` builds it from its options, --config reads it from a
 // file, and `ferry inspect` prints it. The struct owns its strings.
 //
 // It has what the host gives to the machine, so it comes only from the host's records and from its
@@ -53,7 +53,7 @@ struct disk_config {
                    // has only the changes (devices/block/block_overlay.h).
     uint64_t size; // at the start, an image that is missing or smaller gets this size; 0: as it is
     // It is a raw image, whatever it begins with. Guests write what they like to their disks, so
-    // this holds for all disks of a description that aren't qcow2. Never saved.
+    // this holds for all disks of a configuration that aren't qcow2. Never saved.
     bool is_raw;
     // The user has said that it is a qcow2 file, which a helper serves (vmm/qcow2/qcow2_helper.h).
     bool is_qcow2;
@@ -142,7 +142,7 @@ extern const char *const machine_restart_names[];
 struct machine_config {
     char name[NAME_LIMIT + 1];
     // What other machines of a named network call it, if that isn't `name`: the processes of a
-    // cluster's machines have their UUID as name. It is no part of the description.
+    // cluster's machines have their UUID as name. It is no part of the configuration.
     char network_name[NAME_LIMIT + 1];
     struct uuid uuid;
     struct machine_lineage lineage;
@@ -161,7 +161,7 @@ struct machine_config {
     char *oem_strings[MACHINE_OEM_STRINGS_LIMIT];
     unsigned oem_string_count;
     // One more such string, with the guest's private SSH key, or NULL. It is no part of the
-    // description: only the machine's process has it (host/machines/login.h).
+    // configuration: only the machine's process has it (host/machines/login.h).
     char *secret_oem_string;
     unsigned cpus;
     uint64_t memory; // bytes
@@ -205,7 +205,7 @@ const char *machine_config_network_name(const struct machine_config *config);
 int machine_config_check_texts(const struct machine_config *config, struct error *err);
 // Checks everything that needs no access to files: ranges, names, duplicates.
 int machine_config_check(const struct machine_config *config, struct error *err);
-// Replaces a string of a description by a copy of `text`, which may be NULL.
+// Replaces a string of a configuration by a copy of `text`, which may be NULL.
 int machine_config_set_text(char **member, const char *text, struct error *err);
 
 // ---- copies and differences ----
@@ -247,9 +247,9 @@ int machine_config_read_part(struct machine_config *config, const json_t *object
 // Applies a file. The message names the file and, if it is not JSON, the line.
 int machine_config_from_file(struct machine_config *config, const char *path,
                              enum config_origin origin, struct error *err);
-// Returns the members that a description has. `object` may be NULL.
+// Returns the members that a configuration has. `object` may be NULL.
 config_members config_members_in(const json_t *object);
-// A key of saved descriptions that is no part of the machine (host/disks/relocation.h).
+// A key of saved configurations that is no part of the machine (host/disks/relocation.h).
 #define MACHINE_CONFIG_SAVED_IN "saved_in"
 
 // ---- single settings ----
@@ -269,9 +269,9 @@ int machine_config_add_share(void *to, const char *text, struct error *err);
 int machine_config_append_share(struct machine_config *config, const struct share_config *like,
                                 struct error *err);
 void machine_config_remove_share(struct machine_config *config, unsigned index);
-// Returns a folder's object in a description, to which its machine may add "connected" and
+// Returns a folder's object in a configuration, to which its machine may add "connected" and
 // "reason".
-json_t *machine_config_share_in(const json_t *description, unsigned index);
+json_t *machine_config_share_in(const json_t *config_json, unsigned index);
 // Returns 0, or -ENOTSUP with a message that names a shared folder and begins with `what`, the
 // thing that is impossible with it.
 int machine_config_check_no_shares(const struct machine_config *config, const char *what,

@@ -1,4 +1,4 @@
-// Copies, finds and replaces the parts of a description.
+// Copies, finds and replaces the parts of a configuration.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

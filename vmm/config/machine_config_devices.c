@@ -1,4 +1,4 @@
-// Reads and writes the disks and NICs of a description as JSON.
+// Reads and writes the disks and NICs of a configuration as JSON.
 #include <stdlib.h>
 #include <string.h>
 

@@ -1,4 +1,4 @@
-// The parts of a machine's description that only firmware uses.
+// The parts of a machine's configuration that only firmware uses.
 #include <stdlib.h>
 #include <string.h>
 

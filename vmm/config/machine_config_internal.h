@@ -1,10 +1,10 @@
-// Shared by the files that process a machine's description: checks (machine_config.c), command line
-// options (machine_config_options.c) and JSON (machine_config_json.c).
+// Shared by the files that process a machine's configuration: checks (machine_config.c), command
+// line options (machine_config_options.c) and JSON (machine_config_json.c).
 #pragma once
 
 #include <limits.h>
 
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { NUMBER_LIMIT = 100, SLOT_LIMIT = 32 };
 
@@ -46,7 +46,7 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
 // Appends what the guest may reach (base/net/net_reach.h).
 int config_add_allow(struct net_config *net, const char *entry, struct error *err);
 
-// Returns `value`, or frees it and returns NULL if `failures` isn't 0. A description that lacks a
+// Returns `value`, or frees it and returns NULL if `failures` isn't 0. A configuration that lacks a
 // member would have another meaning.
 json_t *config_whole_or_null(json_t *value, int failures);
 
@@ -77,7 +77,7 @@ int config_wrong_type(struct error *err, const char *wanted);
 int config_unknown_key(struct error *err, const char *key);
 int config_read_text(char **member, bool nullable, const json_t *value, struct error *err);
 int config_read_size(uint64_t *size, const json_t *value, struct error *err);
-// The parser behind the gate. Only a description that is thrown away may get foreign members.
+// The parser behind the gate. Only a configuration that is thrown away may get foreign members.
 int config_read_members(struct machine_config *config, const json_t *object, struct error *err);
 // Like config_members_pick(), by keys, whose list ends with NULL.
 json_t *config_pick_keys(const json_t *object, const char *const *keys);

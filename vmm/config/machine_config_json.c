@@ -1,4 +1,4 @@
-// Reads and writes the machine's description as JSON, with one table of fields for both.
+// Reads and writes the machine's configuration as JSON, with one table of fields for both.
 #include <limits.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -41,11 +41,11 @@ struct config_field {
     enum field_kind kind;
     const char *const *choices; // FIELD_CHOICE: names by value; the member has the size of an enum
     // FIELD_OWN. `write` returns NULL for a default value that is left out, so that versions that
-    // do not know the key accept the description.
+    // do not know the key accept the configuration.
     int (*read)(struct machine_config *config, const json_t *value, struct error *err);
     json_t *(*write)(const struct machine_config *config);
     // A value of null, or false, is left out, so that versions that do not know the key accept the
-    // description.
+    // configuration.
     bool newer;
 };
 

@@ -1,4 +1,4 @@
-// The qcow2 disks of a description (docs/internals/disks.md).
+// The qcow2 disks of a configuration (docs/internals/disks.md).
 #include <stdlib.h>
 #include <string.h>
 

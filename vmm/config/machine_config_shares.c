@@ -1,4 +1,4 @@
-// The shared folders in a machine's description: the command line option, JSON and checks.
+// The shared folders in a machine's configuration: the command line option, JSON and checks.
 #include <fnmatch.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -191,9 +191,9 @@ json_t *config_write_shares(const struct machine_config *config)
     return config_whole_or_null(array, r);
 }
 
-json_t *machine_config_share_in(const json_t *description, unsigned index)
+json_t *machine_config_share_in(const json_t *config_json, unsigned index)
 {
-    return json_array_get(json_object_get(description, "shares"), index);
+    return json_array_get(json_object_get(config_json, "shares"), index);
 }
 
 // ---- checks ----

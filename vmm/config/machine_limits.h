@@ -1,5 +1,5 @@
 // Parses and writes the I/O limits of disks and networks, for the command line and JSON
-// descriptions:
+// configurations:
 //
 //   --disk FILE,bps=20M,iops=500,burst=1s      {"bytes_per_second": 20971520, ...}
 #pragma once

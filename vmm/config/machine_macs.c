@@ -3,8 +3,8 @@
 // An address depends on the machine's name, so that a machine that is made again has the same
 // address, and gets the same one by DHCP. Two hosts often have machines of one name. So it also
 // depends on a random number of the data directory, and on the host's /etc/machine-id, because the
-// directory may be in an image from which hosts are made. The description keeps the address.
-// If a description has none, the address is derived from the name alone.
+// directory may be in an image from which hosts are made. The configuration keeps the address.
+// If a configuration has none, the address is derived from the name alone.
 //
 // A machine that migrates takes its addresses along. So the number's file also gets a line with the
 // name of each machine that leaves, and an address depends on how many lines have its name.

@@ -49,7 +49,7 @@ static int machine_offer_take_claims(struct machine_offer *offer,
     return is_complete ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
-int machine_offer_read(struct machine_offer *offer, const json_t *description,
+int machine_offer_read(struct machine_offer *offer, const json_t *config_json,
                        enum config_origin origin, struct error *err)
 {
     const config_members placed = CONFIG_GUEST_SETTINGS | CONFIG_DEVICES | CONFIG_NAME |
@@ -57,7 +57,7 @@ int machine_offer_read(struct machine_offer *offer, const json_t *description,
                                   CONFIG_FIRMWARE_VARS;
     const bool is_whole = origin == ORIGIN_STREAM || origin == ORIGIN_PROCESS;
     auto_config struct machine_config claimed = {0}, defaults = {0};
-    json_auto_t *members = json_copy((json_t *)description);
+    json_auto_t *members = json_copy((json_t *)config_json);
     char dropped[MACHINE_OFFER_DROPPED_SIZE];
     *offer = (struct machine_offer){0};
     if (machine_config_init(&claimed) != 0 || machine_config_init(&defaults) != 0)
@@ -68,7 +68,7 @@ int machine_offer_read(struct machine_offer *offer, const json_t *description,
     if (!r && is_whole)
         r = machine_config_check(&claimed, err);
     if (!r)
-        r = guest_hardware_read(&offer->hardware, description, origin, err);
+        r = guest_hardware_read(&offer->hardware, config_json, origin, err);
     if (r)
         return r;
     offer->uuid = claimed.uuid;

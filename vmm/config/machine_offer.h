@@ -45,10 +45,10 @@ struct machine_offer {
 
 // Functions return 0 or -errno with a message.
 
-// Reads a description. An unknown member is refused, because it may be a device of a newer
+// Reads a configuration. An unknown member is refused, because it may be a device of a newer
 // version. Streams and processes must describe a whole machine, and the others may do so as the
 // records of a cluster do. Free `offer` also after a failure.
-int machine_offer_read(struct machine_offer *offer, const json_t *description,
+int machine_offer_read(struct machine_offer *offer, const json_t *config_json,
                        enum config_origin origin, struct error *err);
 void machine_offer_free(struct machine_offer *offer);
 

@@ -30,7 +30,7 @@ static void slots_keep(uint32_t *used, unsigned *slot)
     *used |= UINT32_C(1) << *slot;
 }
 
-// Two devices can have the same slot after two descriptions were merged. NICs come first, because
+// Two devices can have the same slot after two configurations were merged. NICs come first, because
 // their names depend on their slots. Returns the set of used slots.
 static uint32_t slots_keep_all(struct machine_config *config)
 {

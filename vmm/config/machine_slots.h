@@ -14,9 +14,9 @@ enum { SEED_SLOT = 30 };
 // disks before it in the list. If a disk must come before others and no slot is free there, those
 // disks move up. Devices for which no slot is left keep 0, and the machine doesn't start.
 //
-// A description without slots always gets the same ones, on which its snapshots rely.
+// A configuration without slots always gets the same ones, on which its snapshots rely.
 void machine_slots_assign(struct machine_config *config);
-// The same after a change of the description `before`. A disk or NIC that replaces the one with
+// The same after a change of the configuration `before`. A disk or NIC that replaces the one with
 // its ID gets that one's slot. New devices avoid the set `reserved`.
 void machine_slots_update(struct machine_config *config, const struct machine_config *before,
                           uint32_t reserved);
@@ -27,7 +27,7 @@ void machine_slots_sort_disks(struct machine_config *config);
 void machine_slots_follow_order(struct machine_config *config, unsigned count);
 // Takes the slots away from all devices.
 void machine_slots_forget(struct machine_config *config);
-// Returns the set of slots that the description uses.
+// Returns the set of slots that the configuration uses.
 uint32_t machine_slots_used(const struct machine_config *config);
 
 bool machine_config_has_builtin(const struct machine_config *config, enum builtin_device device);

@@ -1,7 +1,7 @@
 // What a cluster's path access policy demands of the process that opens a machine's files.
 //
 // ferryd decides from the names alone, because storage can hang. It passes the result with the
-// description to the machine's process or to a worker as {PATH: LENGTH}:
+// configuration to the machine's process or to a worker as {PATH: LENGTH}:
 //
 // - An operator or a tenant has named the path, whose first LENGTH bytes are a pool or an offered
 //   directory. The path is confined (base/files/confined_path.h).

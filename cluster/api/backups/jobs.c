@@ -19,8 +19,8 @@
 #include "cluster/records/whereabouts.h"
 #include "cluster/worker/worker_start.h"
 #include "host/backups/backup.h"
-#include "host/machines/machine_descriptions.h"
-#include "vmm/config/cluster_description.h"
+#include "host/machines/machine_configs.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
 enum { JOB_FILE_SIZE = 64, AGES_LIMIT = 1000, FINISHED_LIMIT = 8 };
@@ -189,15 +189,14 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
 // Returns what a cluster needs for a restore, besides the guest's hardware that each backup has.
 static json_t *backup_job_describe_machine(const struct machine_record *machine, struct error *err)
 {
-    auto_description struct cluster_description description = {0};
-    auto_descriptions struct machine_descriptions both = {0};
-    cluster_description_parse(&description, machine->description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    auto_configs struct machine_configs both = {0};
+    machine_spec_parse(&spec, machine->config_text, NULL);
     if (copy_plan_describe_original(&both, machine, err) ||
-        machine_config_copy(&description.config, &both.next, err))
+        machine_config_copy(&spec.config, &both.next, err))
         return NULL;
-    json_object_del(description.image, "copy"); // a tenant must not learn the operators' repository
-    return json_pack("{s:o*, s:o*, s:s, s:b}", "settings",
-                     cluster_description_to_json(&description), "placement",
+    json_object_del(spec.image, "copy"); // a tenant must not learn the operators' repository
+    return json_pack("{s:o*, s:o*, s:s, s:b}", "settings", machine_spec_to_json(&spec), "placement",
                      machine->placement ? json_loads(machine->placement, 0, NULL) : NULL, "restart",
                      cluster_restart_name(machine->restart), "ha", !machine->no_ha);
 }
@@ -216,7 +215,7 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
     for (unsigned i = 0; i < unread.count; i++)
         unread.resources[i].kind = 0;
     if (next &&
-        json_object_set_new(machine, "next", api_worker_description(call, entry, next, &unread)))
+        json_object_set_new(machine, "next", api_worker_config_json(call, entry, next, &unread)))
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
@@ -375,7 +374,7 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
         strftime(when, sizeof(when), "%F %R UTC", &fields))
         snprintf(newest, sizeof(newest), "Its newest backup is %.8s, of %s.", id, when);
     auto_whereabouts struct whereabouts where = {0};
-    whereabouts_declared(&where, &call->view, entry, entry->machine.description, NULL);
+    whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, NULL);
     if (!whereabouts_needs_backup(&where)) // a restore would only roll back the intact disks
         return NULL;
     json_auto_t *first = backup_status_precondition(&call->view, entry, name);

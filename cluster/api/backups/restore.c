@@ -29,9 +29,9 @@ enum { UNCOUNTED_SIZE = 4 << 20 };
 
 static struct machine_lineage restore_lineage_of(const struct machine_entry *entry)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
-    return description.config.lineage;
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
+    return spec.config.lineage;
 }
 
 int backup_restore_note_deletion(struct api_call *call, const struct machine_entry *entry,
@@ -115,9 +115,10 @@ struct restoring {
     const json_t *used;   // the space that each file needs, in bytes
     const json_t *newest; // the summary of the machine's newest backup
     struct guest_hardware hardware;
-    // The description in the original's cluster. It is empty, and has no image, if there was none.
+    // The configuration in the original's cluster. It is empty, and has no image, if there was
+    // none.
     struct machine_offer claims;
-    const json_t *settings; // that description, or else the one that each backup has
+    const json_t *settings; // that configuration, or else the one that each backup has
     const json_t *image;
     const struct machine_config *asked; // the NICs that the caller has given
     // Of the present attempt:
@@ -131,11 +132,11 @@ struct restoring {
 // records of a restored cluster can't prove that.
 static bool restore_may_replace(const struct record_view *view, const struct machine_entry *entry)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, entry->machine.description, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
     const bool has_failed = !view->settings.held && !entry->owner.ran &&
                             entry->owner.stage == OWNER_NONE &&
-                            json_object_get(cluster_copy_of(&description), "location");
+                            json_object_get(cluster_copy_of(&spec), "location");
     return has_failed || backup_judge_disks(view, entry) == DISKS_LOST;
 }
 
@@ -216,7 +217,7 @@ static int restore_decide(struct restoring *restoring)
     return r;
 }
 
-// ---- its description ----
+// ---- its configuration ----
 
 static bool restore_is_of_operators(const struct restoring *restoring)
 {
@@ -311,10 +312,10 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
     const struct guest_hardware *hardware = &restoring->hardware;
     if (restoring->kind == RESTORE_REPLACES) {
         const struct machine_record *machine = &restoring->original->machine;
-        auto_description struct cluster_description description = {0};
-        int r = cluster_description_parse(
-            &description, machine->next ? machine->next : machine->description, err);
-        return r ? r : machine_config_copy(config, &description.config, err);
+        auto_spec struct machine_spec spec = {0};
+        int r =
+            machine_spec_parse(&spec, machine->next ? machine->next : machine->config_text, err);
+        return r ? r : machine_config_copy(config, &spec.config, err);
     }
     const config_members accepted =
         restore_accepts_settings(restoring->call) ? CLAIMS_IN_CLUSTER : 0;
@@ -698,7 +699,7 @@ static int restore_fill_replacement(struct restoring *restoring, struct change *
     struct machine_record *machine = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *machine = entry->machine;
     machine_record_advance(machine);
-    machine->description = restoring->machine.description;
+    machine->config_text = restoring->machine.config_text;
     machine->path_policy = restoring->machine.path_policy;
     machine_record_set_desired(machine, DESIRED_RUNNING);
     machine->migrate_to[0] = 0;
@@ -740,9 +741,9 @@ static int restore_fill(struct api_call *call, struct change *change)
     struct restoring *restoring = (struct restoring *)call->changed;
     struct machine_record *machine = &restoring->machine;
     auto_copy_plan struct copy_plan plan = {0};
-    free(machine->description);
+    free(machine->config_text);
     free(machine->path_policy);
-    machine->description = machine->path_policy = NULL;
+    machine->config_text = machine->path_policy = NULL;
     json_array_clear(restoring->notes);
     if (restore_decide(restoring) || restore_plan(restoring, &plan, &call->err) ||
         copy_plan_finish(&plan, machine, &call->err))
@@ -820,7 +821,7 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     restoring->extra = json_object_get(restoring->record, "extra");
     const json_t *settings = json_object_get(restoring->extra, "settings");
     restoring->settings = settings ? settings : json_object_get(restoring->record, "description");
-    restoring->image = cluster_description_image_in(settings);
+    restoring->image = machine_spec_image_in(settings);
     if (!restoring->record)
         return api_refuse(
             call, EINVAL,

@@ -10,7 +10,7 @@
 #include "cluster/records/shared_view.h"
 #include "cluster/store/client/store_backup.h"
 #include "host/backups/backup.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum {
     JOBS_PER_HOST = 2, // for one repository, so that a dead repository holds up no other one
@@ -104,14 +104,14 @@ static void backup_round_begin_duty(void *opaque, const struct backup_duty *duty
 static void backup_round_note_rule(void *opaque, const struct backup_duty *duty)
 {
     struct backup_round *round = opaque;
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     if (!duty->schedule->keep[0] ||
         !backup_retention_is_due(&duty->history, &round->retention, round->now_ms))
         return;
     // The records don't know the states of the disks, so only the lineage counts.
     if (duty->machine)
-        cluster_description_parse(&description, duty->machine->machine.description, NULL);
-    const struct machine_config copy = {.lineage = description.config.lineage};
+        machine_spec_parse(&spec, duty->machine->machine.config_text, NULL);
+    const struct machine_config copy = {.lineage = spec.config.lineage};
     backup_rules_add(round->rules, duty->subject, duty->schedule->keep, duty->schedule->zone,
                      duty->machine ? &copy : NULL);
 }
@@ -194,9 +194,9 @@ static void backup_round_lend_secrets(struct backup_round *round)
         const struct machine_entry *entry = &call->view.machines[i];
         if (entry->owner.ran || entry->machine.desired != DESIRED_RUNNING)
             continue;
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, entry->machine.description, NULL);
-        const char *location = json_field_text(cluster_copy_of(&description), "location");
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, entry->machine.config_text, NULL);
+        const char *location = json_field_text(cluster_copy_of(&spec), "location");
         struct record repository;
         if (location[0] && entry->owner.stage == OWNER_NONE)
             round->is_hurried |= !entry->state.mod;

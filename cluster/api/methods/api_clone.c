@@ -25,11 +25,11 @@ static json_t *api_clone_list_needed(const struct record_view *view)
     json_t *needed = json_array();
     for (size_t i = 0; i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
-        if (entry->owner.ran || entry->tombstone.mod || !entry->machine.description)
+        if (entry->owner.ran || entry->tombstone.mod || !entry->machine.config_text)
             continue;
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, entry->machine.description, NULL);
-        json_array_append(needed, json_object_get(cluster_copy_of(&description), "template"));
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, entry->machine.config_text, NULL);
+        json_array_append(needed, json_object_get(cluster_copy_of(&spec), "template"));
     }
     return needed;
 }
@@ -93,11 +93,11 @@ int api_vm_prune_templates(struct api_call *call)
 struct cloning {
     struct api_call *call;
     struct machine_record original;
-    struct cluster_description description;   // the original's
-    struct machine_descriptions descriptions; // the original's, with its pending changes
-    char uuid[UUID_TEXT_SIZE];                // the original's
-    char id[UUID_TEXT_SIZE];                  // the template's
-    json_t *template;                         // as api_clone_ask_host() returns it
+    struct machine_spec spec;       // the original's
+    struct machine_configs configs; // the original's, with its pending changes
+    char uuid[UUID_TEXT_SIZE];      // the original's
+    char id[UUID_TEXT_SIZE];        // the template's
+    json_t *template;               // as api_clone_ask_host() returns it
     json_t *clones, *notes;
     unsigned number; // in the last name that was tried
 };
@@ -105,7 +105,7 @@ struct cloning {
 // Returns {"path"} for a file of the template, or NULL if the template lacks the file.
 static json_t *api_clone_source(const struct cloning *cloning, const char *file)
 {
-    const char *disk = machine_config_first_disk(&cloning->description.config);
+    const char *disk = machine_config_first_disk(&cloning->spec.config);
     const char *end = strrchr(disk, strchr(disk, '/') ? '/' : ':');
     if (!end || !json_object_get(json_object_get(cloning->template, "files"), file))
         return NULL;
@@ -118,11 +118,11 @@ static json_t *api_clone_source(const struct cloning *cloning, const char *file)
 static int api_clone_choose_directory(const struct cloning *cloning, struct copy_plan *plan,
                                       const char *name, struct error *err)
 {
-    const char *disk = machine_config_first_disk(&cloning->description.config);
+    const char *disk = machine_config_first_disk(&cloning->spec.config);
     char pool[PATH_MAX], *slash;
     snprintf(pool, sizeof(pool), "%.*s",
              pool_name_length(disk) ? (int)pool_name_length(disk) : PATH_MAX - 1, disk);
-    for (int levels = 1 + copy_plan_is_own_file(&cloning->description.config, disk);
+    for (int levels = 1 + copy_plan_is_own_file(&cloning->spec.config, disk);
          levels && (slash = strrchr(pool, '/')); levels--)
         slash[slash == pool] = 0;
     return copy_plan_choose_directory(plan, name, pool, NULL, err);
@@ -132,7 +132,7 @@ static int api_clone_choose_directory(const struct cloning *cloning, struct copy
 static int api_clone_plan_shared(const struct cloning *cloning, struct copy_plan *plan, char **path,
                                  const char *name, struct error *err)
 {
-    return copy_plan_is_own_file(&cloning->description.config, *path)
+    return copy_plan_is_own_file(&cloning->spec.config, *path)
                ? copy_plan_add_file(plan, path, name, json_pack("{s:s}", "path", *path), err)
                : 0;
 }
@@ -161,9 +161,8 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
     struct machine_config *config = &plan->config;
     struct disk_config *seed = NULL;
     json_auto_t *state = api_clone_source(cloning, TEMPLATE_STATE);
-    const struct machine_descriptions *original = &cloning->descriptions;
-    if (copy_plan_begin(plan, state ? &original->now : &original->next, cloning->description.image,
-                        err) ||
+    const struct machine_configs *original = &cloning->configs;
+    if (copy_plan_begin(plan, state ? &original->now : &original->next, cloning->spec.image, err) ||
         api_clone_choose_directory(cloning, plan, name, err) ||
         api_clone_plan_shared(cloning, plan, &config->kernel, POOL_COPIED_PREFIX "kernel", err) ||
         api_clone_plan_shared(cloning, plan, &config->initrd, POOL_COPIED_PREFIX "initrd", err) ||
@@ -173,7 +172,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
         return -err->code;
     for (struct disk_config *disk = config->disks; disk < config->disks + config->disk_count;
          disk++) {
-        if (disk->read_only && copy_plan_is_own_file(&cloning->description.config, disk->path) &&
+        if (disk->read_only && copy_plan_is_own_file(&cloning->spec.config, disk->path) &&
             strcmp(basename(disk->path), CLUSTER_COPY_SEED) == 0)
             seed = disk;
         else if (api_clone_plan_disk(cloning, plan, disk, err))
@@ -185,7 +184,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
                                      json_object_get(state, "path"), "preload",
                                      json_object_get(cloning->call->params, "preload")));
     json_object_set(plan->copy, "extra_size",
-                    json_object_get(cluster_copy_of(&cloning->description), "extra_size"));
+                    json_object_get(cluster_copy_of(&cloning->spec), "extra_size"));
     json_array_clear(cloning->notes);
     if (*original->note)
         json_array_append_new(cloning->notes, json_string(original->note));
@@ -201,7 +200,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
 static int api_clone_defer_changes(struct cloning *cloning, const struct copy_plan *plan,
                                    struct machine_record *machine, struct error *err)
 {
-    const struct machine_descriptions *original = &cloning->descriptions;
+    const struct machine_configs *original = &cloning->configs;
     if (!machine->restore[0] || !original->differ)
         return 0;
     struct copy_plan later = {.image = plan->image}; // borrows the image
@@ -211,7 +210,7 @@ static int api_clone_defer_changes(struct cloning *cloning, const struct copy_pl
     if (!r)
         r = copy_plan_finish(&later, &next, err);
     machine_config_free(&later.config);
-    machine->next = next.description;
+    machine->next = next.config_text;
     machine->next_cpus = next.cpus;
     machine->next_memory = next.memory;
     return r;
@@ -245,7 +244,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     machine.path_policy = path_policy_update(
         original, &machine,
         path_policy_level_of_disk(original->path_policy,
-                                  machine_config_first_disk(&cloning->description.config)));
+                                  machine_config_first_disk(&cloning->spec.config)));
     uuid_format(&plan.config.uuid, call->operation.uuid);
     call->changed = &machine;
     call->read = api_create_read_view;
@@ -255,7 +254,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     if (!r)
         json_array_append(cloning->clones, call->result);
     call->changed = NULL;
-    free(machine.description);
+    free(machine.config_text);
     free(machine.next);
     free(machine.path_policy);
     return r;
@@ -325,14 +324,13 @@ static int api_clone_admit(struct cloning *cloning)
     memcpy(cloning->uuid, entry->uuid, UUID_TEXT_SIZE);
     if (record_copy_texts(RECORD_MACHINE, &cloning->original))
         return error_set(&call->err, ENOMEM, "out of memory");
-    if (cluster_description_parse(&cloning->description, cloning->original.description,
-                                  &call->err) ||
-        copy_plan_describe_original(&cloning->descriptions, &cloning->original, &call->err) ||
-        api_blame_caller(call, clone_identity_check(&cloning->descriptions.now, &call->err)) ||
-        api_blame_caller(call, clone_identity_check(&cloning->descriptions.next, &call->err)) ||
+    if (machine_spec_parse(&cloning->spec, cloning->original.config_text, &call->err) ||
+        copy_plan_describe_original(&cloning->configs, &cloning->original, &call->err) ||
+        api_blame_caller(call, clone_identity_check(&cloning->configs.now, &call->err)) ||
+        api_blame_caller(call, clone_identity_check(&cloning->configs.next, &call->err)) ||
         api_clone_choose_name(cloning, name))
         return -call->err.code;
-    if (cloning->descriptions.now.vsock.socket || cloning->descriptions.next.vsock.socket)
+    if (cloning->configs.now.vsock.socket || cloning->configs.next.vsock.socket)
         return api_refuse(
             call, ENOTSUP,
             "a cluster can't clone a machine with vsock, whose socket only one machine can use");
@@ -422,8 +420,8 @@ int api_vm_clone(struct api_call *call)
     int r =
         cloning.clones ? api_clone_run(&cloning) : error_set(&call->err, ENOMEM, "out of memory");
     record_free(RECORD_MACHINE, &cloning.original);
-    cluster_description_free(&cloning.description);
-    machine_descriptions_free(&cloning.descriptions);
+    machine_spec_free(&cloning.spec);
+    machine_configs_free(&cloning.configs);
     json_decref(cloning.template);
     json_decref(cloning.clones);
     json_decref(cloning.notes);

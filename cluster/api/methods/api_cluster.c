@@ -683,7 +683,7 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
         const struct machine_entry *entry = &call->view.machines[i];
         auto_whereabouts struct whereabouts where = {0};
         if (!entry->owner.new_disks && named_files_are_unchecked(entry)) // an import from 0.4.0
-            whereabouts_declared(&where, &call->view, entry, entry->machine.description,
+            whereabouts_declared(&where, &call->view, entry, entry->machine.config_text,
                                  host->name);
         const char *bound = entry->machine.host, *name = entry->machine.name;
         if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))

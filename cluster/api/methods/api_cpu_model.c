@@ -1,11 +1,12 @@
 // Replaces the CPU model "common" by the best one that the cluster's hosts have in common. The
-// machine's description keeps the result, so that its guest sees the same processor at each start.
+// machine's configuration keeps the result, so that its guest sees the same processor at each
+// start.
 #include <stdlib.h>
 #include <string.h>
 
 #include "base/cleanup.h"
 #include "cluster/api/methods.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/cpu/cpu_model.h"
 
 // Collects the hosts' different models as the keys of an object. A record without a model counts as
@@ -42,10 +43,9 @@ static int api_cpu_model_find(struct api_call *call, struct cpu_model *common)
     return 0;
 }
 
-int api_cpu_model_resolve(struct api_call *call, struct cluster_description *description)
+int api_cpu_model_resolve(struct api_call *call, struct machine_spec *spec)
 {
-    const char *name =
-        description->given & CONFIG_CPU_MODEL ? description->config.cpu_model : CPU_MODEL_COMMON;
+    const char *name = spec->given & CONFIG_CPU_MODEL ? spec->config.cpu_model : CPU_MODEL_COMMON;
     struct cpu_model model;
     char text[CPU_MODEL_TEXT_SIZE];
     if (cpu_model_parse(name, &model, NULL) || model.level != CPU_MODEL_COMMON_LEVEL)
@@ -55,8 +55,8 @@ int api_cpu_model_resolve(struct api_call *call, struct cluster_description *des
         return r;
     json_auto_t *resolved =
         json_sprintf("%s%s", cpu_model_format(&model, text), name + strlen(CPU_MODEL_COMMON));
-    description->given |= CONFIG_CPU_MODEL;
-    return resolved ? machine_config_set_text(&description->config.cpu_model,
-                                              json_string_value(resolved), &call->err)
+    spec->given |= CONFIG_CPU_MODEL;
+    return resolved ? machine_config_set_text(&spec->config.cpu_model, json_string_value(resolved),
+                                              &call->err)
                     : error_set(&call->err, ENOMEM, "out of memory");
 }

@@ -23,14 +23,13 @@ static int check_host(struct api_call *call, const char *name)
 }
 
 // Reads the parameters of vm.create. The caller frees the record's strings, also after an error.
-static int api_create_read_request(struct api_call *call,
-                                   const struct cluster_description *description,
+static int api_create_read_request(struct api_call *call, const struct machine_spec *spec,
                                    struct machine_record *machine)
 {
     const json_t *placement = json_object_get(call->params, "placement");
     const char *name = api_text(call, "name"), *host = api_text(call, "host");
     const char *restart = api_text(call, "restart");
-    if (!(description->given & CONFIG_CPUS) || !(description->given & CONFIG_MEMORY))
+    if (!(spec->given & CONFIG_CPUS) || !(spec->given & CONFIG_MEMORY))
         return api_refuse(call, EINVAL,
                           "\"description\" must have \"cpus\" and \"memory\" as numbers");
     *machine = (struct machine_record){
@@ -38,10 +37,10 @@ static int api_create_read_request(struct api_call *call,
         .desired = json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED
                                                                          : DESIRED_RUNNING,
         .no_ha = json_is_false(json_object_get(call->params, "ha")),
-        .cpus = description->config.cpus,
-        .memory = description->config.memory,
+        .cpus = spec->config.cpus,
+        .memory = spec->config.memory,
     };
-    int r = api_blame_caller(call, constraints_check(placement, &description->config, &call->err));
+    int r = api_blame_caller(call, constraints_check(placement, &spec->config, &call->err));
     if (r)
         return r;
     if (restart)
@@ -50,10 +49,10 @@ static int api_create_read_request(struct api_call *call,
         return -call->err.code;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     snprintf(machine->host, sizeof(machine->host), "%s", host ? host : "");
-    machine->description = cluster_description_to_text(description);
+    machine->config_text = machine_spec_to_text(spec);
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
     machine->path_policy = path_policy_update(NULL, machine, api_trust_level(call));
-    return machine->description && machine->path_policy && (machine->placement || !placement)
+    return machine->config_text && machine->path_policy && (machine->placement || !placement)
                ? 0
                : error_set(&call->err, ENOMEM, "out of memory");
 }
@@ -82,7 +81,7 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
 {
     static const char *const for_images[] = {"pool", "disk_size", "user", "ssh_keys", "user_data"};
     const char *name = api_text(call, "name");
-    auto_description struct cluster_description description = {0};
+    auto_spec struct machine_spec spec = {0};
     json_auto_t *described = NULL;
     int r = 0;
     if (!name_is_free(name))
@@ -94,13 +93,13 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
             r = api_refuse(call, EINVAL, "\"%s\" is for machines from an \"image\"", for_images[i]);
-    if (!r && api_blame_caller(call, cluster_description_read(&description, described, &call->err)))
+    if (!r && api_blame_caller(call, machine_spec_read(&spec, described, &call->err)))
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
-        r = api_cpu_model_resolve(call, &description);
+        r = api_cpu_model_resolve(call, &spec);
     if (!r) {
-        api_image_add_holders(call, description.image);
-        r = api_create_read_request(call, &description, machine);
+        api_image_add_holders(call, spec.image);
+        r = api_create_read_request(call, &spec, machine);
     }
     return r;
 }
@@ -157,7 +156,7 @@ int api_vm_create(struct api_call *call)
         call->read = api_create_read_view;
         r = api_change(call, api_create_fill);
     }
-    free(machine.description);
+    free(machine.config_text);
     free(machine.placement);
     free(machine.path_policy);
     return r;

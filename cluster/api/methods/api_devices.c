@@ -1,6 +1,6 @@
 // vm.device.add, remove, set and resize. A device is added or removed in three steps, so that no
-// step can be lost: first in the description of the next start, then in the running machine, then
-// in its present description, which the target of a migration uses.
+// step can be lost: first in the configuration of the next start, then in the running machine, then
+// in its present configuration, which the target of a migration uses.
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>
@@ -32,7 +32,7 @@ struct device_change {
 struct device_record {
     const char *name;
     bool has_host;
-    struct cluster_description now, next;
+    struct machine_spec now, next;
 };
 
 typedef int device_record_edit(struct api_call *call, struct device_change *change,
@@ -41,13 +41,13 @@ typedef int device_record_edit(struct api_call *call, struct device_change *chan
 // ---- the record ----
 
 // Returns the lists of devices that an edit has changed, for vm.set.
-static json_t *device_list_changes(const struct cluster_description *edited, const json_t *stored)
+static json_t *device_list_changes(const struct machine_spec *edited, const json_t *stored)
 {
-    auto_description struct cluster_description before = {0};
-    cluster_description_read(&before, stored, NULL);
-    return cluster_description_changes(&edited->config,
-                                       machine_config_differences(&before.config, &edited->config) &
-                                           CONFIG_DEVICES);
+    auto_spec struct machine_spec before = {0};
+    machine_spec_read(&before, stored, NULL);
+    return machine_spec_changes(&edited->config,
+                                machine_config_differences(&before.config, &edited->config) &
+                                    CONFIG_DEVICES);
 }
 
 static int device_edit_once(struct api_call *call, struct device_change *change,
@@ -56,13 +56,13 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
     json_auto_t *machine = NULL, *result = NULL;
     int r = api_step(call, "vm.show", json_pack("{s:s}", "name", api_text(call, "name")), &machine);
     const json_t *now = json_object_get(machine, "description"),
-                 *next = record_next_description(machine);
+                 *next = record_next_config_json(machine);
     struct device_record record = {.name = json_field_text(machine, "name"),
                                    .has_host = *json_field_text(machine, "host")};
     if (!r && !now)
         r = error_set(&call->err, EBUSY, "the machine is being deleted");
-    if (!r && (cluster_description_read(&record.now, now, &call->err) ||
-               cluster_description_read(&record.next, next, &call->err)))
+    if (!r && (machine_spec_read(&record.now, now, &call->err) ||
+               machine_spec_read(&record.next, next, &call->err)))
         r = error_prefix(&call->err, "'%s'", api_text(call, "name"));
     if (!r)
         r = edit(call, change, &record);
@@ -74,8 +74,8 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
                                device_list_changes(&record.next, next)),
                      &result);
     change->running = json_is_true(json_object_get(result, "running"));
-    cluster_description_free(&record.now);
-    cluster_description_free(&record.next);
+    machine_spec_free(&record.now);
+    machine_spec_free(&record.next);
     return r;
 }
 
@@ -116,7 +116,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
     return volumes_choose_names(config, record->name, &call->err);
 }
 
-// Checks the next description after an edit that has returned `result`.
+// Checks the next configuration after an edit that has returned `result`.
 static int device_check_next(struct api_call *call, const struct device_record *record, int result)
 {
     return result || machine_config_check(&record->next.config, &call->err)
@@ -130,7 +130,7 @@ static int device_edit_add(struct api_call *call, struct device_change *change,
     return device_check_next(call, record, device_add_to(call, change, record));
 }
 
-// Removes the device from the next description. It may be gone already, if an earlier call failed
+// Removes the device from the next configuration. It may be gone already, if an earlier call failed
 // because the guest didn't release the device, or if `ferry set` has removed it.
 static int device_edit_remove(struct api_call *call, struct device_change *change,
                               struct device_record *record)
@@ -141,7 +141,8 @@ static int device_edit_remove(struct api_call *call, struct device_change *chang
         call, record, machine_config_remove_device(&record->next.config, change->id, &call->err));
 }
 
-// Copies this device's state from the next description to a running machine's current description.
+// Copies this device's state from the next configuration to a running machine's current
+// configuration.
 static int device_edit_follow(struct api_call *call, struct device_change *change,
                               struct device_record *record)
 {
@@ -156,8 +157,8 @@ static int device_edit_follow(struct api_call *call, struct device_change *chang
     return net ? machine_config_append_net(now, net, net->number, &call->err) : 0;
 }
 
-// Removes an unplugged device from the current description, unless the agent has done so. A disk
-// with the same ID in the next description keeps waiting for the next start.
+// Removes an unplugged device from the current configuration, unless the agent has done so. A disk
+// with the same ID in the next configuration keeps waiting for the next start.
 static int device_edit_unplugged(struct api_call *call, struct device_change *change,
                                  struct device_record *record)
 {
@@ -262,8 +263,8 @@ int api_vm_device_remove(struct api_call *call)
     if (!r)
         r = device_edit_record(call, &change, device_edit_remove);
     // A device that was only added for the next start needs no unplugging.
-    auto_description struct cluster_description present = {0};
-    cluster_description_read(&present, json_object_get(before, "description"), NULL);
+    auto_spec struct machine_spec present = {0};
+    machine_spec_read(&present, json_object_get(before, "description"), NULL);
     bool waited =
         json_object_get(before, "next") && !machine_config_has_device(&present.config, change.id);
     if (r || !change.running || waited)
@@ -287,8 +288,8 @@ int api_vm_device_set(struct api_call *call)
 
 // Returns the size in bytes that a disk will have at its machine's next start, or 0 if the cluster
 // doesn't know it. `mib` is the last measured size, or 0.
-static uint64_t device_recall_size(const struct cluster_description *now,
-                                   const struct disk_config *disk, uint64_t mib)
+static uint64_t device_recall_size(const struct machine_spec *now, const struct disk_config *disk,
+                                   uint64_t mib)
 {
     uint64_t planned = disk->size;
     if (!mib && disk == now->config.disks && now->image && !cluster_copy_of(now))
@@ -324,15 +325,15 @@ static int device_grow(struct api_call *call, struct control_client *client,
 static int device_resize(struct api_call *call, const struct machine_entry *entry,
                          struct control_client **client)
 {
-    auto_description struct cluster_description now = {0};
+    auto_spec struct machine_spec now = {0};
     auto_whereabouts struct whereabouts where = {0};
     const char *id = api_text(call, "id");
-    cluster_description_parse(&now, entry->machine.description, NULL);
+    machine_spec_parse(&now, entry->machine.config_text, NULL);
     whereabouts_declared(&where, &call->view, entry,
-                         entry->machine.next ?: entry->machine.description, NULL);
+                         entry->machine.next ?: entry->machine.config_text, NULL);
     const struct disk_config *disk = machine_config_find_disk_id(&now.config, id);
     const bool is_live = disk && entry->owner.stage == OWNER_STARTED;
-    disk = disk ?: machine_config_find_disk_id(&where.description.config, id);
+    disk = disk ?: machine_config_find_disk_id(&where.spec.config, id);
     if (!disk)
         return error_refuse(&call->err, "not-found", ENOENT, "there is no disk '%.40s'", id);
     const json_t *pool = whereabouts_pool_of(where.facts, disk->path);

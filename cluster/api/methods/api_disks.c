@@ -53,7 +53,7 @@ static int api_disks_check_other_names(struct api_call *call, const char *path)
         json_auto_t *result = NULL;
         char file[PATH_MAX];
         const struct host_entry *host = whereabouts_declared(
-            &where, &call->view, entry, entry->machine.next ?: entry->machine.description, NULL);
+            &where, &call->view, entry, entry->machine.next ?: entry->machine.config_text, NULL);
         if (!host || host->status.declared_dead || json_list_has(asked, host->name) ||
             !whereabouts_disks(&where, RESOURCES_ALL, RESOURCE_PINNED) ||
             whereabouts_is_local(where.facts, path) || facts_resolve(where.facts, path, file, NULL))
@@ -125,7 +125,7 @@ int api_disk_probe(struct api_call *call)
 static bool api_disks_is_unstarted_clone(const struct machine_entry *clone, const char *original)
 {
     return !clone->owner.ran && clone->machine.desired == DESIRED_STOPPED &&
-           clone->machine.description && strstr(clone->machine.description, original);
+           clone->machine.config_text && strstr(clone->machine.config_text, original);
 }
 
 int api_disks_check_deletion(struct api_call *call, const struct machine_entry *entry,

@@ -60,7 +60,7 @@ static int api_images_check_tenant(struct api_call *call, const json_t *images)
     return api_refuse(call, EPERM, "a tenant can only use images that have a name");
 }
 
-int api_image_describe(struct api_call *call, json_t **description)
+int api_image_describe(struct api_call *call, json_t **config_json)
 {
     int r = api_cluster_hosts(call);
     json_t *request = json_copy((json_t *)(uintptr_t)call->params);
@@ -74,6 +74,6 @@ int api_image_describe(struct api_call *call, json_t **description)
         json_decref(request);
         return r;
     }
-    *description = api_images_ask_worker(call, "describe", request);
-    return *description ? 0 : -call->err.code;
+    *config_json = api_images_ask_worker(call, "describe", request);
+    return *config_json ? 0 : -call->err.code;
 }

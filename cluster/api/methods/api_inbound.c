@@ -51,7 +51,7 @@ static bool inbound_is_of_caller(const struct api_call *call, const struct machi
            strcmp(entry->machine.tenant, call->caller->tenant) == 0;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 static int inbound_refuse(struct api_call *call, const char *what)
 {
@@ -127,19 +127,19 @@ static int inbound_take_image(struct api_call *call, struct claim claimed, char 
     return error_set(&call->err, ENOMEM, "out of memory");
 }
 
-// Builds a new description from only those fields that concern the guest.
+// Builds a new configuration from only those fields that concern the guest.
 static int inbound_describe(struct api_call *call, struct machine_record *machine)
 {
     auto_offer struct machine_offer offer = {0};
-    auto_description struct cluster_description description = {0};
-    struct machine_config *config = &description.config;
+    auto_spec struct machine_spec spec = {0};
+    struct machine_config *config = &spec.config;
     auto_free char *pool = quota_text(&call->view, machine->tenant, QUOTA_ACCEPT_POOL);
     char directory[2 * NAME_LIMIT + 16];
     uint32_t number;
     if (api_blame_caller(call,
                          machine_offer_read(&offer, json_object_get(call->params, "description"),
                                             ORIGIN_PEER, &call->err)) ||
-        cluster_description_read(&description, NULL, &call->err))
+        machine_spec_read(&spec, NULL, &call->err))
         return -call->err.code;
     if (offer.hardware.vsock_cid || offer.has_shares)
         return inbound_refuse(call, "vsock or shared folders");
@@ -149,7 +149,7 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
         return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
     config->lineage = offer.lineage;
-    description.given = offer.hardware.given | CONFIG_CPUS | CONFIG_MEMORY | CONFIG_DEVICES;
+    spec.given = offer.hardware.given | CONFIG_CPUS | CONFIG_MEMORY | CONFIG_DEVICES;
     if (guest_hardware_apply(&offer.hardware, CONFIG_GUEST_SETTINGS, config, &call->err) ||
         inbound_take_disks(call, &offer, directory, config) ||
         inbound_take_nets(call, &offer, config) ||
@@ -161,12 +161,12 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
         return inbound_refuse(call, "--debug-exit");
     machine->cpus = config->cpus;
     machine->memory = config->memory;
-    free(machine->description);
+    free(machine->config_text);
     free(machine->path_policy);
     machine->path_policy = NULL;
-    machine->description = cluster_description_to_text(&description);
+    machine->config_text = machine_spec_to_text(&spec);
     machine->path_policy = path_policy_update(NULL, machine, TRUST_OPERATOR);
-    return machine->description && machine->path_policy
+    return machine->config_text && machine->path_policy
                ? api_check_texts(call, machine)
                : error_set(&call->err, ENOMEM, "out of memory");
 }
@@ -292,7 +292,7 @@ int api_inbound_offer(struct api_call *call)
     cluster_restart_parse(api_text(call, "restart"), &machine.restart);
     call->changed = &machine;
     int r = api_change(call, inbound_fill_offer);
-    free(machine.description);
+    free(machine.config_text);
     free(machine.path_policy);
     if (!r && !call->result)
         return error_refuse(&call->err, "busy", EBUSY, "an earlier offer is being removed");

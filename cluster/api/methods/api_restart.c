@@ -16,7 +16,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/quota.h"
 #include "cluster/records/storage_proofs.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
 static bool restart_host_fits(struct placement *placement, const char *uuid, const char *host)
@@ -80,28 +80,28 @@ bool api_restart_still_fits(struct api_call *call, const struct machine_entry *e
     return fits;
 }
 
-// Lists the volumes that a start with this description would make on this host.
+// Lists the volumes that a start with this configuration would make on this host.
 static json_t *restart_list_volumes(struct api_call *call, const char *text, uint32_t new_disks)
 {
     const struct host_entry *host = record_view_host(&call->view, call->api->host);
     json_auto_t *facts = host && host->host.facts ? json_loads(host->host.facts, 0, NULL) : NULL;
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    return facts_list_volumes(facts, &description.config, new_disks);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
+    return facts_list_volumes(facts, &spec.config, new_disks);
 }
 
 json_t *api_restart_describe_trial(struct api_call *call, const struct machine_entry *entry)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    const char *next = machine->next ?: machine->description;
+    const char *next = machine->next ?: machine->config_text;
     const bool runs = owner->stage == OWNER_STARTED;
     const uint32_t new_disks =
         owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
     const struct disk_expectation expected = own_disks_expect(&call->view, entry, call->api->host);
     json_t *request = json_from_fields((struct json_field[]){
-        {"next", api_worker_description(call, entry, next, NULL)},
-        {"description", api_worker_description(call, entry, machine->description, NULL)},
+        {"next", api_worker_config_json(call, entry, next, NULL)},
+        {"description", api_worker_config_json(call, entry, machine->config_text, NULL)},
         {"runs", json_boolean(runs)},
         {"runs_here", json_boolean(runs && strcmp(owner->host, call->api->host) == 0)},
         {"has_locks", json_boolean(machine_may_migrate_live(&call->view, entry))},

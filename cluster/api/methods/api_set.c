@@ -1,7 +1,7 @@
-// vm.set: changes a machine's description. CPU time and the limits of devices can change while it
+// vm.set: changes a machine's configuration. CPU time and the limits of devices can change while it
 // runs. Everything else takes effect with its next start, because its host and the target of a
 // migration must use what it was started with. Hotplugged devices are an exception: the next
-// start's description has that change first, then the current description follows.
+// start's configuration has that change first, then the current configuration follows.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -17,7 +17,7 @@
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_slots.h"
 
-// Whether a description has the device with this index of `from`, in which the NICs follow the
+// Whether a configuration has the device with this index of `from`, in which the NICs follow the
 // disks. Limits, sizes and links don't count, because they can change at run time.
 static bool api_set_has_device(const struct machine_config *config,
                                const struct machine_config *from, unsigned index)
@@ -62,23 +62,24 @@ static bool may_become(const struct machine_config *before, const struct machine
     return may;
 }
 
-// Reads the present description and that of the next start. Their invalid members can be replaced.
-static int api_set_read(const struct machine_record *machine, struct cluster_description *now,
-                        struct cluster_description *next, struct error *err)
+// Reads the present configuration and that of the next start. Their invalid members can be
+// replaced.
+static int api_set_read(const struct machine_record *machine, struct machine_spec *now,
+                        struct machine_spec *next, struct error *err)
 {
-    if (cluster_description_parse(now, machine->description, NULL) == -ENOMEM ||
-        cluster_description_parse(next, machine->next ? machine->next : machine->description,
-                                  NULL) == -ENOMEM)
+    if (machine_spec_parse(now, machine->config_text, NULL) == -ENOMEM ||
+        machine_spec_parse(next, machine->next ? machine->next : machine->config_text, NULL) ==
+            -ENOMEM)
         return error_set(err, ENOMEM, "out of memory");
     return 0;
 }
 
 static int check_now(struct api_call *call, const struct machine_entry *entry,
-                     const struct cluster_description *now)
+                     const struct machine_spec *now)
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    auto_description struct cluster_description before = {0}, next = {0};
+    auto_spec struct machine_spec before = {0}, next = {0};
     bool devices = false;
     if (api_set_read(machine, &before, &next, &call->err))
         return -call->err.code;
@@ -92,7 +93,7 @@ static int check_now(struct api_call *call, const struct machine_entry *entry,
             call, EINVAL,
             "\"now\" can change only CPU time, device limits, sizes and links, and devices that "
             "an earlier \"next\" has added or removed");
-    // Until the machine has run, the bits of owner.new_disks refer to the current description's
+    // Until the machine has run, the bits of owner.new_disks refer to the current configuration's
     // list of disks, so that list must not change.
     if (devices && owner->stage != OWNER_NONE && (!owner->ran || owner->new_disks))
         return api_refuse(call, EAGAIN, "'%s' is still starting: try again", machine->name);
@@ -133,13 +134,13 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
     return r;
 }
 
-// Refuses a description that can't start, unless the one that it replaces couldn't either: that
+// Refuses a configuration that can't start, unless the one that it replaces couldn't either: that
 // one may be mended step by step. For tenants, record_rules.c does that after checking their
 // rights.
 static int api_set_check_next(struct api_call *call, const struct machine_entry *entry,
                               const struct machine_config *next)
 {
-    auto_description struct cluster_description old_now = {0}, old_next = {0};
+    auto_spec struct machine_spec old_now = {0}, old_next = {0};
     if (api_set_read(&entry->machine, &old_now, &old_next, &call->err))
         return -call->err.code;
     if (machine_config_check(&old_next.config, &(struct error){0}) != 0)
@@ -150,8 +151,7 @@ static int api_set_check_next(struct api_call *call, const struct machine_entry 
 }
 
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,
-                         const struct cluster_description *now,
-                         const struct cluster_description *next)
+                         const struct machine_spec *now, const struct machine_spec *next)
 {
     if (entry->tombstone.mod)
         return api_refuse(call, EBUSY, "the machine is being deleted");
@@ -174,10 +174,10 @@ static char *api_set_text_of(const json_t *object)
 
 static void api_set_free_texts(struct machine_record *machine)
 {
-    free(machine->description);
+    free(machine->config_text);
     free(machine->next);
     free(machine->path_policy);
-    machine->description = machine->next = machine->path_policy = NULL;
+    machine->config_text = machine->next = machine->path_policy = NULL;
 }
 
 static bool equal(const char *a, const char *b)
@@ -187,23 +187,23 @@ static bool equal(const char *a, const char *b)
 
 // Fills in call->changed, whose texts the change borrows.
 static int change_record(struct api_call *call, const struct machine_entry *entry,
-                         const struct cluster_description *now,
-                         const struct cluster_description *next, struct change *change)
+                         const struct machine_spec *now, const struct machine_spec *next,
+                         struct change *change)
 {
     const struct machine_record *before = &entry->machine;
     struct machine_record *texts = call->changed;
     api_set_free_texts(texts);
-    texts->description = cluster_description_to_text(now);
-    texts->next = cluster_description_to_text(next);
-    if (!texts->description || !texts->next)
+    texts->config_text = machine_spec_to_text(now);
+    texts->next = machine_spec_to_text(next);
+    if (!texts->config_text || !texts->next)
         return error_set(&call->err, ENOMEM, "out of memory");
-    const bool later = strcmp(texts->description, texts->next) != 0;
+    const bool later = strcmp(texts->config_text, texts->next) != 0;
     if (!later) {
         free(texts->next);
         texts->next = NULL;
     }
     struct machine_record after = *before;
-    after.description = texts->description;
+    after.config_text = texts->config_text;
     after.next = texts->next;
     after.path_policy = texts->path_policy =
         path_policy_update(before, &after, api_trust_level(call));
@@ -215,7 +215,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     if (entry->owner.stage == OWNER_NONE)
         machine_record_advance(&after);
     // The previous attempt, whose outcome was unknown, may have made the change.
-    if (equal(after.description, before->description) && equal(after.next, before->next))
+    if (equal(after.config_text, before->config_text) && equal(after.next, before->next))
         return 1;
     int r = api_set_check(call, entry, now, next);
     if (!r && later)
@@ -271,27 +271,27 @@ static bool api_set_disks_are_sorted(const struct machine_config *config)
     return true;
 }
 
-// Keeps all devices of the changed descriptions `now` and `next` in their PCI slots.
+// Keeps all devices of the changed configurations `now` and `next` in their PCI slots.
 static int api_set_keep_slots(struct api_call *call, const struct machine_entry *entry,
-                              struct cluster_description *now, struct cluster_description *next)
+                              struct machine_spec *now, struct machine_spec *next)
 {
-    auto_description struct cluster_description old_now = {0}, old_next = {0};
+    auto_spec struct machine_spec old_now = {0}, old_next = {0};
     if (api_set_read(&entry->machine, &old_now, &old_next, &call->err))
         return -call->err.code;
     machine_slots_assign(&old_now.config);
     machine_slots_assign(&old_next.config);
     api_set_take_slots(&now->config, &old_now.config, &old_next.config);
-    cluster_description_keep_slots(now, &old_now.config, 0);
+    machine_spec_keep_slots(now, &old_now.config, 0);
     // A new device may be plugged into the running machine next.
     const uint32_t reserved =
         entry->owner.stage == OWNER_NONE ? 0 : machine_slots_used(&old_now.config);
-    cluster_description_keep_slots(next, &old_next.config, reserved);
+    machine_spec_keep_slots(next, &old_next.config, reserved);
     if (!(config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS))
         return 0;
     // A disk that replaces another one also takes its place in the boot order.
     if (!api_set_disks_are_sorted(&next->config))
         machine_slots_sort_disks(&next->config);
-    cluster_description_keep_slots(next, &old_next.config, reserved);
+    machine_spec_keep_slots(next, &old_next.config, reserved);
     return 0;
 }
 
@@ -306,12 +306,11 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
                           machine->name);
     const json_t *later = json_object_get(call->params, "next");
     const enum config_origin origin = record_rules_origin(call);
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_spec struct machine_spec now = {0}, next = {0};
     if (api_set_read(machine, &now, &next, &call->err) ||
-        api_blame_caller(call,
-                         cluster_description_change(&now, json_object_get(call->params, "now"),
-                                                    origin, &call->err)) ||
-        api_blame_caller(call, cluster_description_change(&next, later, origin, &call->err)) ||
+        api_blame_caller(call, machine_spec_change(&now, json_object_get(call->params, "now"),
+                                                   origin, &call->err)) ||
+        api_blame_caller(call, machine_spec_change(&next, later, origin, &call->err)) ||
         (config_members_in(later) & CONFIG_CPU_MODEL && api_cpu_model_resolve(call, &next)) ||
         api_set_keep_slots(call, entry, &now, &next))
         return -call->err.code;
@@ -365,7 +364,7 @@ static int fill_cpu_time(struct api_call *call, struct change *change)
     const struct machine_entry *entry = api_find_machine(call);
     if (!entry)
         return -call->err.code;
-    auto_description struct cluster_description now = {0}, next = {0};
+    auto_spec struct machine_spec now = {0}, next = {0};
     if (api_set_read(&entry->machine, &now, &next, &call->err) ||
         cpu_settings_from_json(&now.config.cpu_time, changes, &call->err) ||
         cpu_settings_from_json(&next.config.cpu_time, changes, &call->err))
@@ -407,15 +406,14 @@ int api_vm_set(struct api_call *call)
 
 // ---- vm.ports ----
 
-// Sets *text to the description in which `nic` has new rules. Without `open`, all ports are
+// Sets *text to the configuration in which `nic` has new rules. Without `open`, all ports are
 // open.
 static int api_ports_change_text(char **text, const char *before, const json_t *nic,
                                  const json_t *open, struct error *err)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, before, NULL);
-    struct net_config *net =
-        machine_config_find_net_id(&description.config, json_field_text(nic, "id"));
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, before, NULL);
+    struct net_config *net = machine_config_find_net_id(&spec.config, json_field_text(nic, "id"));
     if (net && net->kind == NET_NAMED &&
         strcmp(net->interface, json_field_text(nic, "network")) == 0) {
         net->rules.limits_ports = false;
@@ -423,7 +421,7 @@ static int api_ports_change_text(char **text, const char *before, const json_t *
         if (open && nic_rules_set_member(&net->rules, "open", open, err))
             return -err->code;
     }
-    *text = cluster_description_to_text(&description);
+    *text = machine_spec_to_text(&spec);
     return *text ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
@@ -441,12 +439,12 @@ static int api_ports_fill(struct api_call *call, struct change *change)
                             entry->machine.name, api_text(call, "id"));
     struct machine_record *texts = call->changed, after = entry->machine;
     api_set_free_texts(texts);
-    if (api_blame_caller(call, api_ports_change_text(&texts->description, after.description, nic,
+    if (api_blame_caller(call, api_ports_change_text(&texts->config_text, after.config_text, nic,
                                                      open, &call->err)) ||
         (after.next && api_blame_caller(call, api_ports_change_text(&texts->next, after.next, nic,
                                                                     open, &call->err))))
         return -call->err.code;
-    after.description = texts->description;
+    after.config_text = texts->config_text;
     after.next = texts->next;
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
@@ -481,10 +479,10 @@ static int fill_rules(struct api_call *call, struct change *change)
     if (restart)
         cluster_restart_parse(restart, &after.restart);
     if (changes) {
-        auto_description struct cluster_description description = {0};
-        cluster_description_parse(&description, after.next ? after.next : after.description, NULL);
+        auto_spec struct machine_spec spec = {0};
+        machine_spec_parse(&spec, after.next ? after.next : after.config_text, NULL);
         json_auto_t *placement = change_members(after.placement, changes);
-        int r = constraints_check(placement, &description.config, &call->err);
+        int r = constraints_check(placement, &spec.config, &call->err);
         free(call->changed->placement);
         after.placement = call->changed->placement = api_set_text_of(placement);
         if (r)

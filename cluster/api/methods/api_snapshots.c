@@ -14,7 +14,7 @@
 #include "cluster/records/own_disks.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/whereabouts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
 // Classifies the machine, and clears the kind of each resource that isn't read. Returns one bit for
@@ -22,8 +22,8 @@
 static uint32_t api_snapshots_select(struct whereabouts *where, const struct record_view *view,
                                      const struct machine_entry *entry, const char *reads)
 {
-    whereabouts_declared(where, view, entry, entry->machine.description, NULL);
-    const struct machine_config *config = &where->description.config;
+    whereabouts_declared(where, view, entry, entry->machine.config_text, NULL);
+    const struct machine_config *config = &where->spec.config;
     const bool is_backup = strcmp(reads, READS_BACKUP) == 0,
                is_all = strcmp(reads, READS_DATA) == 0;
     uint32_t disks = 0;
@@ -77,14 +77,14 @@ json_t *api_snapshots_make_request(struct api_call *call, const struct machine_e
     auto_whereabouts struct whereabouts where = {0};
     const uint32_t unread = api_snapshots_select(&where, &call->view, entry, reads);
     const uint32_t unused = owner->ran ? owner->new_disks | unread : UINT32_MAX;
-    json_t *description = api_worker_description(call, entry, entry->machine.description, &where);
-    if (!description)
+    json_t *config_json = api_worker_config_json(call, entry, entry->machine.config_text, &where);
+    if (!config_json)
         return NULL;
     // A running machine has its disks open, which makes a proof unnecessary.
     json_t *storage =
-        storage_expect(&call->view, entry, call->api->host, entry->machine.description,
+        storage_expect(&call->view, entry, call->api->host, entry->machine.config_text,
                        owner->stage == OWNER_STARTED ? UINT32_MAX : unused, false);
-    const struct machine_config *config = &where.description.config;
+    const struct machine_config *config = &where.spec.config;
     for (size_t i = json_array_size(storage); i-- > 0;) {
         const unsigned number = (unsigned)json_field_number(json_array_get(storage, i), "number");
         if (unread >> (machine_config_find_disk(config, number) - config->disks) & 1)
@@ -93,7 +93,7 @@ json_t *api_snapshots_make_request(struct api_call *call, const struct machine_e
     json_t *request = json_from_fields((struct json_field[]){
         {"machine", json_string(entry->machine.name)},
         {"runtime_dir", json_string(call->api->dir->path)},
-        {"description", description},
+        {"description", config_json},
         {"runs", json_boolean(entry->owner.stage == OWNER_STARTED)},
         {"expected", disk_expectation_to_json(&expected)},
         {"storage", storage},
@@ -125,27 +125,27 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     return call->result ? 0 : -call->err.code;
 }
 
-// Writes the directory of the first writable disk, as the description names it: "POOL:",
+// Writes the directory of the first writable disk, as the configuration names it: "POOL:",
 // "POOL:DIR/" or "/DIR/".
 static void api_snapshots_find_directory(const char *text, char out[PATH_MAX])
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
     out[0] = 0;
-    for (unsigned i = 0; i < description.config.disk_count && !out[0]; i++) {
-        const char *path = description.config.disks[i].path;
+    for (unsigned i = 0; i < spec.config.disk_count && !out[0]; i++) {
+        const char *path = spec.config.disks[i].path;
         const char *end = strrchr(path, strchr(path, '/') ? '/' : ':');
-        if (end && !description.config.disks[i].read_only)
+        if (end && !spec.config.disks[i].read_only)
             snprintf(out, PATH_MAX, "%.*s", (int)(end + 1 - path), path);
     }
 }
 
-// Whether the machine would no longer find its snapshots with the description `next`.
+// Whether the machine would no longer find its snapshots with the configuration `next`.
 static bool api_snapshots_get_lost(const struct machine_entry *entry, const char *next,
                                    char directory[PATH_MAX])
 {
     char later[PATH_MAX];
-    api_snapshots_find_directory(entry->machine.description, directory);
+    api_snapshots_find_directory(entry->machine.config_text, directory);
     api_snapshots_find_directory(next, later);
     return next && directory[0] && strcmp(directory, later) != 0;
 }

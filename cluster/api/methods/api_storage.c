@@ -97,7 +97,7 @@ static json_t *api_storage_list_lost(const struct record_view *view, const char 
         if (last && last->host.mod && !last->status.fenced)
             continue;
         auto_whereabouts struct whereabouts where = {0};
-        whereabouts_declared(&where, view, entry, entry->machine.description, host);
+        whereabouts_declared(&where, view, entry, entry->machine.config_text, host);
         if (api_storage_completes(&where, own, key))
             json_array_foreach (where.recorded, k, value)
                 json_set_change(dead, json_string_value(value), true);
@@ -125,7 +125,7 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
         // The reported state isn't enough, because "starting" and "hung" may hide a running guest.
         if (strcmp(entry->owner.host, host) != 0 || entry->owner.stage != OWNER_STARTED)
             continue;
-        whereabouts_declared(&where, &call->view, entry, entry->machine.description, host);
+        whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, host);
         for (unsigned k = 0; k < where.count; k++) {
             const json_t *pool = whereabouts_pool_of(where.facts, where.resources[k].name);
             if (where.resources[k].kind & RESOURCES_DATA &&

@@ -20,7 +20,7 @@
 #include "cluster/records/tombstones.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { LIST_LIMIT = 1000 }; // rows per answer, which must fit into one line
 
@@ -323,21 +323,21 @@ static const struct machine_entry *find_deleted(struct api_call *call)
 
 // Leaves out cloud-init's user data, which can contain passwords, and the repository of a restored
 // machine, which its tenant may not know.
-static json_t *readable_description(const char *text)
+static json_t *readable_config_json(const char *text)
 {
-    auto_description struct cluster_description description = {0};
-    cluster_description_parse(&description, text, NULL);
-    json_object_del(json_object_get(description.image, "seed"), "user_data");
-    json_object_del(cluster_copy_of(&description), "location");
-    return cluster_description_to_json(&description);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_parse(&spec, text, NULL);
+    json_object_del(json_object_get(spec.image, "seed"), "user_data");
+    json_object_del(cluster_copy_of(&spec), "location");
+    return machine_spec_to_json(&spec);
 }
 
 // Returns the last measured size, by ID, of each disk that will grow at the next start.
 static json_t *api_vm_list_growing(const struct machine_entry *entry)
 {
-    auto_description struct cluster_description now = {0};
+    auto_spec struct machine_spec now = {0};
     json_t *sizes = json_object();
-    cluster_description_parse(&now, entry->machine.description, NULL);
+    machine_spec_parse(&now, entry->machine.config_text, NULL);
     for (unsigned i = 0; i < now.config.disk_count; i++) {
         const struct disk_config *disk = &now.config.disks[i];
         const uint64_t size = usage_size_of(&now.config, entry->owner.usage.disks, disk->path)
@@ -372,17 +372,17 @@ int api_vm_show(struct api_call *call)
     waits_free(&waits);
     if (!call->result)
         return error_set(&call->err, ENOMEM, "out of memory");
-    const char *description = entry->machine.description;
+    const char *config_text = entry->machine.config_text;
     const char *placement = entry->machine.placement;
-    if (description)
-        json_object_set_new(call->result, "description", readable_description(description));
+    if (config_text)
+        json_object_set_new(call->result, "description", readable_config_json(config_text));
     if (placement)
         json_object_set_new(call->result, "placement", json_loads(placement, 0, NULL));
     if (entry->machine.path_policy)
         json_object_set_new(call->result, "origins",
                             json_loads(entry->machine.path_policy, 0, NULL));
     if (entry->machine.next)
-        json_object_set_new(call->result, "next", readable_description(entry->machine.next));
+        json_object_set_new(call->result, "next", readable_config_json(entry->machine.next));
     if (!owner_is_for_guest(&entry->owner) && entry->owner.last_end == GUEST_POWER_CUT)
         json_object_set_new(call->result, "power_cut", json_true());
     json_auto_t *growing = owner_is_for_guest(&entry->owner) ? NULL : api_vm_list_growing(entry);

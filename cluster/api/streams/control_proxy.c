@@ -112,10 +112,10 @@ static int control_proxy_connect_ssh(struct control_proxy *proxy, json_t *reques
                                &record, err);
     if (r)
         return r;
-    auto_description struct cluster_description description = {0};
-    cluster_description_read(&description, record_next_description(record), NULL);
-    cluster_description_identify(&description, proxy->name);
-    int fd = ssh_server_connect(proxy->machine, &description.config, err);
+    auto_spec struct machine_spec spec = {0};
+    machine_spec_read(&spec, record_next_config_json(record), NULL);
+    machine_spec_identify(&spec, proxy->name);
+    int fd = ssh_server_connect(proxy->machine, &spec.config, err);
     if (fd < 0 && fd != -EAGAIN)
         return fd;
     json_auto_t *result = json_pack("{s:b}", "connected", fd >= 0);

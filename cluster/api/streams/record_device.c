@@ -24,7 +24,7 @@
 #include "vmm/config/path_rules.h"
 #include "vmm/machine.h"
 
-const json_t *record_next_description(const json_t *machine)
+const json_t *record_next_config_json(const json_t *machine)
 {
     const json_t *next = json_object_get(machine, "next");
     return next ? next : json_object_get(machine, "description");
@@ -67,7 +67,7 @@ static int record_device_check_marker(const struct runtime_dir *dir, const char 
 // Makes the disk's volume if it is a new one, and replaces POOL:FILE by this host's path. Fails if
 // the path access policy doesn't allow the device.
 static int record_device_prepare(const struct runtime_dir *dir, const json_t *machine,
-                                 struct cluster_description *device, struct error *err)
+                                 struct machine_spec *device, struct error *err)
 {
     json_auto_t *result = NULL;
     int r = daemon_client_call(dir, "cluster.hosts", NULL, &result, err);
@@ -82,7 +82,7 @@ static int record_device_prepare(const struct runtime_dir *dir, const json_t *ma
     if (config->disk_count)
         r = record_device_check_marker(dir, json_field_text(machine, "host"), facts, config, err);
     if (!r)
-        r = path_policy_resolve_description(facts, path_policy_text, device, err);
+        r = path_policy_resolve_spec(facts, path_policy_text, device, err);
     if (!r)
         r = path_rules_apply(config->path_rules, err);
     if (!r && config->net_count && *json_field_text(machine, "tenant"))
@@ -131,16 +131,16 @@ static int plug_disk(struct control_client *machine, struct machine_config *conf
 }
 
 // Describes the machine with only one device of its next start.
-static int record_device_pick(const json_t *machine, const char *id,
-                              struct cluster_description *device, struct error *err)
+static int record_device_pick(const json_t *machine, const char *id, struct machine_spec *device,
+                              struct error *err)
 {
-    auto_description struct cluster_description next = {0};
+    auto_spec struct machine_spec next = {0};
     struct machine_config *config = &device->config;
-    if (cluster_description_read(&next, record_next_description(machine), err) ||
-        cluster_description_read(device, NULL, err))
+    if (machine_spec_read(&next, record_next_config_json(machine), err) ||
+        machine_spec_read(device, NULL, err))
         return -err->code;
     machine_slots_assign(&next.config);
-    cluster_description_identify(device, json_field_text(machine, "uuid"));
+    machine_spec_identify(device, json_field_text(machine, "uuid"));
     snprintf(config->network_name, sizeof(config->network_name), "%s",
              json_field_text(machine, "name"));
     const struct disk_config *disk = machine_config_find_disk_id(&next.config, id);
@@ -160,7 +160,7 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
     // The policy must be that of this host, and a client host can name itself in an owner record.
     if (!json_is_true(json_object_get(machine, "here")))
         return error_set(err, ESTALE, "the cluster's records have the machine on another host");
-    auto_description struct cluster_description device = {0};
+    auto_spec struct machine_spec device = {0};
     int r = record_device_pick(machine, id, &device, err);
     if (!r)
         r = record_device_prepare(dir, machine, &device, err);

@@ -8,8 +8,8 @@
 #include "host/images/image_format.h"
 #include "host/images/import/split_vmdk.h"
 #include "host/images/import/stored_file.h"
-#include "vmm/config/cluster_description.h"
 #include "vmm/config/guest_hardware.h"
+#include "vmm/config/machine_spec.h"
 
 // The paths of the disks come first, and then those of enum appliance_file.
 enum { FIRST_FILE = MACHINE_DISKS_LIMIT, PATHS = FIRST_FILE + APPLIANCE_FILES };
@@ -132,20 +132,20 @@ static json_t *import_describe_hardware(const struct appliance *a)
         devices.nics[i].number = i;
         memcpy(devices.nics[i].mac, a->macs[i], sizeof(devices.nics[i].mac));
     }
-    json_auto_t *description = guest_hardware_to_json(&devices);
-    return json_object_update_new(description, machine_config_choices_to_json(&settings, given))
+    json_auto_t *config_json = guest_hardware_to_json(&devices);
+    return json_object_update_new(config_json, machine_config_choices_to_json(&settings, given))
                ? NULL
-               : json_incref(description);
+               : json_incref(config_json);
 }
 
 // Adds "hardware" to the record, and "export" for a machine from `ferry snapshot export`.
 static int import_add_hardware(const struct appliance *a, json_t *record, struct error *err)
 {
     json_auto_t *export = *a->settings ? json_loads(a->settings, 0, NULL) : NULL;
-    json_auto_t *description = *a->settings ? json_incref(json_object_get(export, "hardware"))
+    json_auto_t *config_json = *a->settings ? json_incref(json_object_get(export, "hardware"))
                                             : import_describe_hardware(a);
     auto_hardware struct guest_hardware hardware;
-    int r = guest_hardware_read(&hardware, description, ORIGIN_ARCHIVE, err);
+    int r = guest_hardware_read(&hardware, config_json, ORIGIN_ARCHIVE, err);
     if (r)
         return r;
     const bool has_seed = json_object_get(export, "seed") != NULL;
@@ -157,7 +157,7 @@ static int import_add_hardware(const struct appliance *a, json_t *record, struct
                          MACHINE_DISKS_LIMIT - 1);
     json_object_del(export, "hardware");
     json_object_set(record, "export", export);
-    json_object_set(record, "hardware", description);
+    json_object_set(record, "hardware", config_json);
     return 0;
 }
 

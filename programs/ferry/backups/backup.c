@@ -8,7 +8,7 @@
 #include "base/units.h"
 #include "host/backups/backup_schedules.h"
 #include "host/machines/host_path.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/backups/backups.h"
@@ -23,7 +23,7 @@
 struct backups_machine {
     struct control_client *client; // NULL: it is stopped
     int record;                    // then this lock keeps it stopped
-    struct machine_descriptions descriptions;
+    struct machine_configs configs;
 };
 
 int backups_check_machine(const char *runtime_dir, const char *name, struct error *err)
@@ -72,8 +72,8 @@ static int backups_reach_machine(const struct snapshot_home *home, struct backup
     }
     if (r)
         return r;
-    return machine_descriptions_read(&machine->descriptions, machine->client, home->runtime_dir,
-                                     home->machine, err);
+    return machine_configs_read(&machine->configs, machine->client, home->runtime_dir,
+                                home->machine, err);
 }
 
 int backups_make_here(const struct backup_options *o, const struct backup_target *target,
@@ -92,7 +92,7 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     const struct backup_request request = {.target = target,
                                            .name = name,
                                            .home = home,
-                                           .descriptions = &machine.descriptions,
+                                           .configs = &machine.configs,
                                            .client = machine.client,
                                            .reads_all = o->full,
                                            .is_declared_real = o->is_declared_real,
@@ -103,16 +103,16 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     if (!r)
         r = backup_make(&request, summary, err);
     struct error why = {0};
-    if (!r && backup_histories_add(o->common.runtime_dir, &machine.descriptions.now.uuid,
+    if (!r && backup_histories_add(o->common.runtime_dir, &machine.configs.now.uuid,
                                    target->location, *summary, NULL, &why))
         backup_observer_note(&display.observer,
                              "`ferry ps` and schedules won't know this backup: %s", why.message);
     if (!r && o->keep)
         backup_rules_add(rules, json_field_text(*summary, "uuid"), o->keep, time_zone_local(zone),
-                         &machine.descriptions.now);
+                         &machine.configs.now);
     control_client_close(machine.client);
     cleanup_close(&machine.record);
-    machine_descriptions_free(&machine.descriptions);
+    machine_configs_free(&machine.configs);
     return r;
 }
 

@@ -39,17 +39,17 @@ static int backups_inspect(const struct subcommand *command, void *values, struc
     auto_backup struct backup backup;
     auto_claims struct claimed_settings claims = {0};
     r = backups_open(o, false, &target, &display, &backup, err);
-    json_t *description = json_object_get(backup.record, "description");
+    json_t *config_json = json_object_get(backup.record, "description");
     if (r)
         return r;
-    r = claimed_settings_read(&claims, description, err);
+    r = claimed_settings_read(&claims, config_json, err);
     if (r)
         return r;
     auto_free char *options = claimed_settings_format(&claims, CLAIMS_ON_HOST);
     if (json_object_update_new(backup.summary,
                                json_pack("{s:O, s:O*, s:s, s:O*}", "files", backup.files, "omitted",
                                          json_object_get(backup.record, "omitted"), "claims",
-                                         options, "description", description)))
+                                         options, "description", config_json)))
         return error_set(err, ENOMEM, "out of memory");
     if (o->common.format == OUTPUT_JSON)
         output_json_line(backup.summary);

@@ -12,7 +12,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 enum { SILENCE_SECONDS = 120 }; // how long a command waits for a ferryd that doesn't answer
 enum { QUESTION_MS = 10000 };   // the same if the command can do without the answer
@@ -283,10 +283,10 @@ bool backups_cluster_find_lineage(const struct common_options *common, const cha
         daemon_call_for(common, QUESTION_MS, "vm.show", json_pack("{s:s}", "name", uuid), &machine,
                         &ignored) != 0)
         return false;
-    auto_description struct cluster_description description = {0};
-    if (cluster_description_read(&description, json_object_get(machine, "description"), &ignored))
+    auto_spec struct machine_spec spec = {0};
+    if (machine_spec_read(&spec, json_object_get(machine, "description"), &ignored))
         return false;
-    *lineage = description.config.lineage;
+    *lineage = spec.config.lineage;
     return true;
 }
 

@@ -1,4 +1,4 @@
-// ferry vm create: makes a machine's description and its placement constraints from options and a
+// ferry vm create: makes a machine's configuration and its placement constraints from options and a
 // file
 #include <stdio.h>
 #include <string.h>
@@ -17,7 +17,7 @@
 #include "programs/ferry/text/image_progress.h"
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 // Machines from an image may have to wait for its download.
 #define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)
@@ -51,7 +51,7 @@ static int apply_object(struct create_options *o, json_t *object, struct error *
 static int vm_create_read_file(struct create_options *o, bool disks, bool nets, struct error *err)
 {
     json_error_t why;
-    auto_close int fd = host_path_check_description(o->file, NULL, o->vm.common.runtime_dir, err)
+    auto_close int fd = host_path_check_config(o->file, NULL, o->vm.common.runtime_dir, err)
                             ?: named_file_open(o->file, err);
     if (fd < 0)
         return fd;
@@ -62,7 +62,7 @@ static int vm_create_read_file(struct create_options *o, bool disks, bool nets, 
         return error_set(err, EINVAL, "%s, line %d: %s", o->file, why.line, why.text);
     struct machine_config *config = &o->machine.config;
     int r = apply_object(o, object, err);
-    // A description with a UUID was printed for another machine, which keeps its addresses.
+    // A configuration with a UUID was printed for another machine, which keeps its addresses.
     for (unsigned i = 0; config_members_in(object) & CONFIG_UUID && i < config->net_count; i++)
         machine_config_forget_addresses(&config->nets[i]);
     return r ? r
@@ -118,7 +118,7 @@ static int request_image(struct cluster_machine *machine, json_t *params, struct
 
 // Adds to the request what ferryd needs to describe a tenant's machine: the image, and all that
 // differs from other new machines.
-static int request_description(struct create_options *o, json_t *params, struct error *err)
+static int request_config(struct create_options *o, json_t *params, struct error *err)
 {
     struct machine_config *config = &o->machine.config;
     struct cluster_machine usual;
@@ -227,9 +227,9 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     machine->transfer = (struct image_pull_options){
         .progress = image_progress_show, .note = image_progress_note, .opaque = &display};
     image_progress_begin(&display);
-    json_t *description = cluster_machine_describe(machine, name, err);
+    json_t *config_json = cluster_machine_describe(machine, name, err);
     image_progress_end(&display);
-    return description;
+    return config_json;
 }
 
 static int vm_create_machine(struct create_options *o, const char *name, struct error *err)
@@ -240,7 +240,7 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
     if (!r && o->machine.image)
         add_own_keys(&o->machine.options.login);
     if (!r && cluster_access_is_tenant(&o->vm.common))
-        r = request_description(o, params, err);
+        r = request_config(o, params, err);
     else if (!r && json_object_set_new(params, "description", vm_create_describe(o, name, err)))
         r = -err->code;
     if (r)

@@ -10,7 +10,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/status_line.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 // ---- waiting ----
 
@@ -256,11 +256,11 @@ void vm_report_protection(const struct common_options *common, const char *name,
 
 void vm_warn_of_small_disks(const struct common_options *common, const char *name)
 {
-    auto_description struct cluster_description wanted = {0};
+    auto_spec struct machine_spec wanted = {0};
     json_auto_t *params = json_pack("{s:s}", "name", name), *machine = NULL, *live = NULL;
     struct error ignored = {0};
     daemon_call(common, "vm.show", json_incref(params), &machine, &ignored);
-    cluster_description_read(&wanted, json_object_get(machine, "description"), NULL);
+    machine_spec_read(&wanted, json_object_get(machine, "description"), NULL);
     for (unsigned i = 0; i < wanted.config.disk_count; i++) {
         const char *id = DISK_ID(wanted.config.disks[i].number);
         const unsigned long long size = wanted.config.disks[i].size;

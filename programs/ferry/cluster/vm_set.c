@@ -17,8 +17,8 @@
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/report/set_report.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/config/machine_spec.h"
 
 enum { TRIES = 10 }; // other clients may change the machine at the same time
 enum { DEVICE_CALL_MS = (API_DEVICE_SECONDS + 30) * 1000 };
@@ -30,7 +30,7 @@ struct vm_change {
     json_t *report;
     // The machine as last read.
     json_t *machine;
-    struct cluster_description now, next;
+    struct machine_spec now, next;
     const struct machine_config *running; // points into `now`, or NULL if no guest is running
 };
 
@@ -46,8 +46,8 @@ static int vm_set_read(struct vm_change *change, struct error *err)
     const char *state = output_text_of(change->machine, "state");
     const bool has_guest = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
     change->running = has_guest ? &change->now.config : NULL;
-    cluster_description_read(&change->now, json_object_get(change->machine, "description"), NULL);
-    return cluster_description_read(&change->next, record_next_description(change->machine), err);
+    machine_spec_read(&change->now, json_object_get(change->machine, "description"), NULL);
+    return machine_spec_read(&change->next, record_next_config_json(change->machine), err);
 }
 
 // Fills `after` with the next start's configuration, including the changes that are left.
@@ -99,7 +99,7 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
     r = daemon_call(&change->set->common, "vm.set",
                     json_pack("{s:s, s:O, s:o, s:o*}", "name", change->name, "revision",
                               json_object_get(change->machine, "revision"), "next",
-                              cluster_description_changes(&after, changed), "use_room",
+                              machine_spec_changes(&after, changed), "use_room",
                               change->set->use_spare_capacity ? json_true() : NULL),
                     &result, err);
     if (!r)
@@ -347,7 +347,7 @@ int vm_set(const char *name, void *options, struct error *err)
     if (!r)
         vm_report_protection(&o->common, name, NULL);
     json_decref(change.machine);
-    cluster_description_free(&change.now);
-    cluster_description_free(&change.next);
+    machine_spec_free(&change.now);
+    machine_spec_free(&change.next);
     return r;
 }

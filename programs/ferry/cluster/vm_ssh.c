@@ -13,7 +13,7 @@
 #include "programs/ferry/access/machine_link.h"
 #include "programs/ferry/guest/login_check.h"
 #include "programs/ferry/text/output.h"
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 // ---- options of ssh ----
 
@@ -65,7 +65,7 @@ int vm_ssh_find_args(const struct common_options *common, const char *name, cons
     if (r)
         return r;
     const char *uuid = output_text_of(machine, "uuid");
-    const json_t *image = cluster_description_image_in(json_object_get(machine, "description"));
+    const json_t *image = machine_spec_image_in(json_object_get(machine, "description"));
     bool chosen = user != NULL;
     if (!user)
         user = json_string_value(json_object_get(json_object_get(image, "seed"), "user"));

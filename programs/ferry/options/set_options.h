@@ -1,11 +1,11 @@
-// What `ferry set` changes in a description, also in that of a machine of a cluster.
+// What `ferry set` changes in a configuration, also in that of a machine of a cluster.
 #pragma once
 
 #include <jansson.h>
 
 #include "programs/ferry/cluster/placement_options.h"
 #include "programs/ferry/options.h"
-#include "programs/ferry/options/description_options.h"
+#include "programs/ferry/options/config_options.h"
 #include "vmm/config/device_edit.h"
 
 enum { SET_REMOVALS_LIMIT = MACHINE_DISKS_LIMIT + MACHINE_NETS_LIMIT };
@@ -41,7 +41,7 @@ int set_options_grow_root(void *values, const char *text, struct error *err);
 int set_options_add_net(void *added, const char *text, struct error *err);
 int set_options_add_removal(void *values, const char *text, struct error *err);
 int set_options_close_port(void *values, const char *text, struct error *err);
-// Whether the description stays as it is, apart from the restart policy.
+// Whether the configuration stays as it is, apart from the restart policy.
 bool set_options_are_empty(const struct set_options *o);
 // Whether the options change placement rules.
 bool set_options_rule(const struct set_options *o);

@@ -6,7 +6,7 @@
 #include "base/units.h"
 #include "cluster/api/streams/snapshot_stream.h"
 #include "host/machines/host_path.h"
-#include "host/machines/machine_descriptions.h"
+#include "host/machines/machine_configs.h"
 #include "host/machines/next_start.h"
 #include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/freeze_access.h"
@@ -48,15 +48,15 @@ static int snapshot_to(struct machine_link *link, const char *path, json_t **res
     return r ? r : disk_export_replacing(cli_write_snapshot, &writer, path, err);
 }
 
-// The machine's process writes the file, and knows only the description with which it runs.
+// The machine's process writes the file, and knows only the configuration with which it runs.
 static void snapshot_note_pending(const struct machine_link *link, const char *runtime_dir)
 {
-    auto_descriptions struct machine_descriptions descriptions = {0};
+    auto_configs struct machine_configs configs = {0};
     char list[200];
-    if (link->is_proxied || machine_descriptions_read(&descriptions, link->client, runtime_dir,
-                                                      link->name, &(struct error){0}) != 0)
+    if (link->is_proxied || machine_configs_read(&configs, link->client, runtime_dir, link->name,
+                                                 &(struct error){0}) != 0)
         return;
-    const config_members pending = next_start_differences(&descriptions.now, &descriptions.next);
+    const config_members pending = next_start_differences(&configs.now, &configs.next);
     if (pending)
         fprintf(
             stderr,

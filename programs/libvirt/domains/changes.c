@@ -56,7 +56,7 @@ static struct change_device change_get_device(const struct libvirt_call *call,
         net_mac_format(device.nic->mac, device.name);
     }
     device.replaces =
-        drive && json_object_get(domain_description(domain, !(call->flags & DOMAIN_LIVE))->drives,
+        drive && json_object_get(domain_select_config(domain, !(call->flags & DOMAIN_LIVE))->drives,
                                  device.name);
     return device;
 }

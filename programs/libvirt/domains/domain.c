@@ -154,7 +154,7 @@ int domain_config_copy(struct domain_config *described, const struct domain_conf
     return machine_config_copy(&described->config, &from->config, err);
 }
 
-struct domain_config *domain_description(const struct domain *domain, bool wants_saved)
+struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved)
 {
     return domain->saved && (wants_saved || !domain->running) ? domain->saved : domain->running;
 }
@@ -366,7 +366,7 @@ static void domain_choose_name(struct domain *domain)
                                                      : domain->machine);
 }
 
-// Sets *described to a new description, unless that fails.
+// Sets *described to a new configuration, unless that fails.
 static int domain_keep(struct domain_config **described, const struct machine_config *config,
                        const json_t *labels, struct error *err)
 {
@@ -408,7 +408,7 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
     if (domain->id >= 0 && domain_keep(&domain->running, domain->client ? &running : &saved,
                                        domain_find_run(domain) ?: domain->labels, call->err))
         return -ENOMEM;
-    // A disk whose target no client has chosen has the same one in both descriptions.
+    // A disk whose target no client has chosen has the same one in both configurations.
     json_auto_t *labels = json_deep_copy(domain->labels);
     json_auto_t *names = domain->running ? domain_names_of(domain->running) : NULL;
     domain_adopt_targets(labels, names);
@@ -505,7 +505,7 @@ int domain_each(struct libvirt_call *call,
     json_t *unused;
     json_object_foreach (names, name, unused) {
         auto_domain struct domain domain = {0};
-        // One damaged description must not hide the other machines.
+        // One damaged configuration must not hide the other machines.
         int r = domain_open(call, name, false, &domain) ? 0 : visit(call, &domain, opaque);
         if (r)
             return r;

@@ -8,11 +8,12 @@
 #include "vmm/config/machine_config.h"
 
 enum { DOMAIN_NAME_SIZE = 200, DOMAIN_TARGET_SIZE = 24, DOMAIN_DISK_NUMBERS = 100 };
-enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which description a call means
+enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which configuration a call means
 enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
 
-// A description as clients see it: the disks are in the guest's order, and each has a target, such
-// as "vda". Each NIC has its MAC address, and the network "none" is left out. Initialise with {0}.
+// A configuration as clients see it: the disks are in the guest's order, and each has a target,
+// such as "vda". Each NIC has its MAC address, and the network "none" is left out. Initialise with
+// {0}.
 struct domain_config {
     struct machine_config config;
     char targets[DOMAIN_DISK_NUMBERS][DOMAIN_TARGET_SIZE]; // by the numbers of the disks
@@ -38,7 +39,7 @@ struct domain {
     enum domain_state state;
     bool is_persistent, is_in_cluster;
     struct domain_config *running, *saved; // one of the two may be NULL
-    // The parts of the client's XML for which a description has no place
+    // The parts of the client's XML for which a configuration has no place
     // (docs/internals/libvirt.md).
     json_t *labels;
     json_t *summary;               // the result of "query"
@@ -94,8 +95,8 @@ uint32_t domain_state_reason(const struct libvirt_call *call, const struct domai
 uint64_t domain_current_memory(const struct domain *domain);
 bool domain_has_autostart(const struct domain *domain);
 
-// Returns the saved description if it is wanted and exists, or if the domain doesn't run.
-struct domain_config *domain_description(const struct domain *domain, bool wants_saved);
+// Returns the saved configuration if it is wanted and exists, or if the domain doesn't run.
+struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved);
 // Both replace `described`. `names` has the "targets" and "drives" that clients have chosen.
 int domain_describe(struct domain_config *described, const struct machine_config *config,
                     const json_t *names, struct error *err);
@@ -117,20 +118,20 @@ const char *domain_nic_target(const struct net_config *nic, char buffer[DEVICE_I
 
 // Returns a new object, which is empty if the machine has no labels.
 json_t *domain_read_labels(const char *runtime_dir, const char *machine, const struct uuid *uuid);
-// Saves domain->labels, with the names of the saved description `described`, which may be NULL. A
+// Saves domain->labels, with the names of the saved configuration `described`, which may be NULL. A
 // running domain keeps its own names.
 int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                        const struct domain_config *described);
 // Adds a sentence to domain->labels, which `virsh dominfo` shows until the next definition.
 void domain_add_message(const struct domain *domain, const char *text);
-// Returns a new object with the "targets" and "drives" of a description.
+// Returns a new object with the "targets" and "drives" of a configuration.
 json_t *domain_names_of(const struct domain_config *described);
 // Gives these names to the disks of the process domain->id, in domain->labels. Takes ownership of
-// `names`. They last as long as that process, whatever happens to the saved description.
+// `names`. They last as long as that process, whatever happens to the saved configuration.
 void domain_name_run(const struct domain *domain, json_t *names);
 // Call this before the label "vnc" changes, while the domain has a VNC port with these settings.
 void domain_keep_vnc(const struct domain *domain, json_t *vnc);
 // Returns the settings of the running domain's VNC port.
 const json_t *domain_running_vnc(const struct domain *domain);
-// Adds the targets in `names` to those of the saved description, for the disks that have none.
+// Adds the targets in `names` to those of the saved configuration, for the disks that have none.
 void domain_adopt_targets(json_t *labels, const json_t *names);

@@ -138,7 +138,7 @@ static int lookup_by_name(struct libvirt_call *call)
 static int lookup_get_xml(struct libvirt_call *call, struct domain *domain)
 {
     struct domain_config *described =
-        domain_description(domain, call->flags & XML_INACTIVE && domain->is_persistent);
+        domain_select_config(domain, call->flags & XML_INACTIVE && domain->is_persistent);
     struct xml_writer xml = {0};
     struct machine_config *config = &described->config;
     domain->shows_password = call->flags & XML_SECURE;
@@ -170,15 +170,15 @@ static int lookup_get_os(struct libvirt_call *call, struct domain *domain)
 
 static int lookup_get_memory(struct libvirt_call *call, struct domain *domain)
 {
-    return libvirt_reply_u64(call, domain_description(domain, false)->config.memory >> 10);
+    return libvirt_reply_u64(call, domain_select_config(domain, false)->config.memory >> 10);
 }
 
 static int lookup_get_cpus(struct libvirt_call *call, struct domain *domain)
 {
     if (call->flags & DOMAIN_LIVE && !domain->running)
         return domain_check_running(call, domain);
-    return libvirt_reply_u32(call,
-                             domain_description(domain, call->flags & DOMAIN_CONFIG)->config.cpus);
+    return libvirt_reply_u32(
+        call, domain_select_config(domain, call->flags & DOMAIN_CONFIG)->config.cpus);
 }
 
 static int lookup_get_messages(struct libvirt_call *call, struct domain *domain)

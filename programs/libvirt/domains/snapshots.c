@@ -235,8 +235,8 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
                             "the domain isn't running, so the snapshot can't have its memory");
     for (const struct xml_node *node = root;
          (node = xml_next(node, "domainsnapshot/disks/disk"));) {
-        const struct disk_config *disk =
-            domain_find_disk(call, domain_description(domain, false), xml_take_text(node, "@name"));
+        const struct disk_config *disk = domain_find_disk(call, domain_select_config(domain, false),
+                                                          xml_take_text(node, "@name"));
         if (!disk)
             return -EINVAL;
         if (xml_is(node, "@snapshot", "no") && !disk->read_only)
@@ -257,7 +257,7 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
     char now[24], name[NAME_LIMIT + 1];
     snprintf(now, sizeof(now), "%lld", (long long)time(NULL));
     const char *label = *xml_take_text(root, "name") ? xml_text(root, "name") : now;
-    const char *description = xml_take_text(root, "description");
+    const char *config_text = xml_take_text(root, "description");
     if (xml_check_rest(call, root, NULL))
         return -ENOTSUP;
     domain_derive_name(label, false, name);
@@ -276,8 +276,8 @@ static int domain_snapshots_take(struct libvirt_call *call, struct domain *domai
     const json_t *made = json_list_find(domain_snapshots_read(call, domain), "name", name);
     json_auto_t *labels =
         json_pack("{s:{s:{s:s, s:s, s:O, s:o}}}", "snapshots", name, "label", label, "description",
-                  description, "created", json_object_get(made, "created"), "names",
-                  domain_names_of(domain_description(domain, false)));
+                  config_text, "created", json_object_get(made, "created"), "names",
+                  domain_names_of(domain_select_config(domain, false)));
     json_object_del(json_object_get(domain->labels, "snapshots"), name);
     if (json_object_update_recursive(domain->labels, labels) ||
         domain_save_labels(call, domain, NULL)) {

@@ -40,7 +40,7 @@ static const json_t *statistics_of_device(const json_t *stats, const char *id)
 
 static unsigned statistics_count_cpus(const struct domain *domain)
 {
-    return domain_description(domain, false)->config.cpus;
+    return domain_select_config(domain, false)->config.cpus;
 }
 
 static uint64_t statistics_vcpu_time(const json_t *stats, unsigned index)
@@ -58,7 +58,7 @@ static uint64_t statistics_cpu_time(const json_t *stats)
 
 static uint64_t statistics_memory(const struct domain *domain, const json_t *stats)
 {
-    const uint64_t all = domain_description(domain, false)->config.memory;
+    const uint64_t all = domain_select_config(domain, false)->config.memory;
     const uint64_t current = json_field_number(json_object_get(stats, "balloon"), "current_bytes");
     return current && current < all ? current : all;
 }
@@ -239,7 +239,7 @@ static int statistics_measure_disk(const struct domain *domain, const struct dis
 static int statistics_get_sizes(struct libvirt_call *call, struct domain *domain)
 {
     const struct disk_config *disk =
-        domain_find_disk(call, domain_description(domain, false), call->arguments[1].text);
+        domain_find_disk(call, domain_select_config(domain, false), call->arguments[1].text);
     struct disk_sizes sizes;
     if (!disk || statistics_measure_disk(domain, disk, &sizes, call->err))
         return -EINVAL;
@@ -330,7 +330,7 @@ static void statistics_add_nics(struct xdr_list *list, const struct machine_conf
 static void statistics_add_disks(struct xdr_list *list, const struct domain *domain,
                                  const json_t *stats)
 {
-    const struct domain_config *described = domain_description(domain, false);
+    const struct domain_config *described = domain_select_config(domain, false);
     char prefix[PREFIX_SIZE];
     struct disk_sizes sizes;
     xdr_list_add_number(list, "block.", "count", XDR_UINT, described->config.disk_count);

@@ -123,7 +123,7 @@ def attack_the_helper():
     says("an old format is refused by its version", 1, "version 1.*restic migrate", "backup web --to old")
 
 
-def forge_descriptions():
+def forge_configs():
     def forge(name, description, sizes=None, more=None, **record):
         record = {"version": 1, "description": {"kernel": "/evil", "disks": [{"id": "disk0"}]} | description} | record
         return restic.forge(REPOSITORY, name, UUID if "/" in name else str(uuid.uuid4()), {"machine.json": restic.encode(record), "kernel": b"k", "disk0.raw": b"d" * 512} | (more or {}),
@@ -259,7 +259,7 @@ with tempfile.TemporaryDirectory(prefix="ferry-hostile.") as work:
         restic.create(REPOSITORY, "password")
         says("it is backed up", 0, "is complete", BACKUP)
         shutil.copytree(REPOSITORY, "intact")
-        for step in (damage_each_file, back_up_after_damage, back_up_after_losses, attack_the_helper, forge_descriptions, meet_locks,
+        for step in (damage_each_file, back_up_after_damage, back_up_after_losses, attack_the_helper, forge_configs, meet_locks,
                      meet_wrong_clock, meet_servers):
             step()
             reset()

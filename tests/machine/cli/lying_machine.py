@@ -164,7 +164,7 @@ def scenario(name, has_record=True):
 
 def chosen_lies(hosts, name, is_sample):
     about_itself = [("query", ("name",), "victim"), ("query", ("pid",), 1), ("query", ("lease",), {"name": "victim"})]
-    described = [("inspect", path, value) for path, value in hosts.description_lies()]
+    described = [("inspect", path, value) for path, value in hosts.config_lies()]
     if is_sample and not name.startswith("inspect"):  # each of the others needs a new machine for each lie
         described = [lie for lie in described if lie[1][-1] in ("path", "base", "forward")]
     return about_itself + described

@@ -79,8 +79,8 @@ def returning(hosts, teller):
 
 
 def chosen_lies(hosts, name, is_sample):
-    described = [("description", ("machine", *path), value) for path, value in hosts.description_lies()]
-    offered = [("snapshot", ("settings", *path), value) for path, value in hosts.description_lies()]
+    described = [("description", ("machine", *path), value) for path, value in hosts.config_lies()]
+    offered = [("snapshot", ("settings", *path), value) for path, value in hosts.config_lies()]
     if is_sample and name == "returning":
         return [lie for lie in described if lie[1][-1] in ("temporary", "cpu_time")]
     return described if is_sample else described + offered

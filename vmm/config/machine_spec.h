@@ -1,4 +1,4 @@
-// A machine's description as the records of a cluster keep it. It has no name and no UUID, may
+// A machine's configuration as the records of a cluster keep it. It has no name and no UUID, may
 // leave out any member, and may have an "image" (cluster/worker/cluster_machine.h).
 //
 // Hosts of several versions share the records. So a change rewrites only the members that it has
@@ -8,7 +8,7 @@
 #include "vmm/config/machine_config.h"
 
 // Initialise with {0}.
-struct cluster_description {
+struct machine_spec {
     struct machine_config config; // its name is a placeholder
     json_t *image;                // owned; NULL for none
     // The members that are stored. Add one to store it even though it has its default.
@@ -17,55 +17,53 @@ struct cluster_description {
     json_t *stored;        // private
 };
 
-void cluster_description_free(struct cluster_description *description);
-#define auto_description __attribute__((cleanup(cluster_description_free)))
+void machine_spec_free(struct machine_spec *spec);
+#define auto_spec __attribute__((cleanup(machine_spec_free)))
 
 // Functions that return an int return 0, or -errno with a message.
 
-// Replace `description` by what a record, an operator or an answer of ferryd says: the origin is
-// ORIGIN_CLUSTER. NULL is an empty description. After a failure the struct has all that could be
+// Replace `spec` by what a record, an operator or an answer of ferryd says: the origin is
+// ORIGIN_CLUSTER. NULL is an empty configuration. After a failure the struct has all that could be
 // read, with the paths of the disks and the networks of the NICs. So code that only looks for
 // these may pass NULL as `err`, and ignore the result. -ENOMEM means that nothing was read.
-int cluster_description_read(struct cluster_description *description, const json_t *object,
-                             struct error *err);
-int cluster_description_parse(struct cluster_description *description, const char *text,
-                              struct error *err);
-// The same for a new machine. The description keeps a reference to `image`, which may be NULL.
-int cluster_description_make(struct cluster_description *description,
-                             const struct machine_config *config, json_t *image, struct error *err);
+int machine_spec_read(struct machine_spec *spec, const json_t *object, struct error *err);
+int machine_spec_parse(struct machine_spec *spec, const char *text, struct error *err);
+// The same for a new machine. The configuration keeps a reference to `image`, which may be NULL.
+int machine_spec_make(struct machine_spec *spec, const struct machine_config *config, json_t *image,
+                      struct error *err);
 // Replaces the members that `changes` has, and removes those that are null there. Fails if the
 // origin may not choose one of them, or if one is invalid. `changes` may be NULL.
-int cluster_description_change(struct cluster_description *description, const json_t *changes,
-                               enum config_origin origin, struct error *err);
+int machine_spec_change(struct machine_spec *spec, const json_t *changes, enum config_origin origin,
+                        struct error *err);
 // Removes these members, which then have their defaults.
-int cluster_description_omit(struct cluster_description *description, config_members members,
-                             struct error *err);
+int machine_spec_omit(struct machine_spec *spec, config_members members, struct error *err);
 // Keeps the PCI slots after a change of `before`, in which all devices have theirs. New devices
 // avoid those slots of `reserved` that `before` doesn't use.
 //
-// The description then has the slots of all devices, or none if a start would choose the same ones.
-void cluster_description_keep_slots(struct cluster_description *description,
-                                    const struct machine_config *before, uint32_t reserved);
+// The configuration then has the slots of all devices, or none if a start would choose the same
+// ones.
+void machine_spec_keep_slots(struct machine_spec *spec, const struct machine_config *before,
+                             uint32_t reserved);
 // Returns the `changes` for these members of `config`: a new object, or NULL.
-json_t *cluster_description_changes(const struct machine_config *config, config_members members);
+json_t *machine_spec_changes(const struct machine_config *config, config_members members);
 // Returns these members as a new object or NULL, also flags that are false.
 json_t *machine_config_choices_to_json(const struct machine_config *config, config_members members);
 // Gives the machine the name of its process, which is its UUID. Its MAC addresses follow from that.
-void cluster_description_identify(struct cluster_description *description, const char *uuid);
+void machine_spec_identify(struct machine_spec *spec, const char *uuid);
 
 // Return a new object, or the text for a record, which the caller frees. NULL: out of memory.
-json_t *cluster_description_to_json(const struct cluster_description *description);
-char *cluster_description_to_text(const struct cluster_description *description);
+json_t *machine_spec_to_json(const struct machine_spec *spec);
+char *machine_spec_to_text(const struct machine_spec *spec);
 
-// Returns the "image" of a description that may be hostile or NULL, or NULL.
-json_t *cluster_description_image_in(const json_t *object);
+// Returns the "image" of a configuration that may be hostile or NULL, or NULL.
+json_t *machine_spec_image_in(const json_t *object);
 // Returns the "copy" of a clone's or a restored machine's image (cluster/worker/cluster_copy.h), or
 // NULL for other machines.
-static inline json_t *cluster_copy_of(const struct cluster_description *description)
+static inline json_t *cluster_copy_of(const struct machine_spec *spec)
 {
-    return json_object_get(description->image, "copy");
+    return json_object_get(spec->image, "copy");
 }
-// Returns a new object with these members of `object`, which has a description's members among
+// Returns a new object with these members of `object`, which has a configuration's members among
 // others, or NULL without memory.
 json_t *config_members_pick(const json_t *object, config_members members);
 // Whether `now` has this device, and `next` doesn't. A disk that replaces it may have its ID there.

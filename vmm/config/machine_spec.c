@@ -1,4 +1,4 @@
-#include "vmm/config/cluster_description.h"
+#include "vmm/config/machine_spec.h"
 
 #include <stdio.h>
 #include <string.h>
@@ -6,15 +6,15 @@
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_slots.h"
 
-void cluster_description_free(struct cluster_description *description)
+void machine_spec_free(struct machine_spec *spec)
 {
-    machine_config_free(&description->config);
-    json_decrefp(&description->image);
-    json_decrefp(&description->stored);
-    description->given = description->faulty = 0;
+    machine_config_free(&spec->config);
+    json_decrefp(&spec->image);
+    json_decrefp(&spec->stored);
+    spec->given = spec->faulty = 0;
 }
 
-json_t *cluster_description_image_in(const json_t *object)
+json_t *machine_spec_image_in(const json_t *object)
 {
     return json_object_get(object, "image");
 }
@@ -22,8 +22,8 @@ json_t *cluster_description_image_in(const json_t *object)
 // ---- reading ----
 
 // Reads the devices with only the members that say which files and networks they need.
-static void cluster_description_salvage(struct machine_config *config, config_members member,
-                                        const json_t *devices)
+static void machine_spec_salvage(struct machine_config *config, config_members member,
+                                 const json_t *devices)
 {
     static const char *const keys[] = {"id",   "path",    "base",      "read_only", "size",
                                        "kind", "network", "interface", "mac",       NULL};
@@ -39,10 +39,10 @@ static void cluster_description_salvage(struct machine_config *config, config_me
 }
 
 // Reads the members of `object` one by one, and returns the first error.
-static int cluster_description_read_members(struct cluster_description *description,
-                                            const json_t *object, struct error *err)
+static int machine_spec_read_members(struct machine_spec *spec, const json_t *object,
+                                     struct error *err)
 {
-    struct machine_config *config = &description->config;
+    struct machine_config *config = &spec->config;
     const char *key;
     json_t *value;
     int first = 0;
@@ -51,9 +51,9 @@ static int cluster_description_read_members(struct cluster_description *descript
         struct error why = {0};
         if (strcmp(key, "image") == 0 || config_read_member(config, key, value, &why) == 0)
             continue;
-        description->faulty |= member;
+        spec->faulty |= member;
         if (member & CONFIG_DEVICES)
-            cluster_description_salvage(config, member, value);
+            machine_spec_salvage(config, member, value);
         if (!first)
             first = error_set(err, EINVAL, "%s", why.message);
     }
@@ -63,51 +63,46 @@ static int cluster_description_read_members(struct cluster_description *descript
 }
 
 // Takes ownership of `stored`, which is NULL if memory is exhausted.
-static int cluster_description_take(struct cluster_description *description, json_t *stored,
-                                    struct error *err)
+static int machine_spec_take(struct machine_spec *spec, json_t *stored, struct error *err)
 {
-    cluster_description_free(description);
-    description->stored = stored;
-    if (machine_config_init(&description->config) != 0 || !stored)
+    machine_spec_free(spec);
+    spec->stored = stored;
+    if (machine_config_init(&spec->config) != 0 || !stored)
         return error_set(err, ENOMEM, "the machine's description can't be read");
-    strcpy(description->config.name, "machine");
+    strcpy(spec->config.name, "machine");
     if (!json_is_object(stored))
         return error_set(err, EINVAL, "a machine description must be an object");
-    description->image = json_incref(cluster_description_image_in(stored));
-    description->given = config_members_in(stored);
-    return cluster_description_read_members(description, stored, err);
+    spec->image = json_incref(machine_spec_image_in(stored));
+    spec->given = config_members_in(stored);
+    return machine_spec_read_members(spec, stored, err);
 }
 
-int cluster_description_read(struct cluster_description *description, const json_t *object,
-                             struct error *err)
+int machine_spec_read(struct machine_spec *spec, const json_t *object, struct error *err)
 {
-    return cluster_description_take(description, object ? json_deep_copy(object) : json_object(),
-                                    err);
+    return machine_spec_take(spec, object ? json_deep_copy(object) : json_object(), err);
 }
 
-int cluster_description_parse(struct cluster_description *description, const char *text,
-                              struct error *err)
+int machine_spec_parse(struct machine_spec *spec, const char *text, struct error *err)
 {
-    return cluster_description_take(description, text ? json_loads(text, 0, NULL) : json_object(),
-                                    err);
+    return machine_spec_take(spec, text ? json_loads(text, 0, NULL) : json_object(), err);
 }
 
-int cluster_description_make(struct cluster_description *description,
-                             const struct machine_config *config, json_t *image, struct error *err)
+int machine_spec_make(struct machine_spec *spec, const struct machine_config *config, json_t *image,
+                      struct error *err)
 {
     json_t *stored = machine_config_part_to_json(config, CONFIG_ALL & ~(CONFIG_NAME | CONFIG_UUID));
     if (image && json_object_set(stored, "image", image) != 0)
         json_decrefp(&stored);
-    return cluster_description_take(description, stored, err);
+    return machine_spec_take(spec, stored, err);
 }
 
 // ---- changing ----
 
-int cluster_description_change(struct cluster_description *description, const json_t *changes,
-                               enum config_origin origin, struct error *err)
+int machine_spec_change(struct machine_spec *spec, const json_t *changes, enum config_origin origin,
+                        struct error *err)
 {
-    auto_description struct cluster_description trial = {0};
-    json_auto_t *whole = cluster_description_to_json(description), *news = json_object();
+    auto_spec struct machine_spec trial = {0};
+    json_auto_t *whole = machine_spec_to_json(spec), *news = json_object();
     const char *key;
     json_t *value;
     int r = whole && news ? 0 : -1;
@@ -119,33 +114,32 @@ int cluster_description_change(struct cluster_description *description, const js
     }
     if (r || json_object_update(whole, news) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    if (config_origin_check(origin, changes, err) || cluster_description_read(&trial, news, err))
+    if (config_origin_check(origin, changes, err) || machine_spec_read(&trial, news, err))
         return -err->code;
     // Other members may have been invalid before.
-    if (cluster_description_read(description, whole, NULL) == -ENOMEM)
+    if (machine_spec_read(spec, whole, NULL) == -ENOMEM)
         return error_set(err, ENOMEM, "out of memory");
     return 0;
 }
 
-int cluster_description_omit(struct cluster_description *description, config_members members,
-                             struct error *err)
+int machine_spec_omit(struct machine_spec *spec, config_members members, struct error *err)
 {
-    json_auto_t *omitted = config_members_pick(description->stored, members);
+    json_auto_t *omitted = config_members_pick(spec->stored, members);
     const char *key;
     json_t *value;
     json_object_foreach (omitted, key, value)
-        json_object_del(description->stored, key);
-    description->given &= ~members;
-    return omitted ? machine_config_reset(&description->config, members, err)
+        json_object_del(spec->stored, key);
+    spec->given &= ~members;
+    return omitted ? machine_config_reset(&spec->config, members, err)
                    : error_set(err, ENOMEM, "out of memory");
 }
 
-void cluster_description_keep_slots(struct cluster_description *description,
-                                    const struct machine_config *before, uint32_t reserved)
+void machine_spec_keep_slots(struct machine_spec *spec, const struct machine_config *before,
+                             uint32_t reserved)
 {
-    struct machine_config *config = &description->config;
+    struct machine_config *config = &spec->config;
     // Writing the devices again would drop the members that this version doesn't know.
-    if (description->faulty & (CONFIG_DEVICES | CONFIG_SLOTS))
+    if (spec->faulty & (CONFIG_DEVICES | CONFIG_SLOTS))
         return;
     for (unsigned i = 0; i < BUILTIN_DEVICES; i++)
         if (!config->builtin_slots[i])
@@ -158,29 +152,28 @@ void cluster_description_keep_slots(struct cluster_description *description,
         machine_slots_forget(config);
 }
 
-json_t *cluster_description_changes(const struct machine_config *config, config_members members)
+json_t *machine_spec_changes(const struct machine_config *config, config_members members)
 {
     return config_write_members(config, members, true);
 }
 
-void cluster_description_identify(struct cluster_description *description, const char *uuid)
+void machine_spec_identify(struct machine_spec *spec, const char *uuid)
 {
-    snprintf(description->config.name, sizeof(description->config.name), "%s", uuid);
-    uuid_parse(uuid, &description->config.uuid);
+    snprintf(spec->config.name, sizeof(spec->config.name), "%s", uuid);
+    uuid_parse(uuid, &spec->config.uuid);
 }
 
 // ---- writing ----
 
-json_t *cluster_description_to_json(const struct cluster_description *description)
+json_t *machine_spec_to_json(const struct machine_spec *spec)
 {
-    auto_description struct cluster_description before = {0};
-    if (cluster_description_take(&before, json_copy(description->stored), NULL) == -ENOMEM)
+    auto_spec struct machine_spec before = {0};
+    if (machine_spec_take(&before, json_copy(spec->stored), NULL) == -ENOMEM)
         return NULL;
     const config_members changed =
-        machine_config_differences(&before.config, &description->config) |
-        (description->given & ~before.given);
+        machine_config_differences(&before.config, &spec->config) | (spec->given & ~before.given);
     json_auto_t *changes =
-        cluster_description_changes(&description->config, changed & ~(CONFIG_NAME | CONFIG_UUID));
+        machine_spec_changes(&spec->config, changed & ~(CONFIG_NAME | CONFIG_UUID));
     const char *key;
     json_t *value;
     int r = changes ? 0 : -1;
@@ -190,16 +183,16 @@ json_t *cluster_description_to_json(const struct cluster_description *descriptio
         else
             r |= json_object_set(before.stored, key, value);
     }
-    if (description->image)
-        r |= json_object_set(before.stored, "image", description->image);
+    if (spec->image)
+        r |= json_object_set(before.stored, "image", spec->image);
     else
         json_object_del(before.stored, "image");
     return r ? NULL : json_incref(before.stored);
 }
 
-char *cluster_description_to_text(const struct cluster_description *description)
+char *machine_spec_to_text(const struct machine_spec *spec)
 {
-    json_auto_t *object = cluster_description_to_json(description);
+    json_auto_t *object = machine_spec_to_json(spec);
     return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
 }
 

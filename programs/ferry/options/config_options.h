@@ -8,7 +8,7 @@
 // `type` is the struct with the command's values. `config`, `options` and `cpu_time` are its
 // members of the types struct machine_config, struct new_machine_options and json_t *. add_disk()
 // and add_net() receive `config` and the value of --disk or --net.
-#define OPTIONS_DESCRIPTION(type, config, options, cpu_time, add_disk, add_net)                    \
+#define OPTIONS_CONFIG(type, config, options, cpu_time, add_disk, add_net)                         \
     OPTIONS_MACHINE_WITH(type, config, add_disk, add_net), OPTIONS_LASTING(type, config, options), \
         CPU_OPTIONS(type, cpu_time),                                                               \
         MEMBER_CALL_OPTION("io-affinity", "CPUS", host_tuning_set_io_affinity, type,               \

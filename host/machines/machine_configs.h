@@ -1,4 +1,4 @@
-// A running machine has two descriptions: the one with which it runs, and the one for its next
+// A running machine has two configurations: the one with which it runs, and the one for its next
 // start. All copies of a machine follow one rule: memory continues as it ran, and each start uses
 // the next settings (docs/internals/snapshots.md).
 //
@@ -8,7 +8,7 @@
 #include "host/machines/running_machine.h"
 
 // Initialise with {0}, and free it even after a failure.
-struct machine_descriptions {
+struct machine_configs {
     struct machine_config now; // for a copy that continues from the machine's memory
     // For each start of a copy. It has the same disks and the same firmware as `now`.
     struct machine_config next;
@@ -17,16 +17,14 @@ struct machine_descriptions {
     struct unknown_devices unknown;
 };
 
-void machine_descriptions_free(struct machine_descriptions *descriptions);
-#define auto_descriptions __attribute__((cleanup(machine_descriptions_free)))
+void machine_configs_free(struct machine_configs *configs);
+#define auto_configs __attribute__((cleanup(machine_configs_free)))
 
 // Describes a machine of this host. `client` is NULL if the machine is stopped. Fails if the
 // machine has a disk of which this host has no record, because no copy could be complete.
-int machine_descriptions_read(struct machine_descriptions *descriptions,
-                              struct control_client *client, const char *runtime_dir,
-                              const char *name, struct error *err);
-// The same from the two descriptions, for example those in a cluster's record. `saved` is the one
+int machine_configs_read(struct machine_configs *configs, struct control_client *client,
+                         const char *runtime_dir, const char *name, struct error *err);
+// The same from the two configurations, for example those in a cluster's record. `saved` is the one
 // for the next start, or NULL if there is none.
-int machine_descriptions_make(struct machine_descriptions *descriptions,
-                              const struct machine_config *running,
-                              const struct machine_config *saved, struct error *err);
+int machine_configs_make(struct machine_configs *configs, const struct machine_config *running,
+                         const struct machine_config *saved, struct error *err);

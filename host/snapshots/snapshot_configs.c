@@ -1,4 +1,4 @@
-#include "host/snapshots/snapshot_description.h"
+#include "host/snapshots/snapshot_configs.h"
 
 #include <fcntl.h>
 #include <stdio.h>
@@ -386,8 +386,8 @@ static int describe_with_memory(struct restore_plan *plan, const struct snapshot
 
 // ---- the next start ----
 
-// The snapshot says which NICs the next start has, and the machine's current description says what
-// they are connected to. So a restore opens no port that has been closed since.
+// The snapshot says which NICs the next start has, and the machine's current configuration says
+// what they are connected to. So a restore opens no port that has been closed since.
 static int describe_next_nics(struct machine_config *next, const struct machine_config *continued,
                               const struct snapshot_source *source, struct error *err)
 {
