@@ -352,7 +352,7 @@ static void serial_notify_input_ready(const struct serial *serial)
 
 // The registers are bytes. A wider access is split into bytes, as on the ISA bus.
 
-static uint64_t serial_read(void *opaque, uint64_t offset, unsigned length)
+static uint64_t serial_bus_read(void *opaque, uint64_t offset, unsigned length)
 {
     struct serial *serial = opaque;
     uint64_t value = 0;
@@ -367,7 +367,7 @@ static uint64_t serial_read(void *opaque, uint64_t offset, unsigned length)
     return value;
 }
 
-static void serial_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
+static void serial_bus_write(void *opaque, uint64_t offset, unsigned length, uint64_t value)
 {
     struct serial *serial = opaque;
     pthread_mutex_lock(&serial->lock);
@@ -383,7 +383,7 @@ static void serial_write(void *opaque, uint64_t offset, unsigned length, uint64_
         serial_notify_input_ready(serial);
 }
 
-static const struct bus_handler handler = {.read = serial_read, .write = serial_write};
+static const struct bus_handler handler = {.read = serial_bus_read, .write = serial_bus_write};
 
 size_t serial_input(struct serial *serial, const uint8_t *bytes, size_t length)
 {

@@ -110,7 +110,7 @@ static void show_lines(struct test_devices *devices, bool level)
             devices->machine->ops->irq_line(devices->machine->machine, i, level);
 }
 
-static void test_reset(struct device *device)
+static void test_device_reset(struct device *device)
 {
     struct test_devices *devices = test_devices_from_device(device);
     pthread_mutex_lock(&devices->lock);
@@ -167,7 +167,7 @@ static void test_destroy(struct device *device)
 
 static const struct device_ops ops = {
     .kind = "test-devices",
-    .reset = test_reset,
+    .reset = test_device_reset,
     .save = test_save,
     .load = test_load,
     .destroy = test_destroy,

@@ -89,9 +89,9 @@ void guest_main(void)
     if (!test) {
         tests_list();
         console_line("test=%s unknown result=fail", name);
-        machine_end(1);
+        guest_exit(1);
     }
     bool passed = test->run();
     console_line("test=%s%s result=%s", name, summary, passed ? "pass" : "fail");
-    machine_end(passed ? 0 : 1);
+    guest_exit(passed ? 0 : 1);
 }

@@ -14,8 +14,8 @@
 
 // ---- output ----
 
-static size_t console_output(struct machine *m, enum console_port port, const void *bytes,
-                             size_t length)
+static size_t console_port_output(struct machine *m, enum console_port port, const void *bytes,
+                                  size_t length)
 {
     atomic_store_explicit(&m->console.last_writer, port, memory_order_relaxed);
     atomic_store_explicit(&m->console.unanswered_ns[port], 0, memory_order_relaxed);
@@ -27,12 +27,12 @@ static size_t console_output(struct machine *m, enum console_port port, const vo
 
 static size_t serial_output(void *opaque, const uint8_t *bytes, size_t length)
 {
-    return console_output(opaque, CONSOLE_SERIAL, bytes, length);
+    return console_port_output(opaque, CONSOLE_SERIAL, bytes, length);
 }
 
 static size_t virtio_output(void *opaque, const void *bytes, size_t length)
 {
-    return console_output(opaque, CONSOLE_VIRTIO, bytes, length);
+    return console_port_output(opaque, CONSOLE_VIRTIO, bytes, length);
 }
 
 static void hub_output_ready(void *opaque)

@@ -203,7 +203,7 @@ void control_request_drop(struct control_request *request)
 }
 
 // Sends the answer and frees the request. Takes ownership of `answer`.
-static void request_answer(struct control_request *request, const char *key, json_t *answer)
+static void request_send_response(struct control_request *request, const char *key, json_t *answer)
 {
     struct connection *connection = request->connection;
     if (connection) {
@@ -227,7 +227,7 @@ static void request_answer(struct control_request *request, const char *key, jso
 void control_request_reply(struct control_request *request, json_t *result)
 {
     if (result)
-        request_answer(request, "result", result);
+        request_send_response(request, "result", result);
     else
         control_request_fail(request, "no-memory", "out of memory");
 }
@@ -245,7 +245,7 @@ void control_request_fail(struct control_request *request, const char *code, con
     json_t *text = json_string(message);
     if (!text)
         text = json_string("(the message is not valid UTF-8)");
-    request_answer(request, "error", json_pack("{s:s, s:o}", "code", code, "message", text));
+    request_send_response(request, "error", json_pack("{s:s, s:o}", "code", code, "message", text));
 }
 
 const char *control_error_code(const struct error *err)

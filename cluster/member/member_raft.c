@@ -324,7 +324,7 @@ void member_pending_skipped(struct member *member, struct raft_position last)
     settle_pending(member, (struct raft_position){last.index + 1, last.term}, true);
 }
 
-static uint64_t lease_deadline(const struct store_lease *lease)
+static uint64_t next_lease_deadline(const struct store_lease *lease)
 {
     return clock_boottime_ns() + lease->ttl * NSEC_PER_SEC;
 }
@@ -334,7 +334,7 @@ static void note_lease(struct member *member)
     struct store_lease *lease = member->state_machine->touched;
     if (!lease)
         return;
-    lease->deadline = lease_deadline(lease);
+    lease->deadline = next_lease_deadline(lease);
     lease->expiring = false;
 }
 
@@ -347,7 +347,7 @@ static void take_over_leases(struct member *member, uint64_t term)
     member->driver->version_asked = 0;
     for (lease = state_machine_lease_next(member->state_machine, 0); lease;
          lease = state_machine_lease_next(member->state_machine, lease->id)) {
-        lease->deadline = lease_deadline(lease) + member->options.election_max_ns;
+        lease->deadline = next_lease_deadline(lease) + member->options.election_max_ns;
         lease->expiring = false;
     }
 }
@@ -417,7 +417,7 @@ enum store_status member_renew_lease(struct member *member, const struct request
         return STORE_LEASE_NOT_FOUND;
     if (lease->expiring)
         return STORE_BUSY; // the lease's expiry was proposed, and may still be committed
-    uint64_t deadline = lease_deadline(lease);
+    uint64_t deadline = next_lease_deadline(lease);
     if (deadline > lease->deadline)
         lease->deadline = deadline;
     struct byte_writer *w = member_begin_answer(member);

@@ -48,14 +48,14 @@ static uint64_t timer_hz; // ticks per second after the divider
 static uint32_t lapic_read(uint32_t offset)
 {
     if (lapic_is_x2apic)
-        return (uint32_t)msr_read(MSR_X2APIC + (offset >> 4));
+        return (uint32_t)rdmsr(MSR_X2APIC + (offset >> 4));
     return *(volatile uint32_t *)(lapic_base + offset);
 }
 
 static void lapic_write(uint32_t offset, uint32_t value)
 {
     if (lapic_is_x2apic)
-        msr_write(MSR_X2APIC + (offset >> 4), value);
+        wrmsr(MSR_X2APIC + (offset >> 4), value);
     else
         *(volatile uint32_t *)(lapic_base + offset) = value;
 }
@@ -67,10 +67,10 @@ bool lapic_x2apic(void)
 
 void lapic_start(void)
 {
-    uint64_t base = msr_read(MSR_APIC_BASE);
+    uint64_t base = rdmsr(MSR_APIC_BASE);
     struct cpuid_registers features = cpuid_read(1, 0);
     bool x2apic = features.ecx & 1 << 21 && !option_is("apic", "xapic");
-    msr_write(MSR_APIC_BASE, base | 0x800 | (x2apic ? 0x400 : 0));
+    wrmsr(MSR_APIC_BASE, base | 0x800 | (x2apic ? 0x400 : 0));
     lapic_base = base & 0xffffff000;
     lapic_is_x2apic = x2apic;
     has_deadline = features.ecx & 1 << 24 && !option_is("timer", "lapic");
@@ -93,7 +93,7 @@ uint32_t lapic_id(void)
 static void lapic_command(uint32_t apic_id, uint32_t command)
 {
     if (lapic_is_x2apic) {
-        msr_write(MSR_X2APIC + (REGISTER_COMMAND >> 4), (uint64_t)apic_id << 32 | command);
+        wrmsr(MSR_X2APIC + (REGISTER_COMMAND >> 4), (uint64_t)apic_id << 32 | command);
         return;
     }
     lapic_write(REGISTER_COMMAND_HIGH, apic_id << 24);
@@ -160,7 +160,7 @@ void lapic_timer_after_ns(uint64_t ns)
     lapic_write(REGISTER_TIMER, TIMER_DEADLINE | VECTOR_TIMER);
     // SDM 11.5.4.1: the LVT write must be seen before the MSR write when the APIC is memory-mapped.
     __asm__ volatile("mfence" : : : "memory");
-    msr_write(MSR_TSC_DEADLINE, ns ? time_tsc() + time_ns_to_tsc(ns) : 0);
+    wrmsr(MSR_TSC_DEADLINE, ns ? time_tsc() + time_ns_to_tsc(ns) : 0);
 }
 
 void lapic_timer_every_ns(uint64_t ns)

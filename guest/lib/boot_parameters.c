@@ -65,7 +65,7 @@ static void read_pvh(const struct pvh_start_info *info)
     parameters.protocol = "pvh";
     parameters.rsdp = info->rsdp;
     if (info->command_line)
-        options_set((const char *)info->command_line);
+        options_load((const char *)info->command_line);
     if (info->module_count) {
         const struct pvh_module *module = (const void *)info->modules;
         parameters.module_start = module->start;
@@ -82,7 +82,7 @@ static void read_multiboot(const struct multiboot_info *info)
 {
     parameters.protocol = "multiboot";
     if (info->flags & MULTIBOOT_COMMAND_LINE)
-        options_set((const char *)(uint64_t)info->command_line);
+        options_load((const char *)(uint64_t)info->command_line);
     if (info->flags & MULTIBOOT_MODULES && info->module_count) {
         const struct multiboot_module *module = (const void *)(uint64_t)info->modules;
         parameters.module_start = module->start;

@@ -26,7 +26,7 @@ struct boot_parameters {
     struct memory_range ranges[MEMORY_MAP_MAX];
 };
 
-// Reads what boot.S saved, and passes the command line to options_set(). Everything is copied, so
+// Reads what boot.S saved, and passes the command line to options_load(). Everything is copied, so
 // the loader's pages can be reused.
 void boot_parameters_read(void);
 const struct boot_parameters *boot_parameters(void);

@@ -59,7 +59,7 @@ bool kvm_clock_start(void)
     struct pvclock *clock = pages_allocate_zeroed(sizeof(*clock), 4096);
     if (!clock)
         return false;
-    msr_write(MSR_CLOCK, (uint64_t)clock | 1);
+    wrmsr(MSR_CLOCK, (uint64_t)clock | 1);
     cpu->clock = clock;
     return true;
 }
@@ -101,7 +101,7 @@ bool kvm_steal_start(void)
     struct steal_time *steal = pages_allocate_zeroed(sizeof(*steal), 4096);
     if (!steal)
         return false;
-    msr_write(MSR_STEAL_TIME, (uint64_t)steal | 1);
+    wrmsr(MSR_STEAL_TIME, (uint64_t)steal | 1);
     cpu->steal_time = steal;
     return true;
 }

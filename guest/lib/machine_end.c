@@ -18,7 +18,7 @@ static void halt(void)
         cpu_sleep(this_cpu()->irq_total);
 }
 
-void machine_end(uint32_t status)
+void guest_exit(uint32_t status)
 {
     const char *how = option_string("exit", "auto");
     bool any = !strcmp(how, "auto");
@@ -27,7 +27,7 @@ void machine_end(uint32_t status)
     if (any || !strcmp(how, "s5"))
         acpi_power_off();
     if (!strcmp(how, "reset"))
-        machine_reset(NULL);
+        guest_reset(NULL);
     halt();
 }
 
@@ -38,7 +38,7 @@ void machine_end_from_ring0(uint32_t status)
         __asm__ volatile("cli; hlt");
 }
 
-void machine_reset(const char *how)
+void guest_reset(const char *how)
 {
     if (!how || !strcmp(how, "acpi"))
         acpi_reset();

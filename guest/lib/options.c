@@ -33,7 +33,7 @@ static char *word_end(char *text, char **value)
     return next;
 }
 
-void options_set(const char *command_line)
+void options_load(const char *command_line)
 {
     size_t length = strlen(command_line);
     if (length > sizeof(line) - 1)

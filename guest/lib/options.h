@@ -7,7 +7,7 @@
 #include <stdint.h>
 
 // Parses a copy of the line.
-void options_set(const char *command_line);
+void options_load(const char *command_line);
 const char *options_line(void);
 
 // Returns the value of a key, or `otherwise` if it isn't given. If a key is given several times,

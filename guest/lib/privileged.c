@@ -83,12 +83,12 @@ uint64_t xcr0_read(void)
     return gate_call(ring0_xcr0_read, 0, 0, 0);
 }
 
-uint64_t msr_read(uint32_t index)
+uint64_t rdmsr(uint32_t index)
 {
     return gate_call(ring0_msr_read, index, 0, 0);
 }
 
-void msr_write(uint32_t index, uint64_t value)
+void wrmsr(uint32_t index, uint64_t value)
 {
     gate_call(ring0_msr_write, index, value, 0);
 }

@@ -8,8 +8,8 @@ struct cpuid_registers {
     uint32_t eax, ebx, ecx, edx;
 };
 
-uint64_t msr_read(uint32_t index);
-void msr_write(uint32_t index, uint64_t value);
+uint64_t rdmsr(uint32_t index);
+void wrmsr(uint32_t index, uint64_t value);
 // Returns false if the processor lacks the MSR.
 bool msr_try_read(uint32_t index, uint64_t *value);
 // The processor must have XSAVE.

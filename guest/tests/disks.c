@@ -166,7 +166,7 @@ static void disks_print_hardware(const char *tag)
 
 static void disks_run_command(const char *line)
 {
-    options_set(line);
+    options_load(line);
     const char *tag = option_string("tag", "");
     if (churning)
         disk_do(churning, BLK_FLUSH, 0, 0, 0);

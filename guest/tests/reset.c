@@ -51,5 +51,5 @@ bool test_reset(void)
         return false;
     }
     const char *how = option_string("how", "any");
-    machine_reset(!strcmp(how, "any") ? NULL : how);
+    guest_reset(!strcmp(how, "any") ? NULL : how);
 }

@@ -57,6 +57,3 @@
 int machine_program_find(char path[PATH_MAX], struct error *err);
 // Returns the variables for ferry-machine, as environment_select() does. They have no secrets.
 char **machine_program_environment(void);
-
-// Reads the request from `fd`, and closes it unless it is standard input. Returns the exit status.
-int machine_program_run(int fd);

@@ -365,7 +365,8 @@ int network_down(const char *name, struct error *err)
     return lock < 0 ? lock : network_stop(&network, directory, err);
 }
 
-static int network_repair(const struct network *network, const char *directory, void *opaque)
+static int network_repair_visitor(const struct network *network, const char *directory,
+                                  void *opaque)
 {
     struct error *first = opaque, err = {0};
     if (network_was_brought_up(network, directory) &&
@@ -382,7 +383,7 @@ int network_repair_all(struct error *err)
     auto_close int lock = network_lock(false, err);
     if (lock < 0)
         return lock;
-    network_visit(network_repair, &first);
+    network_visit(network_repair_visitor, &first);
     const int r = network_forwarding_apply(err);
     return first.code ? error_set(err, first.code, "%s", first.message) : r;
 }

@@ -99,7 +99,7 @@ static int clone_take_disk(struct clone *c, const struct disk_config *then, stru
 }
 
 // The host's files and networks are those of the original machine's current configuration.
-static int clone_describe(struct clone *c, struct error *err)
+static int clone_build_config(struct clone *c, struct error *err)
 {
     const struct machine_config *then = &c->source.then;
     struct machine_config *config = &c->config;
@@ -174,7 +174,7 @@ static int clone_make(struct clone *c, struct error *err)
 {
     int r = saved_machine_path(c->runtime_dir, c->name, NULL, c->directory, err);
     if (!r)
-        r = clone_describe(c, err);
+        r = clone_build_config(c, err);
     if (!r)
         r = clone_take_files(c, err);
     if (!r)

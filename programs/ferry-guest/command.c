@@ -134,7 +134,7 @@ static void command_close_stream(struct command *c, int stream)
 }
 
 // Writes a byte to `failure` if the program can't be executed.
-static void command_execute(const struct command *c, int failure)
+static void command_exec_child(const struct command *c, int failure)
 {
     sigset_t none;
     setsid();
@@ -165,7 +165,7 @@ static void command_mask_end_signals(int how)
     sigprocmask(how, &signals, NULL);
 }
 
-static int command_start(struct command *c, struct error *err)
+static int command_start_child(struct command *c, struct error *err)
 {
     sigset_t child;
     int failure[2]; // the reading end stays open, so that the child gets no SIGPIPE
@@ -181,7 +181,7 @@ static int command_start(struct command *c, struct error *err)
     if (c->pid < 0)
         return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
     if (c->pid == 0)
-        command_execute(c, failure[1]);
+        command_exec_child(c, failure[1]);
     close(failure[1]);
     const bool start_counts = c->is_detached || c->purpose == GUEST_FOR_RUN;
     c->is_executed = start_counts && read(failure[0], &(char){0}, 1) == 0;
@@ -417,7 +417,7 @@ static void command_abandon(struct command *c)
     }
 }
 
-static int command_run(struct command *c, struct error *err)
+static int command_run_to_exit(struct command *c, struct error *err)
 {
     struct byte_writer body = {0};
     struct rusage usage = {0};
@@ -426,7 +426,7 @@ static int command_run(struct command *c, struct error *err)
         request_send_kernel_log(c->channel, c->kernel_log, KERNEL_LAST_CHUNKS);
     const uint64_t begin = clock_monotonic_ns();
     if (!r)
-        r = command_start(c, err);
+        r = command_start_child(c, err);
     if (r)
         return r;
     const bool runs_on = c->is_detached && c->is_executed;
@@ -479,7 +479,7 @@ int request_run(struct guest_channel *channel, struct error *err)
         login_session_take_over(channel, &user, c.kernel_log);
     }
     r = user_become(&user, true, err);
-    return r ? r : command_run(&c, err);
+    return r ? r : command_run_to_exit(&c, err);
 }
 
 int request_run_in_session(struct guest_channel *channel, struct guest_channel *link,
@@ -487,5 +487,5 @@ int request_run_in_session(struct guest_channel *channel, struct guest_channel *
 {
     struct command c = {.channel = channel, .session_link = link, .kernel_log = kernel_log};
     int r = command_read_request(&c, err);
-    return r ? r : command_run(&c, err);
+    return r ? r : command_run_to_exit(&c, err);
 }

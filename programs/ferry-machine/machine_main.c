@@ -9,6 +9,7 @@
 #include "base/sandbox/helper_process.h"
 #include "base/units.h"
 #include "host/machines/machine_program.h"
+#include "programs/ferry-machine/machine_program_run.h"
 
 int main(int argc, char **argv)
 {

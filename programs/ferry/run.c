@@ -574,7 +574,7 @@ static int run_with_command(struct run_options *o)
     o->command.no_wait = o->no_wait;
     o->cache.setup = o->command.setup;
     o->cache.variables = o->command.options.environment;
-    int status = o->detach ? background_begin(&o->command.ready, &err) : OPTIONS_GO;
+    int status = o->detach ? background_detach(&o->command.ready, &err) : OPTIONS_GO;
     if (status != OPTIONS_GO) {
         new_machine_end(&o->new_machine, &o->config, !err.code);
         if (status == STATUS_OK)

@@ -10,6 +10,11 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent.parent
 INCLUDE = re.compile(r'^#include "([^"]+)/[^"/]+"', re.M)
+# These rely on clang-format's layout. Each captures the text before the name, and the name.
+FUNCTION = r"^(?:__attribute__\(\(.*?\)\)+ )?(\w[\w *]*[ *\n])([a-z]\w*)\([^;{}]*\)"
+FUNCTION_DEFINITION = re.compile(FUNCTION + r"\n\{", re.M)
+FUNCTION_DECLARATION = re.compile(FUNCTION + ";", re.M)
+GLOBAL_VARIABLE = re.compile(r"^(?!static )(\w[\w *]*[ *])(\w+)(?:\[\w*\])* =", re.M)
 
 # A folder may include itself, the folders named beside it, and what those may include. Subfolders that are not named
 # belong to the one above.
@@ -155,7 +160,7 @@ FORKS = {
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/worker/cluster_snapshots.c": (1, "the worker continues in the background"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
-    "programs/ferry-machine/machine_program.c": (1, "becomes the machine"),
+    "programs/ferry-machine/machine_program_run.c": (1, "becomes the machine"),
     "programs/ferry-machine/receiver_command.c": (2, "becomes the machine"),
     "programs/ferry-machine/ssh_receiver.c": (1, "becomes the machine"),
     "host/diagnose/self_test_guest.c": (1, "executes ferry-machine"),
@@ -378,6 +383,40 @@ def check_symbols():
     print(f"{'not ok' if wrong else 'ok'} - every call points down", *wrong, sep="\n# ")
     return works and not wrong
 
+def duplicate_names(files):
+    """The functions that share their name with a global function or variable. Static functions in headers count as global."""
+    places, global_names, functions = {}, set(), set()
+    for path, text in files:
+        functions.update(name for _, name in FUNCTION_DEFINITION.findall(text))
+        for prefix, name in FUNCTION_DEFINITION.findall(text) + GLOBAL_VARIABLE.findall(text):
+            places.setdefault(name, set()).add(path)
+            if "static" not in prefix.split() or path.endswith(".h"):
+                global_names.add(name)
+    return [f"{name} is defined in {' and '.join(sorted(places[name]))}: rename one of them"
+            for name in sorted(global_names & functions) if name != "main" and len(places[name]) > 1]
+
+def misplaced_declarations(files):
+    """The functions that are declared in one layer's header but defined in another layer."""
+    defined_in = {name: path for path, text in files for prefix, name in FUNCTION_DEFINITION.findall(text)
+                  if "static" not in prefix.split()}
+    return [f"{path}: declare {name}() in a header beside {defined_in[name]}" for path, text in files if path.endswith(".h")
+            for _, name in FUNCTION_DECLARATION.findall(text) if layer_of(defined_in.get(name, path)) != layer_of(path)]
+
+def check_functions():
+    """Keeps searches and call graphs accurate, so it also covers the code that runs in guests."""
+    files = [(name, text) for name, text in sources("*.[ch]") if not name.endswith("_absent.c")]  # these replace other files
+    files += [(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))
+              for top in ("guest", "programs/ferry-guest") for path in sorted((ROOT / top).rglob("*.[ch]"))]
+    public, private = ("vmm/a.c", "int f(void)\n{"), ("base/b.c", "static char *f(int a,\n    int b)\n{")
+    duplicates, misplaced = duplicate_names(files), misplaced_declarations(files)
+    are_unique = (duplicate_names([public, private]) and duplicate_names([("vmm/a.c", "const struct s f = {"), private])
+                  and not duplicate_names([("vmm/a.c", private[1]), private]) and not duplicates)
+    print(f"{'ok' if are_unique else 'not ok'} - global function names are unique", *duplicates, sep="\n# ")
+    are_placed = (misplaced_declarations([public, ("base/a.h", "int f(void);")])
+                  and not misplaced_declarations([public, ("vmm/a.h", "int f(void);")]) and not misplaced)
+    print(f"{'ok' if are_placed else 'not ok'} - each function is declared in the layer that defines it", *misplaced, sep="\n# ")
+    return are_unique and are_placed
+
 def program_faults(path, text):
     """What is wrong with the programs that a file starts."""
     code = re.sub(r"//.*", "", text)
@@ -576,7 +615,8 @@ def main():
     print(f"{'not ok' if runners else 'ok'} - all started programs are listed, and none is ferry's command line")
     for line in wrong + runners:
         print(f"# {line}")
-    others = [check_coverage(), check_config_json(), check_removals(), check_paths(), check_forks(), check_one_way(), check_density(), check_symbols()]
+    others = [check_coverage(), check_config_json(), check_removals(), check_paths(), check_forks(), check_one_way(), check_density(),
+              check_functions(), check_symbols()]
     return 1 if not all(others) or wrong or runners or not works or not counts else 0
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ static int background_await(pid_t child, int ready, struct error *err)
     return WIFEXITED(status) ? WEXITSTATUS(status) : STATUS_SIGNAL + WTERMSIG(status);
 }
 
-int background_begin(int *ready, struct error *err)
+int background_detach(int *ready, struct error *err)
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)

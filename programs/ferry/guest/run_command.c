@@ -452,7 +452,7 @@ static int run_again_in_background(struct run_again *again, struct error *err)
 {
     struct run_command *command = &again->command;
     command->options.is_in_background = command->no_wait = true;
-    const int status = background_begin(&command->ready, err);
+    const int status = background_detach(&command->ready, err);
     if (status != OPTIONS_GO)
         return status;
     // The machine ends with this process, which therefore must outlast the user's login, too.

@@ -19,7 +19,7 @@ struct run_command {
     bool no_cache, has_succeeded;
     enum start_phase first_phase;
     // With options.is_in_background:
-    int ready;       // from background_begin()
+    int ready;       // from background_detach()
     int format;      // in which the machine's name is printed
     bool no_wait;    // the user's process ends before the boot
     bool is_saved;   // each start repeats the command; set by run_command_save()

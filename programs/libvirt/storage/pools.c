@@ -255,7 +255,7 @@ static int pool_set_autostart(struct libvirt_call *call, json_t *pool)
                : libvirt_fail(call, LIBVIRT_INTERNAL, "the pool is transient: define it first");
 }
 
-static int pool_run(struct libvirt_call *call)
+static int pool_dispatch(struct libvirt_call *call)
 {
     auto_pools struct storage_pools pools = {0};
     int r = storage_pools_open(call, call->procedure->locks, &pools);
@@ -334,7 +334,7 @@ static int pool_lookup_by_contents(struct libvirt_call *call)
 }
 
 #define POOL_QUERY(query)    .run = pool_query, .variant = (query)
-#define POOL_READS(function) .run = pool_run, .on_object = (function)
+#define POOL_READS(function) .run = pool_dispatch, .on_object = (function)
 #define POOL_EDITS(function) POOL_READS(function), .changes = true, .locks = true
 
 const struct libvirt_procedure libvirt_pool_procedures[] = {

@@ -1,4 +1,4 @@
-#include "host/machines/machine_program.h"
+#include "programs/ferry-machine/machine_program_run.h"
 
 #include <fcntl.h>
 #include <jansson.h>
