@@ -5,10 +5,10 @@ page: programs/page/node_modules/.package-lock.json
 
 # For `make test`, which must also work where npm or its packages are missing. The tests of the page then say so.
 page-if-possible:
-	@if command -v npm >/dev/null; then $(MAKE) --no-print-directory page || echo "no web page: its tests are skipped"; \
-	else echo "no web page, because npm is missing: its tests are skipped"; fi
+	@if command -v npm >/dev/null; then $(MAKE) --no-print-directory page || echo "cannot build the web UI, so its tests will be skipped"; \
+	else echo "npm isn't installed, so the web UI and its tests will be skipped"; fi
 
 programs/page/node_modules/.package-lock.json: programs/page/package-lock.json
-	@command -v npm >/dev/null || { echo "make page: npm is missing; on Debian: apt-get install npm" >&2; exit 1; }
+	@command -v npm >/dev/null || { echo "make page: npm not found. To install it on Debian, run: apt-get install npm" >&2; exit 1; }
 	@cd programs/page && npm ci --loglevel=error --no-audit --no-fund >/dev/null
 .PHONY: page page-if-possible

@@ -36,7 +36,7 @@ await check('a token lets one in', async () => {
     await page.getByText('on 3 hosts').waitFor();
 });
 if (await page.getByLabel('Token').count()) await browser.end(); // nothing else can work
-await check('everything works as it should', () => page.getByText('Everything works as it should.').waitFor());
+await check('the overview shows no problems', () => page.locator('.all-well').waitFor());
 await check('there are live numbers', () => page.locator('.chart canvas').first().waitFor());
 await picture('overview');
 
@@ -50,7 +50,7 @@ await check('a machine is created from an image', async () => {
     await page.getByLabel('Memory').fill('64M');
     await page.getByLabel('Network').selectOption('none');
     await page.getByLabel('Kernel', { exact: true }).fill(FERRY_GUEST);
-    await page.getByLabel('Kernel options').fill('test=input');
+    await page.getByLabel('Kernel parameters').fill('test=input');
     await button('Create').click();
     await heading(NAME).waitFor();
 });
@@ -89,14 +89,14 @@ const drawn = () =>
     });
 await check('it gets a screen, which is shown', async () => {
     await page.getByRole('link', { name: 'Screen' }).click();
-    await button('Add a screen').click();
-    await page.getByLabel('Restart it now').check();
+    await button('Add screen').click();
+    await page.getByLabel('Restart now').check();
     await confirm('Add');
     await drawn();
 });
 await check('the clipboard is typed, as far as the guest takes it', async () => {
-    await button('Type the clipboard').click();
-    await page.getByText('The guest takes no keys.').waitFor();
+    await button('Paste as keystrokes').click();
+    await page.getByText('isn’t accepting keyboard input').waitFor();
 });
 // tests/machine/devices/screen_access.sh has a guest with an agent. Here the page's own socket plays that part.
 await check('the clipboard is shared in UTF-8', async () => {
@@ -108,15 +108,15 @@ await check('the clipboard is shared in UTF-8', async () => {
         };
         return navigator.clipboard.writeText('to the guest →');
     });
-    await button('Share the clipboard').click();
+    await button('Send clipboard').click();
     await page.waitForFunction(() => window.sharing);
 });
 await check('the guest’s text needs a click', async () => {
     await page.evaluate(() => window.sharing.dispatchEvent(new MessageEvent('message', { data: Uint8Array.of(3, 0, 0, 0, 0, 0, 0, 2, 104, 105).buffer })));
     const read = () => page.evaluate(() => navigator.clipboard.readText());
-    await button('Copy the guest’s clipboard').waitFor();
+    await button('Copy guest clipboard').waitFor();
     expect((await read()) !== 'hi', 'it came by itself');
-    await button('Copy the guest’s clipboard').click();
+    await button('Copy guest clipboard').click();
     let text;
     for (let tries = 0; tries < 100 && (text = await read()) !== 'hi'; tries++) await page.waitForTimeout(100);
     expect(text === 'hi', text);
@@ -129,9 +129,9 @@ await page.getByRole('link', { name: 'Summary' }).click();
 await check('its CPU time changes by a slider', async () => {
     await page.getByLabel('Weight').press('ArrowRight');
     await button('Apply').click();
-    await page.getByText('The CPU time is changed.').waitFor();
+    await page.getByText('CPU settings updated').waitFor();
     await page.reload();
-    await page.getByText('150, 1.5 times as much as usual').waitFor();
+    await page.getByText(/^150\b.*1\.5/).waitFor();
 });
 
 // ---- its size, its disks, its graphs ----
@@ -140,7 +140,7 @@ const fact = (name) => page.locator('.facts > div').filter({ has: page.getByText
 await check('it becomes larger, with a restart', async () => {
     await button('Resize').click();
     await page.getByRole('dialog').getByLabel('Memory').fill('96M');
-    await page.getByLabel('Restart it now').check();
+    await page.getByLabel('Restart now').check();
     await confirm('Resize');
     await fact('Memory').getByText('96 MiB').waitFor();
     await state('running');
@@ -164,7 +164,7 @@ await check('a restart is finished although its tab is closed', () => leaveHalfw
 await check('and so is a restore', async () => {
     await page.getByRole('link', { name: 'Snapshots' }).click();
     await button('New snapshot').click();
-    await confirm('Make snapshot');
+    await confirm('Take snapshot');
     await leaveHalfway(/\/restore$/, (tab) => tab.getByRole('button', { name: 'Restore snapshot-1' }).click(), 'Restore');
 });
 await check('it gets a disk while it runs, which then grows', async () => {
@@ -173,15 +173,15 @@ await check('it gets a disk while it runs, which then grows', async () => {
     await page.getByLabel('Size').fill('8M');
     await confirm('Add');
     await page.getByRole('row', { name: /^disk1 disks:web-.* 8 MiB/ }).waitFor();
-    await button('Enlarge disk1').click();
+    await button('Grow disk1').click();
     await page.getByLabel('Size').fill('12M');
-    await confirm('Enlarge');
+    await confirm('Grow');
     await page.getByRole('row', { name: /^disk1 .* 12 MiB/ }).waitFor();
 });
 await picture('devices');
 await page.getByRole('link', { name: 'Summary' }).click();
 await check('the page says what slows it down', async () => {
-    await button('Measure').click();
+    await button('Analyze').click();
     await page.locator('.reasons li').first().waitFor();
 });
 
@@ -195,7 +195,7 @@ await check('it migrates, and the steps are shown', async () => {
     await drawn();
     page.on('websocket', (socket) => socket.once('framereceived', () => viewers++));
     await button('Migrate').click();
-    await page.getByLabel('To').selectOption(target);
+    await page.getByLabel('Destination').selectOption(target);
     await page.getByRole('dialog').getByRole('button', { name: 'Migrate' }).click();
     await page.locator('.migration').waitFor();
     await picture('migration');
@@ -227,14 +227,14 @@ await check('its machine runs again, on another host', async () => {
 });
 await check('the events say so', async () => {
     await browser.go(page, 'events');
-    await page.getByText('is lost').first().waitFor();
+    await page.getByText('host lost').first().waitFor();
     await page.getByText(/is stuck: .*it is dead/).first().waitFor();
 });
 await picture('events');
 await check('the graphs of the week have the other hosts', async () => {
     await browser.go(page, '');
     await button('Week').click();
-    await page.getByText('The numbers are averages.').waitFor();
+    await page.getByText('averages').waitFor();
     await page.locator('.chart canvas').first().waitFor();
 });
 await picture('week');
@@ -251,7 +251,7 @@ await check('the machine is deleted', async () => {
 });
 await check('the audit says who has deleted it', async () => {
     await page.getByRole('link', { name: 'Events' }).click();
-    await page.getByRole('link', { name: 'By whom?' }).click();
+    await page.getByRole('link', { name: 'View in audit log' }).click();
     await page.getByRole('row', { name: /tester.* Delete web done/ }).waitFor();
 });
 await browser.end();

@@ -90,7 +90,7 @@ await browser.go(page, '');
 await check('a machine is created from an image, with a pool, a network and a tenant', async () => {
     await place('Tenants');
     await link('New machine for shop').click();
-    await page.getByLabel('Belongs to').waitFor();
+    await page.getByLabel('Owner').waitFor();
     await page.getByLabel('Pool').selectOption('fast');
     await page.getByLabel('Network').selectOption('lan');
     commands.push(await page.locator('.command code').textContent());
@@ -117,12 +117,12 @@ await check('the form warns of a size that no host has, and shows errors where o
     await link('New machine').click();
     await page.getByText('More options').click();
     await page.getByLabel('Memory').fill('100G');
-    await page.getByText('This is more memory than a host has free').waitFor();
-    await page.getByLabel('Disk', { exact: true }).fill('large');
+    await page.getByText('No host has enough free memory').waitFor();
+    await page.getByLabel('Disk size', { exact: true }).fill('large');
     await page.getByText('More options').click();
     await button('Create').click();
-    await page.getByText('A size such as 512M or 20G.').waitFor();
-    await page.getByLabel('Disk', { exact: true }).fill('');
+    await page.getByText('512M or 20G').waitFor();
+    await page.getByLabel('Disk size', { exact: true }).fill('');
     await page.getByLabel('Name').fill('web');
     await button('Create').click();
     await page.getByRole('alert').getByText('There is a machine').waitFor();
@@ -134,31 +134,31 @@ await check('one sees why a machine doesn’t start, and what another one has pr
     await openMachine('search');
     await page.getByText('It has 58 GiB of free memory').first().waitFor();
     await openMachine('build');
-    await link('See its last output').click();
+    await link('View console log').click();
     await page.getByText('Kernel panic').waitFor();
     await link('Events').last().click();
     await page.locator('[data-row]').first().waitFor();
 });
 await check('the overview names the machines that are busy, and those that wait', async () => {
     await place('Overview');
-    for (const [list, first] of [['Use networks most', 'proxy'], ['Wait for a CPU', 'mail'], ['Use disks most', 'backup']])
+    for (const [list, first] of [['Network traffic', 'proxy'], ['CPU wait', 'mail'], ['Disk I/O', 'backup']])
         await page.getByRole('list', { name: list }).getByRole('listitem').first().getByRole('link', { name: first }).waitFor();
 });
 await check('a machine without a screen gets one, and says what waits for its next start', async () => {
     await openMachine('cache');
     await link('Screen').click();
-    same(await use('Add a screen', 'Add'), 'ferry vm set cache --screen');
+    same(await use('Add screen', 'Add'), 'ferry vm set cache --screen');
     await openMachine('cache'); // the invented cluster has no event for this
-    await page.getByText('From its next start on it has a screen.').waitFor();
+    await page.getByText(/next start: add screen/).waitFor();
     obstacles.push(...(await axeFinds(page, 'next start', 'main')));
     await use('Restart now', 'Restart');
-    same(await use('Remove it', 'Remove'), 'ferry vm set cache --no-screen');
+    same(await use('Remove screen', 'Remove'), 'ferry vm set cache --no-screen');
 });
 await check('a machine shows its addresses, and what slows it down', async () => {
     await openMachine('web');
     await page.getByText('10.0.3.17').waitFor();
     await page.getByText('ferry vm ssh web').waitFor();
-    await button('Measure').click();
+    await button('Analyze').click();
     await page.getByText('Raise its weight, or migrate it.').waitFor();
     commands.push(await page.locator('.command code').textContent());
 });
@@ -169,13 +169,13 @@ await check('its graphs go back a week', async () => {
 });
 await check('sizes need no keyboard', async () => {
     await button('Resize').click();
-    for (const more of await button('More').all()) await more.click();
+    for (const more of await button('Increase').all()) await more.click();
     await dialog.getByText('ferry vm set web --cpus 3 --memory 4G').waitFor();
     await button('Cancel').click();
 });
 await check('it becomes larger, and restarts by one request', async () => {
     const before = calls.length;
-    const command = await use('Resize', 'Resize', { vCPUs: '4', Memory: '1.5 GiB', 'Restart it now': true });
+    const command = await use('Resize', 'Resize', { vCPUs: '4', Memory: '1.5 GiB', 'Restart now': true });
     same(command, 'ferry vm set web --cpus 4 --memory 1536M\nferry vm restart web');
     await page.locator('.facts').getByText('1.5 GiB').waitFor();
     await state('running');
@@ -187,25 +187,25 @@ await check('it is paused, resumed and reset, and gets other rules and limits', 
     await button('Resume').click();
     await state('running');
     await use('Reset', 'Reset');
-    await use('Use less', 'Apply', { Memory: '512M' });
+    await use('Balloon', 'Apply', { Memory: '512M' });
     same(sent('vm.balloon'), '{"size":536870912}');
-    same(await use('Change rules', 'Save', { 'Runs on': 'beta', 'When it ends': 'never' }), 'ferry vm set web --host beta --restart never');
+    same(await use('Edit rules', 'Save', { Host: 'beta', 'Restart policy': 'never' }), 'ferry vm set web --host beta --restart never');
     await page.getByLabel('Weight').press('ArrowRight');
     commands.push(await page.locator('.sliders .command code').textContent());
     await button('Apply').click();
 });
 await check('a text is typed to its end', async () => {
     await link('Screen').click();
-    same(await use('Type a text', 'Type', { Text: 'root{Tab}' }), "ferry vm type web 'root{Tab}'");
+    same(await use('Send keystrokes', 'Send', { Text: 'root{Tab}' }), "ferry vm type web 'root{Tab}'");
     same(sent('vm.type'), '{"text":"}"}');
 });
 await check('a disk is added, enlarged, limited and removed', async () => {
     await link('Disks and networks').click();
     same(await use('Add disk', 'Add', { Size: '20G' }), 'ferry vm set web --disk images:20G');
-    await use('Enlarge disk1', 'Enlarge', { Size: '30G' });
+    await use('Grow disk1', 'Grow', { Size: '30G' });
     await page.getByRole('row', { name: /^disk1 .* 30 GiB/ }).waitFor();
-    await use('Limit disk1', 'Apply', { 'Bytes a second': '50M' });
-    await page.getByText('at most 50 MiB/s').waitFor();
+    await use('Limit disk1', 'Apply', { 'Bytes per second': '50M' });
+    await page.getByText('limited to 50 MiB/s').waitFor();
     await use('Remove disk1', 'Remove');
     await page.getByRole('rowheader', { name: 'disk1' }).waitFor({ state: 'detached' });
 });
@@ -213,12 +213,12 @@ await check('a file with a strange name stays one word of the command', async ()
     same(await use('Add disk', 'Add', { Disk: '', File: "/srv/it's $HOME,x" }), "ferry vm set web --disk '/srv/it'\\''s $HOME,,x'");
 });
 await check('a network card is added and disconnected', async () => {
-    await use('Add network card', 'Add', { Network: 'storage' });
+    await use('Add NIC', 'Add', { Network: 'storage' });
     await use('Disconnect net1', 'Disconnect');
     await button('Connect net1').waitFor();
 });
 await check('its open ports are changed', async () => {
-    same(await use('Change the ports of net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry vm set web --net net0,open=tcp:22,open=udp:53');
+    same(await use('Edit open ports on net0', 'Save', { Rules: 'tcp:22, udp:53' }), 'ferry vm set web --net net0,open=tcp:22,open=udp:53');
     same(sent('vm.ports'), '{"id":"net0","open":["tcp:22","udp:53"]}');
 });
 await check('a backup is made, and its age is shown', async () => {
@@ -230,7 +230,7 @@ await check('a backup is made, and its age is shown', async () => {
 });
 await check('a snapshot is made, restored and removed', async () => {
     await link('Snapshots').click();
-    same(await use('New snapshot', 'Make snapshot'), 'ferry vm snapshot web snapshot-2');
+    same(await use('New snapshot', 'Take snapshot'), 'ferry vm snapshot web snapshot-2');
     same(await use('Restore snapshot-2', 'Restore'), 'ferry vm restore web snapshot-2 --yes');
     same(sent('vm.restore'), '{"snapshot":"snapshot-2"}');
     same(await use('Verify snapshot-2', 'Verify'), 'ferry vm snapshot verify web snapshot-2');
@@ -239,22 +239,22 @@ await check('a snapshot is made, restored and removed', async () => {
 });
 await check('it is switched off', async () => {
     await state('running');
-    same(await use('Stop', 'Stop', { 'Switch off': true }), 'ferry vm kill web');
+    same(await use('Stop', 'Stop', { 'Power off': true }), 'ferry vm kill web');
     same(sent('vm.stop'), '{"timeout_ns":0}');
 });
 await check('a migration begins, and is cancelled', async () => {
     await openMachine('mail');
     const progress = page.waitForResponse(/\/migration$/);
-    same(await use('Migrate', 'Migrate', { To: 'alpha' }), 'ferry vm migrate mail alpha');
+    same(await use('Migrate', 'Migrate', { Destination: 'alpha' }), 'ferry vm migrate mail alpha');
     await progress;
     await button('Cancel migration').click();
-    await page.getByText('The machine runs on where it was.').waitFor();
+    await page.getByText('still running on the source host').waitFor();
 });
 await check('a machine that waits for an operator is declared dead only with its name', async () => {
     await openMachine('git');
     await button('Declare dead').click();
     await button('Declare dead', dialog).click();
-    await dialog.getByText('This isn’t git.').waitFor();
+    await dialog.locator('.error').getByText('git').waitFor();
     same(sent('vm.declare_dead'), undefined);
     await use('Declare dead', 'Declare dead', { 'Type git': 'git' });
     same(sent('vm.declare_dead'), '{"host":"gamma","incarnation":1,"epoch":3}');
@@ -271,7 +271,7 @@ await check('the list begins with the machine that uses most', async () => {
     await button('Name').click();
 });
 await check('several machines are changed at once, each as its state allows', async () => {
-    for (const name of ['backup', 'proxy', 'wiki']) await page.getByLabel(`Choose ${name}`).check();
+    for (const name of ['backup', 'proxy', 'wiki']) await page.getByLabel(`Select ${name}`).check();
     obstacles.push(...(await axeFinds(page, 'chosen machines', 'main')));
     same(await use('Start', 'Start'), 'ferry vm start wiki');
     await page.getByRole('row', { name: /wiki running/ }).waitFor();
@@ -282,14 +282,14 @@ await check('one failure doesn’t keep the others from their change, and is nam
     await page.route('**/v1/machines/*', (route) => (route.request().method() === 'DELETE' && !deletions++ ? route.fulfill({ status: 409, json: { detail: 'not now' } }) : route.continue()));
     await button('Delete').click();
     await button('Delete', dialog).click();
-    await dialog.getByText(/This has failed for 1 of 3 machines\. \w+: Not now\./).waitFor();
-    await page.getByText('1 chosen').waitFor();
+    await dialog.getByText(/Failed for 1 of 3 machines\. \w+: Not now\./).waitFor();
+    await page.getByText('1 selected').waitFor();
     await use('Delete', 'Delete', { 'Keep all disks': true });
 });
 
 await check('the events lead to who has deleted a machine', async () => {
     await place('Events');
-    await page.getByRole('row', { name: /proxy deleted/ }).getByRole('link', { name: 'By whom?' }).click();
+    await page.getByRole('row', { name: /proxy deleted/ }).getByRole('link', { name: 'View in audit log' }).click();
     await page.getByRole('row', { name: /client 'alice' Delete proxy done/ }).waitFor();
     same(await page.locator('[data-row]').count(), 1);
 });
@@ -298,9 +298,9 @@ await check('the events lead to who has deleted a machine', async () => {
 
 await check('a network is created, checked and removed', async () => {
     await place('Networks');
-    same(await use('New network', 'Create', { Name: 'shop', 'Encrypt frames': false }), 'ferry net create shop --cluster --nat --no-encryption');
+    same(await use('New network', 'Create', { Name: 'shop', 'Encrypt traffic': false }), 'ferry net create shop --cluster --nat --no-encryption');
     same(sent('network.create'), '{"network":"shop","nat":true,"no_encryption":true}');
-    await page.getByText('Network cards (1)').click();
+    await page.getByText('NICs (1)').click();
     await page.getByText('10.80.0.130').waitFor();
     await button('Check lan').click();
     await page.getByText('alpha to beta: no frame arrives').waitFor();
@@ -309,50 +309,50 @@ await check('a network is created, checked and removed', async () => {
 await check('a host is drained, and the drain is cancelled', async () => {
     await place('Hosts');
     same(await use('Drain beta', 'Drain'), 'ferry cluster drain beta');
-    await page.getByRole('heading', { name: 'Machines are leaving this host' }).waitFor();
+    await page.getByRole('heading', { name: 'Drain in progress' }).waitFor();
     await place('Operations');
-    await use('Cancel: Drain beta', 'Cancel it');
+    await use('Cancel: Drain beta', 'Cancel operation');
     await place('Pools');
     await page.getByText('700 GiB of 2 TiB').first().waitFor();
     await link('beta').first().click();
-    await button('Accept machines again').click();
+    await button('Undrain').click();
     await button('Drain').waitFor();
 });
 await check('a drain names the machine that has failed, and offers to stop it', async () => {
     await place('Hosts');
     await use('Drain alpha', 'Drain');
-    await page.getByText('has failed, so it can’t migrate').waitFor();
+    await page.getByText(/build has failed.*can’t be migrated/).waitFor();
     obstacles.push(...(await axeFinds(page, 'drain', 'main')));
     same(await use('Stop build', 'Stop'), 'ferry vm stop build');
 });
 await check('a lost host says why it has no graphs', async () => {
     await place('Cluster');
     await link('gamma').first().click();
-    await page.getByText('There are no graphs while this host is down').waitFor();
+    await page.getByText('Graphs are unavailable while this host is down').waitFor();
 });
 await check('a lost host is declared dead, and removed', async () => {
     await place('Machines');
     await page.getByRole('searchbox').fill('gamma');
-    await page.getByLabel('Choose all').check();
+    await page.getByLabel('Select all').check();
     await use('Delete', 'Delete');
     await place('Cluster');
     await link('gamma').first().click();
     await use('Declare dead', 'Declare dead', { 'Type gamma': 'gamma' });
-    await use('Remove from the cluster', 'Remove');
+    await use('Remove from cluster', 'Remove');
     await page.getByRole('heading', { name: 'Overview' }).waitFor();
 });
 await check('a new host gets its command', async () => {
     await place('Cluster');
-    await use('Add a host', 'Make a token');
+    await use('Add host', 'Create token');
     await dialog.getByText(/^ferry cluster join [0-9a-f]+@10\.0\.0\.1:7002$/).waitFor();
     await button('Done').click();
-    same(await use('Change voters', 'Change', { beta: false }), 'ferry cluster voter remove beta');
+    same(await use('Change voters', 'Save', { beta: false }), 'ferry cluster voter remove beta');
 });
 await check('the cluster says who would stay down, and its plan is carried out', async () => {
     await page.getByText('db: no host fits: 2 lack memory').waitFor();
-    await page.getByText('mail should migrate from alpha to beta').waitFor();
+    await page.getByText('Migrate mail from alpha to beta').waitFor();
     obstacles.push(...(await axeFinds(page, 'balancing', 'main')));
-    same(await use('Carry out', 'Migrate'), 'ferry cluster balance --apply');
+    same(await use('Apply plan', 'Migrate'), 'ferry cluster balance --apply');
 });
 await check('a backup arrives byte for byte', async () => {
     const [download] = await Promise.all([page.waitForEvent('download'), use('Back up', 'Download')]);
@@ -366,25 +366,25 @@ await check('a diverged disk is removed, and old copies are pruned', async () =>
     await button('Export web/disk0').click();
     await page.getByText('ferry disk export web/disk0 web-disk0.qcow2').waitFor();
     await button('Done').click();
-    same(await use('Outdate fast:build.img', 'Outdate'), 'ferry disk outdate fast:build.img --host alpha');
+    same(await use('Mark outdated: fast:build.img', 'Mark outdated'), 'ferry disk outdate fast:build.img --host alpha');
     same(await use('Remove fast:build.img', 'Remove'), 'ferry disk rm fast:build.img --cluster --host alpha');
-    same(await use('Delete old copies', 'Delete', { 'Also those': true }), 'ferry prune disks --cluster --host alpha --old');
+    same(await use('Delete old copies', 'Delete', { 'stopped machines': true }), 'ferry prune disks --cluster --host alpha --old');
     await button('Remove fast:cache.img').waitFor({ state: 'detached' });
 });
 
 await check('an image is spread, watched and removed', async () => {
     await place('Images');
-    same(await use('Get an image', 'Spread', { Image: 'debian:12', 'Only hosts': 'rack=1' }), 'ferry image spread debian:12 --host-label rack=1');
+    same(await use('Spread image', 'Spread', { Image: 'debian:12', 'Only hosts': 'rack=1' }), 'ferry image spread debian:12 --host-label rack=1');
     same(sent('image.spread'), '{"host_labels":["rack=1"]}');
-    await button('Peers of debian:12').click();
-    await page.getByText('(sent a wrong piece)').waitFor();
+    await button('Peers for debian:12').click();
+    await page.getByText('(sent a corrupt piece)').waitFor();
     await page.getByText('100 MiB/s').waitFor();
     same(await use('Remove debian:12', 'Remove'), 'ferry image rm debian:12 --cluster');
 });
 
 await check('an image is imported from an address', async () => {
     const digits = 'ab'.repeat(32);
-    same(await use('Import an image', 'Import', { Name: 'mine', Address: 'https://example.org/a.img', Checksum: digits }), `ferry cluster api image.import name=mine url=https://example.org/a.img checksum=sha256:${digits}`);
+    same(await use('Import image', 'Import', { Name: 'mine', URL: 'https://example.org/a.img', Checksum: digits }), `ferry cluster api image.import name=mine url=https://example.org/a.img checksum=sha256:${digits}`);
     same(sent('image.import'), `{"url":"https://example.org/a.img","checksum":"sha256:${digits}"}`);
 });
 
@@ -393,16 +393,16 @@ await check('an image is imported from an address', async () => {
 await check('a colleague gets one tenant', async () => {
     await place('Tenants');
     same(await use('New tenant', 'Create', { Name: 'lab', Memory: '16G' }), 'ferry cluster tenant set lab --memory 16G');
-    same(await use('Give access to shop', 'Create', { Name: 'bob' }), 'ferry cluster token create --name bob --role operator --tenant shop --ttl 90d');
+    same(await use('Grant access to shop', 'Create', { Name: 'bob' }), 'ferry cluster token create --name bob --role operator --tenant shop --ttl 90d');
     await dialog.getByText(/^ferry_\d+_/).waitFor();
     await button('Done').click();
     await link('bob (operator)').waitFor();
 });
 await check('and loses it again', async () => {
-    await use('Change the quotas of shop', 'Save', { vCPUs: '', Labels: '' });
+    await use('Edit quotas for shop', 'Save', { vCPUs: '', Labels: '' });
     await use('Remove research', 'Remove');
     await place('Tokens');
-    await use('Revoke the token of bob', 'Revoke');
+    await use('Revoke token bob', 'Revoke');
 });
 await check('the audit, the events and the usage are there', async () => {
     for (const [name, answer] of [['Audit', /audit/], ['Events', /events\/past/], ['Usage', /usage/]]) await Promise.all([page.waitForResponse(answer), place(name)]);

@@ -56,16 +56,16 @@ await check('a new token is shown once', async () => {
     await button('New token').click();
     await admin.getByLabel('Name').fill('ci');
     await admin.getByLabel('Role').selectOption('operator');
-    await admin.getByLabel('Sees').selectOption('shop');
+    await admin.getByLabel('Scope').selectOption('shop');
     await button('Create').click();
     await admin.getByText(/^ferry_\d{16}_[0-9a-f]{64}$/).waitFor();
     await button('Done').click();
-    await admin.getByText('Copy it now').waitFor({ state: 'detached' });
+    await admin.getByText('Copy this token now').waitFor({ state: 'detached' });
     const row = await admin.getByRole('row', { name: /^ci/ }).textContent();
     expect(/operator.*shop/.test(row), row);
 });
 await check('and can be revoked', async () => {
-    await button('Revoke the token of ci').click();
+    await button('Revoke token ci').click();
     await button('Revoke').click();
     await admin.getByRole('rowheader', { name: 'ci' }).waitFor({ state: 'detached' });
 });
@@ -85,7 +85,7 @@ await check('the CPU time changes with one request', async () => {
     admin.on('request', (request) => request.method() !== 'GET' && sent.push(`${request.method()} ${new URL(request.url()).pathname.split('/').pop()}`));
     await admin.getByLabel('Weight').press('ArrowRight');
     await button('Apply').click();
-    await admin.getByText('The CPU time is changed.').waitFor();
+    await admin.getByText('CPU settings updated').waitFor();
     expect(sent.join() === 'POST cpu', sent.join());
 });
 await check('an error in a dialog is shown there', async () => {
@@ -108,15 +108,15 @@ await check('a restart says what it waits for', async () => {
     await admin.route('**/restart', hold);
     await button('Restart').click();
     await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
-    await admin.getByText('Waiting for the shutdown').waitFor();
+    await admin.getByText('Waiting for the guest to shut down').waitFor();
     await (await held).abort(); // or the request goes on when the page closes, and later checks find the machine restarting
     await admin.getByRole('dialog').getByRole('alert').waitFor();
     await admin.keyboard.press('Escape');
 });
 await check('a machine that has failed shows its last output, without control sequences', async () => {
     await browser.go(admin, 'machines/build');
-    await admin.getByRole('link', { name: 'See its last output' }).click();
-    const text = await admin.getByRole('region', { name: 'Last output' }).textContent();
+    await admin.getByRole('link', { name: 'View console log' }).click();
+    const text = await admin.getByRole('region', { name: 'Console log' }).textContent();
     expect(text.startsWith('[    0.000000] Linux version') && text.endsWith('Unable to mount root fs'), text);
     expect(text.includes('\n[  OK  ] Reached target Multi-User System.\nChecking the disk: 100 %\n'), text);
 });
@@ -142,10 +142,10 @@ await check('when a lost connection is back, so is what a view has missed', asyn
     await cut.route(/\/v1\/(events|usage)/, (route) => route.abort());
     await browser.go(cut, 'usage');
     await cut.getByRole('button', { name: 'Try again' }).waitFor();
-    await cut.getByText('No connection.').waitFor();
+    await cut.getByText('Connection lost').waitFor();
     await cut.unrouteAll();
     await cut.getByRole('button', { name: 'Download CSV' }).waitFor();
-    await cut.getByText('No connection.').waitFor({ state: 'detached' });
+    await cut.getByText('Connection lost').waitFor({ state: 'detached' });
     await cut.close();
 });
 
@@ -156,10 +156,10 @@ await check('a connection that dies without a word is noticed', async () => {
     await cut.getByText('10,000 machines').waitFor();
     await cut.route(/\/v1\//, () => {}); // no answer, and no error
     await cut.clock.fastForward(41_000);
-    await cut.getByText('No connection.').waitFor();
+    await cut.getByText('Connection lost').waitFor();
     await cut.getByRole('link', { name: 'Usage' }).click();
     await cut.clock.fastForward(21_000);
-    await cut.getByText('The server doesn’t answer.').waitFor();
+    await cut.getByText('server isn’t responding').waitFor();
     await cut.close();
 });
 await check('a long line on a console has no width of one pixel to be laid out in', async () => {
@@ -233,7 +233,7 @@ browser.faults.push(...phones.faults);
 
 // ---- roles ----
 
-const ACTIONS = ['Pause', 'Resize', 'Restart', 'Change rules', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply', 'Remove it'];
+const ACTIONS = ['Pause', 'Resize', 'Restart', 'Edit rules', 'Stop', 'Reset', 'Migrate', 'Delete', 'Apply', 'Remove screen'];
 const viewers = await Browser.start(await serve({ ROLE: 'viewer' }, MACHINES));
 const viewer = await viewers.open();
 await check('a viewer sees no buttons that change a machine', async () => {
@@ -244,13 +244,13 @@ await check('a viewer sees no buttons that change a machine', async () => {
 });
 await check('but what it prints', async () => {
     await viewer.getByRole('link', { name: 'Console', exact: true }).click();
-    await viewer.getByText('An operator can also type here.').waitFor();
+    await viewer.getByText('requires the operator role').waitFor();
     await viewer.getByText('Unable to mount root fs').waitFor();
 });
 await check('signing out needs an answer, because the cookie would stay', async () => {
     await viewer.route('**/session', (route) => route.abort());
     await viewer.getByRole('button', { name: 'Sign out' }).click();
-    await viewer.getByText('The server doesn’t answer.').waitFor();
+    await viewer.getByText('server isn’t responding').waitFor();
     await viewer.unroute('**/session');
     await Promise.all([viewer.waitForEvent('load'), viewer.getByRole('button', { name: 'Sign out' }).click()]);
     await viewer.getByLabel('Token').waitFor();
@@ -261,7 +261,7 @@ await check('a session that ends elsewhere also ends here', async () => {
     await viewer.getByRole('heading', { name: 'Overview' }).waitFor();
     await viewer.request.delete(`${viewers.base}/v1/session`);
     await viewers.go(viewer, 'usage');
-    await viewer.getByText('Your session has ended.').waitFor();
+    await viewer.getByText('signed out').waitFor();
 });
 await viewers.chromium.close();
 browser.faults.push(...viewers.faults);
@@ -276,7 +276,7 @@ await check('people of a tenant see their machines, and no hosts', async () => {
 });
 await check('their machines have no links to hosts', async () => {
     await tenant.getByRole('link', { name: 'backup' }).click();
-    await tenant.getByRole('heading', { name: 'About' }).waitFor();
+    await tenant.getByRole('heading', { name: 'Details' }).waitFor();
     expect(!(await tenant.locator('main a[href*="hosts"]').count()), 'there is one');
 });
 await tenants.chromium.close();

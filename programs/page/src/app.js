@@ -39,7 +39,7 @@ const PLACES = [
     { name: 'Tenants', parts: ['tenants'], view: Tenants, whole: true, role: 'admin' },
     { name: 'Tokens', parts: ['tokens'], view: Tokens, role: 'admin' },
     { name: 'Usage', parts: ['usage'], view: Usage },
-    { name: 'Audit', parts: ['audit'], view: Audit, role: 'admin' },
+    { name: 'Audit log', parts: ['audit'], view: Audit, role: 'admin' },
 ];
 
 const isFor = (place) => (!place.whole || !session.value.tenant) && (!place.role || may(place.role));
@@ -53,7 +53,7 @@ function viewOf([first = '', second]) {
 }
 
 function NotFound() {
-    return html`<${Page} title="There is no such page">
+    return html`<${Page} title="Page not found">
         <p><a href=${to()}>Go to the overview</a></p>
     <//>`;
 }
@@ -80,7 +80,7 @@ function Navigation({ first, open, close }) {
 function Who() {
     const { name, role, tenant } = useTopic(session);
     return html`<div class="who">
-        <p><strong>${name}</strong><br /><span class="muted">${role}${tenant && ` of ${tenant}`}</span></p>
+        <p><strong>${name}</strong><br /><span class="muted">${role}${tenant && ` (${tenant})`}</span></p>
         <${Action} class="quiet" run=${signOut}>Sign out<//>
     </div>`;
 }
@@ -92,7 +92,7 @@ function Connection() {
         ${state === 'lost' &&
         html`<p>
             <${Icon} name="alert" />
-            <span><strong>No connection.</strong> This page shows the state of ${time(since)}, and connects again by itself.</span>
+            <span><strong>Connection lost.</strong> Showing data as of ${time(since)}. Reconnecting…</span>
         </p>`}
     </div>`;
 }
@@ -102,7 +102,7 @@ function Frame() {
     const [open, setOpen] = useState(false);
     const close = () => setOpen(false);
     useEffect(close, [parts.join('/')]);
-    return html`<a class="skip" href="#main" onClick=${skip}>Skip to the content</a>
+    return html`<a class="skip" href="#main" onClick=${skip}>Skip to content</a>
         <div class="frame">
             <header class="top">
                 <a class="brand" href=${to()}><img src="icon.svg" alt="" width="24" height="24" />ferry</a>

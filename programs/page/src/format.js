@@ -16,7 +16,7 @@ export function bytes(value) {
 export const rate = (value) => `${bytes(value)}/s`;
 
 export function percent(value, digits = 0) {
-    return Number.isFinite(value) ? `${(value * 100).toFixed(digits)} %` : '–';
+    return Number.isFinite(value) ? `${(value * 100).toFixed(digits)}%` : '–';
 }
 
 export function count(value) {

@@ -34,7 +34,7 @@ function errorOf(response, body) {
     } catch {
         // A proxy may have answered with something else.
     }
-    const text = problem.detail || problem.title || `The server answered ${response.status} ${response.statusText}.`;
+    const text = problem.detail || problem.title || `The server returned ${response.status} ${response.statusText}.`;
     return new RequestError(sentence(text), response.status, problem.code || '');
 }
 
@@ -62,7 +62,7 @@ export async function request(method, url, body, headers = {}) {
         });
         text = await response.text();
     } catch {
-        throw new RequestError('The server doesn’t answer. Check the connection, and try again.', 0, 'unreachable');
+        throw new RequestError('The server isn’t responding. Check your connection and try again.', 0, 'unreachable');
     }
     if (response.status === 401 && !url.endsWith('/session')) on_signed_out();
     if (!response.ok) throw errorOf(response, text);

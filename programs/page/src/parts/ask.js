@@ -33,7 +33,7 @@ function Copy({ text, label }) {
             await navigator.clipboard.writeText(text);
             setCopied({ text, words: 'Copied' });
         } catch {
-            setCopied({ text, words: 'The browser doesn’t allow that: select the text' });
+            setCopied({ text, words: 'Clipboard access denied. Copy the text manually.' });
         }
     };
     return html`<div class="command">
@@ -46,15 +46,15 @@ function Copy({ text, label }) {
     </div>`;
 }
 
-export const Command = ({ of, label = 'The same as a command' }) => html`<${Copy} label=${label} text=${[of].flat().filter(Boolean).join('\n')} />`;
+export const Command = ({ of, label = 'Equivalent command' }) => html`<${Copy} label=${label} text=${[of].flat().filter(Boolean).join('\n')} />`;
 
 // ---- checks of fields ----
 
-export const isName = (text) => !NAME.test(text) && 'Small letters, digits, dots, hyphens and underscores, up to 40.';
-export const isNumber = (text) => !/^\d+$/.test(text) && 'A number.';
-const isCpus = (text) => (isNumber(text) || text < 1 || text > 64) && 'From 1 to 64.';
-const isSize = (text) => !(parseSize(text) >= 2 ** 20) && 'A size such as 512M or 20G.';
-export const isFilled = (text) => !text && 'This is needed.';
+export const isName = (text) => !NAME.test(text) && 'Use up to 40 lowercase letters, digits, periods, hyphens or underscores.';
+export const isNumber = (text) => !/^\d+$/.test(text) && 'Enter a whole number.';
+const isCpus = (text) => (isNumber(text) || text < 1 || text > 64) && 'Enter a number from 1 to 64.';
+const isSize = (text) => !(parseSize(text) >= 2 ** 20) && 'Enter a size such as 512M or 20G.';
+export const isFilled = (text) => !text && 'This field is required.';
 export const orEmpty = (check) => (text) => text !== '' && check(text);
 
 // Fields that need no keyboard.
@@ -79,7 +79,7 @@ export function Input({ field: { label, hint, options, placeholder, step, lines 
                 ? html`<select ...${field} value=${value} onChange=${change}>${options.map(([one, text]) => html`<option key=${one} value=${one}>${text}</option>`)}</select>`
                 : html`<div class="row-of-buttons">
                       <input ...${field} autocomplete="off" spellcheck="false" placeholder=${placeholder} value=${value} onInput=${change} />
-                      ${step && [['Less', false], ['More', true]].map(([text, up]) => html`<button key=${text} type="button" aria-describedby=${field.id} onClick=${() => set(step(value, up))}>${text}</button>`)}
+                      ${step && [['Decrease', false], ['Increase', true]].map(([text, up]) => html`<button key=${text} type="button" aria-describedby=${field.id} onClick=${() => set(step(value, up))}>${text}</button>`)}
                   </div>`}
     <//>`;
 }

@@ -14,7 +14,7 @@ const IDLE_MS = 60000;
 
 const create = (machine, locations, read) => ({
     title: `Back up ${machine.name}`,
-    text: 'The backup has the disks of one moment. The machine is not stopped.',
+    text: 'Creates a point-in-time backup of the disks without stopping the machine.',
     verb: 'Back up',
     fields: [{ key: 'location', label: 'Repository', initial: locations[0], options: locations.map((location) => [location, location]) }],
     command: ({ location }) => ferry('vm', 'backup', fullName(machine), '--to', location),
@@ -40,12 +40,12 @@ export function Backups({ machine }) {
     if (!status) return null;
     const locations = repositories.filter(({ tenant }) => !tenant || tenant === machine.tenant).map(({ location }) => location);
     const mayBegin = may('operator') && locations.length > 0 && !status.job && !status.loss;
-    const note = status.loss ? `${status.loss.text} ${status.loss.action}` : status.job ? 'A backup is being made.' : status.failure && sentence(`the last attempt has failed: ${status.failure}`);
+    const note = status.loss ? `${status.loss.text} ${status.loss.action}` : status.job ? 'Backup in progress.' : status.failure && sentence(`the last backup failed: ${status.failure}`);
     return html`<${Card} title="Backups" actions=${mayBegin && html`<${Ask} dialog=${() => create(machine, locations, read)}>Back up now<//>`}>
         <${Facts}
             of=${[
-                ['Last good backup', status.good_ms ? `${duration(Math.max(Date.now() - status.good_ms, 1000))} ago` : 'none'],
-                ['Stored in', status.location || undefined],
+                ['Last successful backup', status.good_ms ? `${duration(Math.max(Date.now() - status.good_ms, 1000))} ago` : 'none'],
+                ['Repository', status.location || undefined],
                 ['Schedule', describeSchedules(machine, locations, schedules)],
             ]}
         />

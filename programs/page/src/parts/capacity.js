@@ -13,7 +13,7 @@ export function poolsOf(list) {
 }
 
 // A pool that isn't shared has another size on each host.
-export const poolText = ({ name, shared, free }) => `${name} (${shared ? `shared${free ? `, ${bytes(free)} free` : ''}` : 'on one host only'})`;
+export const poolText = ({ name, shared, free }) => `${name} (${shared ? `shared${free ? `, ${bytes(free)} free` : ''}` : 'local'})`;
 
 // As options of a field.
 export const networksOf = (list) => [...new Set(list.flatMap((host) => host.nets || []))].map((name) => [name, name]);

@@ -115,7 +115,7 @@ export class Console {
             this.#undrawn -= text.length;
             if (!this.#skipped || this.#undrawn) return;
             this.#skipped = false;
-            this.#terminal.write('\r\n[The guest prints too fast. Some output is missing here.]\r\n');
+            this.#terminal.write('\r\n[Some output was dropped because the guest is printing too fast.]\r\n');
         });
     }
 

@@ -11,8 +11,8 @@ const WEIGHTS = [10, 20, 50, 75, 100, 150, 200, 300, 400, 600, 800, 1000];
 const STEP = 5; // percent of a CPU
 
 const capOf = (settings) => parseFloat(settings.cap) || 0; // "150%"; 0: none
-const weightText = (weight) => (weight === 100 ? '100, as usual' : `${weight}, ${weight > 100 ? `${weight / 100} times as much as usual` : `${weight} % of the usual share`}`);
-const capText = (cap) => (cap ? `${cap} % of one CPU` : 'no limit');
+const weightText = (weight) => (weight === 100 ? '100 (default)' : `${weight} (${weight > 100 ? `${weight / 100}×` : `${weight}% of`} the default share)`);
+const capText = (cap) => (cap ? `${cap}% of one CPU` : 'Unlimited');
 
 function nearest(weight) {
     let best = 0;
@@ -45,8 +45,8 @@ export function CpuTime({ machine }) {
         <//>
         ${changed && html`<${Command} of=${ferry('vm', 'set', fullName(machine), '--cpu-weight', weight, '--cpu-cap', cap ? `${cap}%` : 'none')} />`}
         <div class="row-of-buttons">
-            <${Action} class="main" disabled=${!changed} run=${() => save(machine, weight, cap)} done="The CPU time is changed.">Apply<//>
-            <button type="button" disabled=${!changed} onClick=${() => set(stored)}>Undo</button>
+            <${Action} class="main" disabled=${!changed} run=${() => save(machine, weight, cap)} done="CPU settings updated.">Apply<//>
+            <button type="button" disabled=${!changed} onClick=${() => set(stored)}>Revert</button>
         </div>
     <//>`;
 }

@@ -15,21 +15,21 @@ import { useAnswer } from './use.js';
 
 // Its host, or all hosts if it is on none.
 const hostsOf = (machine) => (hosts.value || []).filter(({ name }) => !machine.host || name === machine.host);
-const whenAdded = (machine) => (hasProcess(machine) ? 'The guest gets it at once, and keeps it.' : 'It gets it at its next start.');
+const whenAdded = (machine) => (hasProcess(machine) ? 'The device is hot-plugged and persists across restarts.' : 'The device will be attached the next time the machine starts.');
 
 function addDisk(machine) {
     const pools = poolsOf(hostsOf(machine));
     const pathOf = ({ pool, size, file }) => (pool ? `${pool}:${sizeText(parseSize(size))}` : file);
     return {
         title: `Add a disk to ${machine.name}`,
-        text: `${whenAdded(machine)} A new disk is empty: make a file system on it in the guest.`,
+        text: `${whenAdded(machine)} New disks are blank and must be formatted in the guest.`,
         verb: 'Add',
-        done: 'The disk is added.',
+        done: 'Disk added.',
         fields: [
-            { key: 'pool', label: 'Disk', options: [...pools.map((pool) => [pool.name, `new, in the pool ${poolText(pool)}`]), ['', 'one that exists']] },
+            { key: 'pool', label: 'Disk', options: [...pools.map((pool) => [pool.name, `New disk in pool ${poolText(pool)}`]), ['', 'Existing disk']] },
             { key: 'size', label: 'Size', initial: '10G', ...SIZE, when: ({ pool }) => pool },
-            { key: 'file', label: 'File', hint: 'POOL:FILE, or a path that the hosts offer', check: isFilled, when: ({ pool }) => !pool },
-            { key: 'ro', label: 'The guest can only read it', initial: false, when: ({ pool }) => !pool },
+            { key: 'file', label: 'File', hint: 'POOL:FILE, or an allowed host path', check: isFilled, when: ({ pool }) => !pool },
+            { key: 'ro', label: 'Read-only', initial: false, when: ({ pool }) => !pool },
         ],
         command: (values) => ferry('vm', 'set', fullName(machine), '--disk', (pathOf(values) || 'FILE').replaceAll(',', ',,') + (!values.pool && values.ro ? ',ro' : '')),
         run: (values) => change(machine, 'devices', { disk: { path: pathOf(values), read_only: !values.pool && values.ro } }),
@@ -37,43 +37,43 @@ function addDisk(machine) {
 }
 
 const addNet = (machine) => ({
-    title: `Add a network card to ${machine.name}`,
+    title: `Add a NIC to ${machine.name}`,
     text: whenAdded(machine),
     verb: 'Add',
-    done: 'The network card is added.',
-    fields: [{ key: 'network', label: 'Network', options: [...networksOf(hostsOf(machine)), ['', 'shares the address of its host']] }],
+    done: 'NIC added.',
+    fields: [{ key: 'network', label: 'Network', options: [...networksOf(hostsOf(machine)), ['', 'User mode (shares the host’s IP)']] }],
     command: ({ network }) => ferry('vm', 'set', fullName(machine), '--net', network || 'user'),
     run: ({ network }) => change(machine, 'devices', { net: network ? { kind: 'named', network } : { kind: 'user' } }),
 });
 
 const removeDevice = (machine, { id, path: file }) => ({
     title: `Remove ${id} from ${machine.name}?`,
-    text: [hasProcess(machine) && 'The guest is asked to release it.', file && `${file} isn’t deleted.`].filter(Boolean).join(' '),
+    text: [hasProcess(machine) && 'The guest will be asked to release the device.', file && `${file} won’t be deleted.`].filter(Boolean).join(' '),
     verb: 'Remove',
     danger: true,
-    done: `${id} is removed.`,
-    fields: [hasProcess(machine) && { key: 'force', label: 'Don’t ask the guest. What it hasn’t written yet is lost', initial: false }],
+    done: `${id} removed.`,
+    fields: [hasProcess(machine) && { key: 'force', label: 'Force removal without asking the guest (unwritten data will be lost)', initial: false }],
     command: ({ force }) => ferry('vm', 'set', fullName(machine), '--remove', id, force && '--force'),
     run: (values) => change(machine, 'remove-device', { id, ...values }),
 });
 
-const enlarge = (machine, { id, live }) => ({
-    title: `Enlarge ${id} of ${machine.name}`,
-    text: 'The guest sees the new size at once. Enlarge its partition and file system there. A disk can’t shrink again.',
-    verb: 'Enlarge',
-    done: `${id} is enlarged.`,
+const grow = (machine, { id, live }) => ({
+    title: `Grow ${id} on ${machine.name}`,
+    text: 'The new size takes effect immediately, but you’ll need to extend the partition and file system in the guest. Disks can’t be shrunk.',
+    verb: 'Grow',
+    done: `${id} resized.`,
     fields: [{ key: 'size', label: 'Size', initial: sizeText(live.size_bytes), ...SIZE }],
     command: ({ size }) => ferry('vm', 'set', fullName(machine), '--disk', `${id},size=${sizeText(parseSize(size))}`),
     run: ({ size }) => change(machine, 'resize-disk', { id, size: parseSize(size) }),
 });
 
 const limit = (machine, { id, limits = {} }) => ({
-    title: `Limit ${id} of ${machine.name}`,
+    title: `I/O limits for ${id} on ${machine.name}`,
     verb: 'Apply',
-    done: `The limits of ${id} are changed.`,
+    done: `Limits updated for ${id}.`,
     fields: [
-        { key: 'bps', label: 'Bytes a second', placeholder: 'no limit', initial: limits.bytes_per_second ? sizeText(limits.bytes_per_second) : '', check: orEmpty((text) => !parseSize(text) && 'A size such as 50M.') },
-        { key: 'iops', label: 'Operations a second', placeholder: 'no limit', initial: String(limits.operations_per_second || ''), check: orEmpty(isNumber) },
+        { key: 'bps', label: 'Bytes per second', placeholder: 'Unlimited', initial: limits.bytes_per_second ? sizeText(limits.bytes_per_second) : '', check: orEmpty((text) => !parseSize(text) && 'Enter a size such as 50M.') },
+        { key: 'iops', label: 'Operations per second', placeholder: 'Unlimited', initial: String(limits.operations_per_second || ''), check: orEmpty(isNumber) },
     ],
     command: ({ bps, iops }) => ferry('vm', 'set', fullName(machine), id.startsWith('net') ? '--net' : '--disk', `${id},bps=${bps ? sizeText(parseSize(bps)) : 0},iops=${iops || 0}`),
     run: ({ bps, iops }) => change(machine, 'set-device', { id, limits: { bytes_per_second: parseSize(bps) || 0, operations_per_second: Number(iops) } }),
@@ -82,7 +82,7 @@ const limit = (machine, { id, limits = {} }) => ({
 function cable(machine, { id, live }) {
     const [verb, link] = live.link === 'down' ? ['Connect', 'up'] : ['Disconnect', 'down'];
     return {
-        title: `${verb} ${id} of ${machine.name}?`,
+        title: `${verb} ${id} on ${machine.name}?`,
         text: 'To the guest, this looks like plugging or unplugging the cable. The setting persists across restarts.',
         verb,
         command: () => ferry('vm', 'set', fullName(machine), '--net', `${id},link=${link}`),
@@ -99,8 +99,8 @@ function devicesOf({ description = {}, next }, kind, reported = []) {
     const later = next ? of(next) : now;
     const has = (list, { id }) => list.some((device) => device.id === id);
     return [
-        ...now.map((device) => ({ ...device, live: reported.find(({ id }) => id === device.id), when: has(later, device) ? '' : 'until its next start' })),
-        ...later.filter((device) => !has(now, device)).map((device) => ({ ...device, when: 'from its next start on' })),
+        ...now.map((device) => ({ ...device, live: reported.find(({ id }) => id === device.id), when: has(later, device) ? '' : 'will be removed at next start' })),
+        ...later.filter((device) => !has(now, device)).map((device) => ({ ...device, when: 'will be added at next start' })),
     ];
 }
 
@@ -108,8 +108,8 @@ const notesOf = ({ read_only, forward = [], limits = {}, live = {}, when }) =>
     [
         read_only && 'read-only',
         ...forward,
-        limits.bytes_per_second && `at most ${rate(limits.bytes_per_second)}`,
-        limits.operations_per_second && `at most ${count(limits.operations_per_second)} operations/s`,
+        limits.bytes_per_second && `limited to ${rate(limits.bytes_per_second)}`,
+        limits.operations_per_second && `limited to ${count(limits.operations_per_second)} operations/s`,
         live.link === 'down' && 'disconnected',
         live.reason,
         when,
@@ -127,13 +127,13 @@ function Disks({ machine, list }) {
     const isSeed = (disk) => machine.description?.image && disk.path.endsWith('/seed.iso');
     const row = (disk) => [
         disk.id,
-        html`<code>${disk.path}</code><p class="hint">${isSeed(disk) && 'its name, user and keys for cloud-init; '}${notesOf(disk)}</p>`,
+        html`<code>${disk.path}</code><p class="hint">${isSeed(disk) && 'cloud-init seed (hostname, user and SSH keys); '}${notesOf(disk)}</p>`,
         bytes(disk.live?.size_bytes ?? disk.size),
-        buttonsOf(machine, disk, [disk.live && !disk.read_only && ['Enlarge', enlarge], disk.live && ['Limit', limit], ['Remove', removeDevice]]),
+        buttonsOf(machine, disk, [disk.live && !disk.read_only && ['Grow', grow], disk.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];
     return html`<${Card} title="Disks" actions=${addButton('Add disk', () => addDisk(machine))}>
-        <${Table} label="List of disks" columns=${['Disk', 'Where', 'Size', '']} rows=${list.map(row)} none="It has no disks." />
-        ${list.length > 0 && !hasProcess(machine) && mayHosts() && html`<p class="hint none">Disks can be enlarged and limited while the machine runs.</p>`}
+        <${Table} label="List of disks" columns=${['Disk', 'Path', 'Size', '']} rows=${list.map(row)} none="No disks attached." />
+        ${list.length > 0 && !hasProcess(machine) && mayHosts() && html`<p class="hint none">Start the machine to grow its disks or set I/O limits.</p>`}
     <//>`;
 }
 
@@ -141,11 +141,11 @@ const wordsOf = (text) => text.split(/[\s,]+/).filter(Boolean);
 const portsOf = ({ open }) => (open ? open.join(' ') || 'none' : 'all');
 
 const ports = (machine, nic) => ({
-    title: `Open ports of ${nic.id}`,
-    text: `Others reach only these ports of ${machine.name}. Connections that exist go on.`,
+    title: `Open ports on ${nic.id}`,
+    text: `${machine.name} accepts incoming connections only on these ports. Existing connections aren’t affected.`,
     verb: 'Save',
-    done: 'The ports are changed.',
-    fields: [{ key: 'rules', label: 'Rules', hint: 'Such as tcp:22 tcp:5432@10.80.0.0/24, or all, or none', initial: portsOf(nic), check: isFilled }],
+    done: 'Open ports updated.',
+    fields: [{ key: 'rules', label: 'Rules', hint: 'Enter “all”, “none”, or rules such as tcp:22 tcp:5432@10.80.0.0/24', initial: portsOf(nic), check: isFilled }],
     command: ({ rules }) => ferry('vm', 'set', fullName(machine), '--net', [nic.id, ...wordsOf(rules)].join(',open=')),
     run: ({ rules }) => change(machine, 'ports', { id: nic.id, ...(rules.trim() !== 'all' && { open: wordsOf(rules) }) }),
 });
@@ -154,11 +154,11 @@ const ports = (machine, nic) => ({
 function InCluster({ machine, nic }) {
     return html`<p class="hint">
         ${nic.ip && `${nic.ip}, `}open ports: ${portsOf(nic)}${' '}
-        ${may('operator') && html`<${Ask} class="quiet" label=${`Change the ports of ${nic.id}`} dialog=${() => ports(machine, nic)}>Change<//>`}
+        ${may('operator') && html`<${Ask} class="quiet" label=${`Edit open ports on ${nic.id}`} dialog=${() => ports(machine, nic)}>Edit<//>`}
     </p>`;
 }
 
-const networkOf = (net) => (net.kind === 'user' ? 'shares the address of its host' : net.network || `${net.kind} ${net.interface || net.path}`);
+const networkOf = (net) => (net.kind === 'user' ? 'User mode (shares the host’s IP)' : net.network || `${net.kind} ${net.interface || net.path}`);
 
 function Nets({ machine, list }) {
     const nicOf = ({ id }) => machine.cards?.find((nic) => nic.id === id);
@@ -168,8 +168,8 @@ function Nets({ machine, list }) {
         html`<code>${net.mac || net.live?.mac || '–'}</code>`,
         buttonsOf(machine, net, [net.live && [net.live.link === 'down' ? 'Connect' : 'Disconnect', cable], net.live && ['Limit', limit], ['Remove', removeDevice]]),
     ];
-    return html`<${Card} title="Network cards" actions=${addButton('Add network card', () => addNet(machine))}>
-        <${Table} label="List of network cards" columns=${['Card', 'Network', 'MAC address', '']} rows=${list.map(row)} none="It has no network cards." />
+    return html`<${Card} title="NICs" actions=${addButton('Add NIC', () => addNet(machine))}>
+        <${Table} label="List of NICs" columns=${['NIC', 'Network', 'MAC address', '']} rows=${list.map(row)} none="No NICs attached." />
     <//>`;
 }
 
@@ -186,8 +186,8 @@ export function Devices({ machine }) {
 export function Addresses({ machine }) {
     const asks = machine.state === 'running' && machine.description?.guest_agent;
     const { answer, error, read } = useAnswer(asks ? path('machines', machine.uuid, 'addresses') : null, [machine.host]);
-    if (!asks) return html`<span class="muted">${machine.state === 'running' ? 'unknown without a guest agent' : '–'}</span>`;
-    if (error) return html`<span class="muted" title=${error.message}>its guest agent doesn’t answer</span> <button type="button" class="link" onClick=${read}>Ask again</button>`;
-    if (!answer) return html`<span class="muted">asking the guest …</span>`;
+    if (!asks) return html`<span class="muted">${machine.state === 'running' ? 'unknown (no guest agent)' : '–'}</span>`;
+    if (error) return html`<span class="muted" title=${error.message}>guest agent not responding</span> <button type="button" class="link" onClick=${read}>Retry</button>`;
+    if (!answer) return html`<span class="muted">Loading…</span>`;
     return answer.addresses.length ? answer.addresses.map((address) => html`<div key=${address}><code>${address}</code></div>`) : 'none';
 }

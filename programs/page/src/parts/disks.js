@@ -10,8 +10,8 @@ import { useAnswer } from './use.js';
 const FIRST_ROWS = 20;
 
 function removalText({ made_by, state, moved_to }) {
-    if (made_by === 'user') return 'The file stays, because ferry has not made it. ferry only forgets whose disk it was.';
-    return state === 'old' && moved_to ? `The newer copy on ${moved_to} stays.` : 'This file may be the only copy of its data.';
+    if (made_by === 'user') return 'ferry didn’t create this file, so it won’t be deleted. Only the record of which machine owned it will be removed.';
+    return state === 'old' && moved_to ? `The newer copy on ${moved_to} will be kept.` : 'This may be the only copy of the disk’s data.';
 }
 
 const remove = (host, disk, read) => ({
@@ -24,9 +24,9 @@ const remove = (host, disk, read) => ({
 });
 
 const outdate = (host, disk, read) => ({
-    title: `Declare ${disk.path} on ${host} to be old?`,
-    text: `What was changed in this copy is lost when the machine returns from ${disk.moved_to}.`,
-    verb: 'Outdate',
+    title: `Mark ${disk.path} on ${host} as outdated?`,
+    text: `Any changes in this copy will be lost when the machine migrates back from ${disk.moved_to}.`,
+    verb: 'Mark outdated',
     danger: true,
     command: () => ferry('disk', 'outdate', disk.path, '--host', host),
     run: () => request('POST', path('hosts', host, 'outdate-disk'), { path: disk.path }).finally(read),
@@ -35,18 +35,18 @@ const outdate = (host, disk, read) => ({
 // A browser would store each hole of a sparse disk, and can't write qcow2. So the page only gives the command.
 const exportDisk = ({ name }) => ({
     title: `Export ${name}`,
-    text: 'This command copies the disk to the computer on which you run it. Stop the machine first, or add --snapshot NAME.',
+    text: 'Run this command on the computer where you want to save the disk. Stop the machine first, or add --snapshot NAME.',
     secret: ferry('disk', 'export', name, `${name.replaceAll('/', '-')}.qcow2`),
 });
 
 const isInDoubt = ({ state, moved_to, snapshots }) => Boolean(moved_to) && !snapshots && ['diverged', 'unknown'].includes(state);
 
 const prune = (host, read) => ({
-    title: `Delete the old copies on ${host}?`,
-    text: 'Detached and diverged disks stay. A machine that returns to this host then has to send its whole disks.',
+    title: `Delete old disk copies on ${host}?`,
+    text: 'Machines that later migrate back to this host will need a full disk transfer. Detached and diverged disks will be kept.',
     verb: 'Delete',
     danger: true,
-    fields: [{ key: 'old', label: 'Also those of snapshots and stopped machines', initial: false }],
+    fields: [{ key: 'old', label: 'Include old copies that belong to snapshots or stopped machines', initial: false }],
     command: ({ old }) => ferry('prune', 'disks', '--cluster', '--host', host, old && '--old'),
     run: async (values) => {
         const { problems } = await request('POST', path('hosts', host, 'prune-disks'), values).finally(read);
@@ -63,19 +63,19 @@ export function Disks({ host }) {
     const disks = [...(answer?.disks || [])].sort((a, b) => urgency(b) - urgency(a));
     const row = (disk) => [
         html`${disk.name}${disk.name !== disk.path && html`<p class="hint">${disk.path}</p>`}`,
-        html`${disk.state}${disk.moved_to && html`<p class="hint">the disk is on ${disk.moved_to}</p>`}${disk.problem && html`<p class="what bad">${sentence(disk.problem)}</p>`}`,
+        html`${disk.state}${disk.moved_to && html`<p class="hint">moved to ${disk.moved_to}</p>`}${disk.problem && html`<p class="what bad">${sentence(disk.problem)}</p>`}`,
         disk.size_bytes ? `${bytes(disk.stored_bytes)} of ${bytes(disk.size_bytes)}` : '–',
         disk.used_by.join(', ') || '–',
         html`<div class="row-actions">
             ${may('operator') && disk.state === 'current' && html`<${Ask} class="quiet" label=${`Export ${disk.name}`} dialog=${() => exportDisk(disk)}>Export<//>`}
-            ${may('operator') && isInDoubt(disk) && html`<${Ask} class="quiet" label=${`Outdate ${disk.path}`} dialog=${() => outdate(host, disk, read)}>Outdate<//>`}
+            ${may('operator') && isInDoubt(disk) && html`<${Ask} class="quiet" label=${`Mark outdated: ${disk.path}`} dialog=${() => outdate(host, disk, read)}>Mark outdated<//>`}
             ${may('operator') && !disk.used_by.length && html`<${Ask} class="quiet" label=${`Remove ${disk.path}`} dialog=${() => remove(host, disk, read)}>Remove<//>`}
         </div>`,
     ];
     return html`<${Card} title="Disks" actions=${may('operator') && html`<${Ask} dialog=${() => prune(host, read)}>Delete old copies<//>`}>
         ${error && html`<${Problem} error=${error} again=${read} />`} ${!answer && !error && html`<${Loading} />`}
         ${answer?.problems.map((problem) => html`<p class="what bad">${sentence(problem)}</p>`)}
-        ${answer && html`<${Table} label="List of disks" columns=${['Disk', 'State', 'Stored', 'Used by', '']} rows=${disks.slice(0, limit).map(row)} none="This host has no disks." />`}
+        ${answer && html`<${Table} label="List of disks" columns=${['Disk', 'State', 'Allocated', 'Used by', '']} rows=${disks.slice(0, limit).map(row)} none="This host has no disks." />`}
         ${disks.length > limit && html`<button type="button" class="quiet" onClick=${() => setLimit(Infinity)}>Show all ${disks.length} disks</button>`}
     <//>`;
 }

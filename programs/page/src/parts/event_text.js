@@ -2,39 +2,39 @@
 import { tone } from './ui.js';
 
 const MIGRATION = {
-    reserved: (event) => `migration to ${event.target} begins`,
-    incoming: (event) => `${event.target} is ready to receive it`,
-    switching: (event) => `memory goes to ${event.target}`,
+    reserved: (event) => `migration to ${event.target} started`,
+    incoming: (event) => `${event.target} is ready to receive the machine`,
+    switching: (event) => `copying memory to ${event.target}`,
     done: (event) => `migrated to ${event.host}`,
-    aborted: (event) => `migration to ${event.target} was aborted`,
+    aborted: (event) => `migration to ${event.target} aborted`,
 };
 
 function owner(event) {
     if (event.migration) return (MIGRATION[event.migration] || (() => `migration: ${event.migration}`))(event);
     if (event.stage === 'assigned') return `assigned to ${event.host}`;
-    if (event.stage === 'started') return `${event.host} runs it (epoch ${event.epoch})`;
-    return 'no host runs it';
+    if (event.stage === 'started') return `started on ${event.host} (epoch ${event.epoch})`;
+    return 'not running on any host';
 }
 
 const TEXTS = {
-    desired: (event) => (event.migrate_to ? `should migrate to ${event.migrate_to}${event.reason ? `, because ${event.reason}` : ''}` : event.desired === 'running' ? 'should run' : 'should be stopped'),
+    desired: (event) => (event.migrate_to ? `migration to ${event.migrate_to} requested${event.reason ? `: ${event.reason}` : ''}` : event.desired === 'running' ? 'desired state: running' : 'desired state: stopped'),
     owner,
     state: (event) => `${event.state}${event.host && event.state === 'running' ? ` on ${event.host}` : ''}${event.reason ? `: ${event.reason}` : ''}`,
-    verdict: (event) => `${event.schedule ? `the backup schedule ${event.schedule} ` : ''}is ${event.verdict.replace('-', ' ')}${event.reason ? `: ${event.reason}` : ''}`,
-    delete: () => 'is being deleted',
+    verdict: (event) => `${event.schedule ? `backup schedule ${event.schedule} is ` : ''}${event.verdict.replace('-', ' ')}${event.reason ? `: ${event.reason}` : ''}`,
+    delete: () => 'deletion started',
     gone: () => 'deleted',
-    cleanup: (event) => `${(event.hosts || []).join(', ')} must still confirm the cleanup`,
-    'cleaned-up': () => 'all hosts have confirmed the cleanup',
-    'declared-dead': (event) => `an operator has declared ${event.host} dead`,
+    cleanup: (event) => `waiting for ${(event.hosts || []).join(', ')} to confirm cleanup`,
+    'cleaned-up': () => 'cleanup confirmed by all hosts',
+    'declared-dead': (event) => `${event.host} declared dead by an operator`,
     'host-joined': () => 'joined the cluster',
     'host-changed': (event) => {
-        if (event.reason) return `isn’t healthy: ${event.reason}`;
-        return event.draining ? 'is being drained' : 'accepts machines';
+        if (event.reason) return `unhealthy: ${event.reason}`;
+        return event.draining ? 'draining' : 'accepting machines';
     },
-    'host-removed': () => 'was removed from the cluster',
-    'host-dead': () => 'is lost: it has stopped renewing its lease',
-    'host-alive': () => 'is up',
-    'host-copied': (event) => `exists twice: ${event.address} has a copy of its disk and was refused`,
+    'host-removed': () => 'removed from the cluster',
+    'host-dead': () => 'host lost: stopped renewing its lease',
+    'host-alive': () => 'host is up',
+    'host-copied': (event) => `duplicate host rejected: ${event.address} is running from a copy of this host’s disk`,
 };
 
 export function describe(event) {

@@ -48,9 +48,9 @@ export function LastOutput({ machine, live }) {
     const none = NONE.includes(error?.code);
     if (error && !none && !text) return html`<${Problem} error=${error} again=${read} />`;
     if (!answer && !none) return html`<${Loading} />`;
-    if (!text) return html`<${Empty} title="No output">It has printed nothing on its serial console yet.<//>`;
+    if (!text) return html`<${Empty} title="No output">The guest hasn’t written anything to its serial console yet.<//>`;
     return html`<section class="console">
-        <header><p>${live ? 'The last output. An operator can also type here.' : 'It doesn’t run now. This is its last output.'}</p></header>
-        <pre ref=${box} class="output" tabindex="0" role="region" aria-label="Last output" onScroll=${scrolled}>${text}</pre>
+        <header><p>${live ? 'Showing recent output. Console input requires the operator role.' : 'The machine isn’t running. Showing its most recent output.'}</p></header>
+        <pre ref=${box} class="output" tabindex="0" role="region" aria-label="Console log" onScroll=${scrolled}>${text}</pre>
     </section>`;
 }

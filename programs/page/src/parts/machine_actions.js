@@ -13,7 +13,7 @@ import { Action } from './ui.js';
 const POLL_MS = 500;
 const TYPE_TRIES = 5;
 const FAILURES_SHOWN = 5;
-const SHUTDOWN = 'Waiting for the shutdown …';
+const SHUTDOWN = 'Waiting for the guest to shut down…';
 
 export const hasProcess = ({ state }) => ['running', 'paused'].includes(state);
 
@@ -50,7 +50,7 @@ async function each(list, work) {
     if (list.length === 1) return void (await work(list[0]));
     const failures = [];
     await inLanes(list, (machine) => work(machine).catch((error) => failures.push(`${fullName(machine)}: ${error.message}`)));
-    if (failures.length) throw new Error(`This has failed for ${failures.length} of ${namesOf(list)}. ${failures.slice(0, FAILURES_SHOWN).join(' ')}`);
+    if (failures.length) throw new Error(`Failed for ${failures.length} of ${namesOf(list)}. ${failures.slice(0, FAILURES_SHOWN).join(' ')}`);
 }
 
 const start = (list) => ({
@@ -62,17 +62,17 @@ const start = (list) => ({
 
 export const stop = (list) => ({
     title: `Stop ${namesOf(list)}?`,
-    text: `${wording(list, 'The', 'Each')} guest is asked to shut down, and is switched off if it doesn’t.`,
+    text: `${wording(list, 'The', 'Each')} guest will be asked to shut down, and powered off if it doesn’t.`,
     verb: 'Stop',
     danger: true,
-    fields: [mayHosts() && { key: 'kill', label: 'Switch off at once. The guest can lose data', initial: false }],
+    fields: [mayHosts() && { key: 'kill', label: 'Power off immediately (may cause data loss)', initial: false }],
     command: ({ kill }) => ferry('vm', kill ? 'kill' : 'stop', list.map(fullName)),
     run: ({ kill }) => each(list, (machine) => (kill ? killOne(machine) : change(machine, 'stop'))),
 });
 
 export const restart = (list) => ({
     title: `Restart ${namesOf(list)}?`,
-    text: `${wording(list, 'The', 'Each')} guest shuts down and starts again, with all changes that wait for its next start.`,
+    text: `${wording(list, 'The', 'Each')} machine will be shut down and restarted, which applies any pending changes.`,
     verb: 'Restart',
     command: () => ferry('vm', 'restart', list.map(fullName)),
     waits: () => SHUTDOWN,
@@ -84,19 +84,19 @@ const targetsOf = (list) =>
 
 const migrate = (list) => ({
     title: `Migrate ${namesOf(list)}`,
-    text: `${wording(list, `It runs on ${list[0].host}. It`, 'Each one')} continues on the other host, and is paused only for a moment.`,
+    text: `${wording(list, `The machine will be live-migrated from ${list[0].host}`, 'The machines will be live-migrated')}, with only a brief pause.`,
     verb: 'Migrate',
-    fields: [{ key: 'to', label: 'To', options: [['', 'the best host'], ...targetsOf(list)] }],
+    fields: [{ key: 'to', label: 'Destination', options: [['', 'Automatic'], ...targetsOf(list)] }],
     command: ({ to }) => list.filter(({ host }) => host !== to).map((machine) => ferry('vm', 'migrate', fullName(machine), to)),
     run: ({ to }) => each(list.filter(({ host }) => host !== to), (machine) => change(machine, 'migrate', to ? { to } : {})),
 });
 
 const remove = (list, then) => ({
     title: `Delete ${namesOf(list)}?`,
-    text: `${wording(list, 'It', 'Each one')} stops, and the cluster forgets it. Its snapshots and the disks that the cluster has made for it are deleted. ${mayHosts() ? 'Detached, diverged and other' : 'Other'} disks stay.`,
+    text: `${wording(list, 'The', 'Each')} machine will be stopped and deleted, along with its snapshots and any disks the cluster created for it. ${mayHosts() ? 'Other disks, including detached and diverged ones,' : 'Other disks'} will be kept.`,
     verb: 'Delete',
     danger: true,
-    done: `${namesOf(list)} ${wording(list, 'is', 'are')} being deleted.`,
+    done: `Deleting ${namesOf(list)}.`,
     fields: [mayHosts() && { key: 'keep', label: 'Keep all disks', initial: false }],
     command: ({ keep }) => ferry('vm', 'delete', list.map(fullName), keep && '--keep-disks'),
     run: ({ keep }) => each(list, (machine) => change(machine, '', keep ? { keep_disks: true } : {}, 'DELETE')).then(then),
@@ -109,8 +109,8 @@ function atNextStart(machine, { fields = [], next, options, ...dialog }) {
     return {
         ...dialog,
         waits: ({ now }) => now && SHUTDOWN,
-        done: ({ now }) => (now ? `${machine.name} starts with the change.` : `${machine.name} gets the change at its next start.`),
-        fields: [...fields, mayRestart(machine) && hasProcess(machine) && { key: 'now', label: 'Restart it now', initial: false }],
+        done: ({ now }) => (now ? `Restarted ${machine.name} to apply the change.` : `The change will take effect the next time ${machine.name} starts.`),
+        fields: [...fields, mayRestart(machine) && hasProcess(machine) && { key: 'now', label: 'Restart now', initial: false }],
         command: (values) => [ferry('vm', 'set', fullName(machine), options(values)), values.now && ferry('vm', 'restart', fullName(machine))],
         run: async (values) => {
             const { revision } = await get(path('machines', machine.uuid));
@@ -124,7 +124,7 @@ function resize(machine) {
     const { cpus, memory } = machine.next || machine;
     return atNextStart(machine, {
         title: `Resize ${machine.name}`,
-        text: html`It gets the new size at its next start. Its disks grow under <a href=${toMachine(machine, 'devices')}>Disks and networks</a>.`,
+        text: html`The new size takes effect the next time the machine starts. To grow a disk, go to <a href=${toMachine(machine, 'devices')}>Disks and networks</a>.`,
         verb: 'Resize',
         fields: [
             { key: 'cpus', label: 'vCPUs', initial: String(cpus), ...CPUS },
@@ -137,8 +137,8 @@ function resize(machine) {
 
 export const setScreen = (machine, screen) =>
     atNextStart(machine, {
-        title: screen ? `Add a screen to ${machine.name}` : `Remove the screen of ${machine.name}`,
-        text: `It ${screen ? 'gets a' : 'loses its'} screen, keyboard and pointer at its next start.`,
+        title: screen ? `Add a screen to ${machine.name}` : `Remove the screen from ${machine.name}`,
+        text: `The screen, keyboard and mouse will be ${screen ? 'added' : 'removed'} the next time the machine starts.`,
         verb: screen ? 'Add' : 'Remove',
         next: () => ({ screen }),
         options: () => [screen ? '--screen' : '--no-screen'],
@@ -146,7 +146,7 @@ export const setScreen = (machine, screen) =>
 
 const reset = (machine) => ({
     title: `Reset ${machine.name}?`,
-    text: 'It starts again at once, as after a power failure. The guest isn’t asked, and can lose data.',
+    text: 'The machine will reboot immediately without shutting down the guest. As with a power failure, unsaved data may be lost.',
     verb: 'Reset',
     danger: true,
     command: () => ferry('vm', 'reset', fullName(machine)),
@@ -158,46 +158,46 @@ export async function typeAll(machine, text) {
     for (let idle = 0; text; ) {
         const { rest } = await request('POST', path('machines', machine.uuid, 'type'), { text });
         idle = rest === text ? idle + 1 : 0;
-        if (idle === TYPE_TRIES) throw new Error(`The guest takes no keys. This is not typed: ${rest}`);
+        if (idle === TYPE_TRIES) throw new Error(`The guest isn’t accepting keyboard input. Unsent text: ${rest}`);
         text = rest;
     }
 }
 
 export const type = (machine) => ({
-    title: `Type on the keyboard of ${machine.name}`,
-    verb: 'Type',
-    done: 'The text is typed.',
-    fields: [{ key: 'text', label: 'Text', hint: 'As on a US keyboard. Braces name other keys: root{Enter}, {Ctrl+Alt+F2}', check: isFilled }],
+    title: `Send keystrokes to ${machine.name}`,
+    verb: 'Send',
+    done: 'Keystrokes sent.',
+    fields: [{ key: 'text', label: 'Text', hint: 'Uses the US keyboard layout. Put special keys in braces: root{Enter}, {Ctrl+Alt+F2}', check: isFilled }],
     command: ({ text }) => ferry('vm', 'type', fullName(machine), text.startsWith('-') && '--', text || 'TEXT'),
     run: ({ text }) => typeAll(machine, text),
 });
 
 export const balloon = (machine) => ({
-    title: `Memory that ${machine.name} may use`,
-    text: `The guest gives the rest of its ${bytes(machine.memory)} back to its host, at once.`,
+    title: `Set the balloon target for ${machine.name}`,
+    text: `The guest keeps this much of its ${bytes(machine.memory)} and immediately returns the rest to the host.`,
     verb: 'Apply',
-    done: 'The guest is asked to use this much memory.',
+    done: 'Balloon target updated.',
     fields: [{ key: 'size', label: 'Memory', initial: sizeText(machine.memory), ...SIZE }],
     command: ({ size }) => ferry('vm', 'balloon', fullName(machine), sizeText(parseSize(size))),
     run: ({ size }) => change(machine, 'balloon', { size: parseSize(size) }),
 });
 
-export const RESTARTS = { 'on-failure': 'starts again after a failure', always: 'always starts again', never: 'stays off' };
+export const RESTARTS = { 'on-failure': 'On failure', always: 'Always', never: 'Never' };
 
 const priorityOf = ({ placement }) => placement?.priority ?? 0;
 const isBalanced = ({ placement }) => placement?.balance !== false;
-const isPriority = (text) => !(/^-?\d+$/.test(text) && Math.abs(text) <= 1000) && 'From -1000 to 1000.';
+const isPriority = (text) => !(/^-?\d+$/.test(text) && Math.abs(text) <= 1000) && 'Enter a number from -1000 to 1000.';
 
 export const rules = (machine) => ({
-    title: `Rules of ${machine.name}`,
-    text: 'They are valid at once. A machine that runs stays where it is.',
+    title: `Placement rules for ${machine.name}`,
+    text: 'Changes take effect immediately, but won’t move a machine that’s already running.',
     verb: 'Save',
-    done: 'The rules are saved.',
+    done: 'Rules saved.',
     fields: [
-        { key: 'host', label: 'Runs on', initial: machine.only_host || '', options: [['', 'any host'], ...(hosts.value || []).map(({ name }) => [name, `only ${name}`])] },
-        { key: 'restart', label: 'When it ends by itself', initial: machine.restart, options: Object.entries(RESTARTS) },
-        { key: 'priority', label: 'Priority', hint: 'After a failure, higher ones get a host first', initial: String(priorityOf(machine)), check: isPriority },
-        { key: 'balance', label: 'Balancing may migrate it', initial: isBalanced(machine) },
+        { key: 'host', label: 'Host', initial: machine.only_host || '', options: [['', 'Any host'], ...(hosts.value || []).map(({ name }) => [name, `${name} only`])] },
+        { key: 'restart', label: 'Restart policy', initial: machine.restart, options: Object.entries(RESTARTS) },
+        { key: 'priority', label: 'Priority', hint: 'Higher-priority machines are placed first during failover.', initial: String(priorityOf(machine)), check: isPriority },
+        { key: 'balance', label: 'Allow load balancing to migrate this machine', initial: isBalanced(machine) },
     ],
     command: ({ host, restart: when, priority, balance }) =>
         ferry(
@@ -209,15 +209,15 @@ export const rules = (machine) => ({
 });
 
 // As on the command line, the operator types the name: a wrong click would let a machine run twice.
-export const typedName = (name) => ({ key: 'name', label: `Type ${name} to confirm`, check: (text) => text !== name && `This isn’t ${name}.` });
+export const typedName = (name) => ({ key: 'name', label: `Type ${name} to confirm`, check: (text) => text !== name && `The name must match “${name}”.` });
 
 // The cluster refuses it if anything has changed since the page has shown the machine.
 export const declareDead = (machine) => ({
     title: `Declare ${machine.name} dead?`,
-    text: `Only you can know that it has ended. Check that ${machine.host} has no power, or that neither the machine nor ferryd runs there. If you are wrong, it runs twice, and can damage its disks.`,
+    text: `ferry can’t verify that this machine has stopped. Make sure that ${machine.host} is powered off, or that neither the machine nor ferryd is running on it. Otherwise, two instances could run at the same time and corrupt the disks.`,
     verb: 'Declare dead',
     danger: true,
-    done: `${machine.name} can start on another host now.`,
+    done: `${machine.name} can now start on another host.`,
     fields: [typedName(machine.name)],
     command: () => ferry('vm', 'declare-dead', fullName(machine)),
     run: () => change(machine, 'declare-dead', { host: machine.host, incarnation: machine.incarnation, epoch: machine.epoch }),

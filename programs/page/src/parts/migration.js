@@ -2,7 +2,7 @@
 import { html, useEffect, useRef, useState } from '../html.js';
 import { get, path, query, request } from '../http.js';
 import { refreshSoon } from '../live.js';
-import { bytes, duration, rate } from '../format.js';
+import { bytes, duration, rate, sentence } from '../format.js';
 import { mayHosts } from '../session.js';
 import { Action, Card, Facts, Icon } from './ui.js';
 import { useRepeated } from './use.js';
@@ -11,11 +11,11 @@ const POLL_MS = 700;
 
 // By the stages of the record and the phases of the machine's own report.
 const STEPS = [
-    ['Reserve memory on the target', ['requested', 'reserved']],
-    ['Prepare the target', ['incoming', 'connecting', 'preparing']],
-    ['Copy memory while it runs', ['switching', 'rounds']],
-    ['Pause, and hand over', ['frozen', 'asking', 'committing']],
-    ['Run on the target', ['done', 'completed']],
+    ['Reserve destination memory', ['requested', 'reserved']],
+    ['Prepare destination', ['incoming', 'connecting', 'preparing']],
+    ['Copy memory live', ['switching', 'rounds']],
+    ['Pause and switch over', ['frozen', 'asking', 'committing']],
+    ['Resume on destination', ['done', 'completed']],
 ];
 
 const stepOf = (name) => STEPS.findIndex(([, names]) => names.includes(name));
@@ -35,9 +35,9 @@ function Numbers({ status }) {
     return html`<${Facts}
         of=${[
             ['Round', status.round],
-            ['Still to send', status.remaining_bytes !== undefined && bytes(status.remaining_bytes)],
-            ['Sends', status.bytes_per_second !== undefined && rate(status.bytes_per_second)],
-            ['Guest writes', status.dirty_bytes_per_second !== undefined && rate(status.dirty_bytes_per_second)],
+            ['Remaining', status.remaining_bytes !== undefined && bytes(status.remaining_bytes)],
+            ['Transfer rate', status.bytes_per_second !== undefined && rate(status.bytes_per_second)],
+            ['Dirty rate', status.dirty_bytes_per_second !== undefined && rate(status.dirty_bytes_per_second)],
             ['Expected downtime', status.expected_downtime_us !== undefined && duration(status.expected_downtime_us / 1000)],
         ]}
     />`;
@@ -46,8 +46,8 @@ function Numbers({ status }) {
 const Results = ({ status }) => html`<${Facts}
     of=${[
         ['Rounds', status.round],
-        ['Sent', bytes(status.bytes)],
-        ['Took', duration(status.elapsed_ms)],
+        ['Transferred', bytes(status.bytes)],
+        ['Duration', duration(status.elapsed_ms)],
         ['Downtime', html`<strong>${duration(status.downtime_us / 1000)}</strong>`],
     ]}
 />`;
@@ -98,8 +98,8 @@ export function Migration({ machine }) {
     useRepeated(async () => under_way && setStatus(await get(path('machines', machine.uuid, 'migration'))), POLL_MS, [under_way, machine.uuid]);
     if (!under_way && !end) return null;
     if (end && !end.moved)
-        return html`<${Card} title=${`The migration to ${end.to} has ended`} class="migration" actions=${html`<button type="button" class="quiet" onClick=${close}>Close</button>`}>
-            <p>${end.status.error || 'It was cancelled.'} The machine runs on where it was.</p>
+        return html`<${Card} title=${`Migration to ${end.to} aborted`} class="migration" actions=${html`<button type="button" class="quiet" onClick=${close}>Close</button>`}>
+            <p>${sentence(end.status.error || 'the migration was canceled')} The machine is still running on the source host.</p>
         <//>`;
     if (end)
         return html`<${Card} title=${`Migrated to ${end.to}`} class="migration" actions=${html`<button type="button" class="quiet" onClick=${close}>Close</button>`}>
@@ -114,7 +114,7 @@ export function Migration({ machine }) {
     return html`<${Card}
         title=${`Migrating to ${machine.migration?.target || machine.migrate_to}`}
         class="migration"
-        actions=${mayHosts() && html`<${Action} run=${cancel} done="The migration is being cancelled.">Cancel migration<//>`}
+        actions=${mayHosts() && html`<${Action} run=${cancel} done="Canceling the migration.">Cancel migration<//>`}
     >
         <${Steps} now=${step} />
         <${Numbers} status=${status} />

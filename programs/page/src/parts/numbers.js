@@ -155,8 +155,8 @@ function average(values) {
 // `cpu`, `disk` and `net`: [[name, column]...]; CPU times are in thousandths of a CPU.
 function Charts({ data, period, cpus, memory, cpu, disk, net }) {
     const times = useMemo(() => (data ? data.time_ms.map((ms) => ms / 1000) : []), [data?.time_ms]);
-    if (period.key && data && !times.length) return html`<${Waiting} text="No numbers of this time" />`;
-    if (times.length < (period.key ? 1 : 2) || !cpus) return html`<${Waiting} text="Waiting for numbers" />`;
+    if (period.key && data && !times.length) return html`<${Waiting} text="No data for this period" />`;
+    if (times.length < (period.key ? 1 : 2) || !cpus) return html`<${Waiting} text="Waiting for data" />`;
     const typical = (column) => (period.key ? average(data[column]) : data[column].at(-1));
     const share = (value) => percent(value / 1000 / cpus);
     const lines = (list) => list.map(([name, column], i) => ({ name, color: 'abc'[i], values: data[column], value: typical(column) }));
@@ -174,12 +174,12 @@ function Charts({ data, period, cpus, memory, cpu, disk, net }) {
 function Graphs({ live, urls, runs = true, gaps = '', ...rest }) {
     const period = useTopic(chosen_period);
     const history = useHistory(urls, period);
-    let note = live?.time_ms.length < KEEP / 2 && 'Earlier numbers are under Day and Week.'; // hosts only measure often while they are asked
-    if (period.key) note = history?.error ? `Some numbers are missing. ${history.error.message}` : `The numbers are averages. ${gaps}`;
-    else if (!runs) note = 'There are no live numbers. Earlier ones are under Day and Week.';
+    let note = live?.time_ms.length < KEEP / 2 && 'Select Day or Week for older data.'; // hosts only measure often while they are asked
+    if (period.key) note = history?.error ? `Some data is missing. ${history.error.message}` : `Showing averages. ${gaps}`;
+    else if (!runs) note = 'No live data. Select Day or Week for older data.';
     return html`<div class="charts">
         <p class="periods">
-            <span role="group" aria-label="Period of the graphs">
+            <span role="group" aria-label="Time range">
                 ${PERIODS.map((one) => html`<button key=${one.key} type="button" class="quiet" aria-pressed=${one === period} onClick=${() => chosen_period.set(one)}>${one.name}</button>`)}
             </span>
             <span class="hint">${note}</span>
@@ -201,15 +201,15 @@ export function HostGraphs({ names, incomplete = false }) {
     const list = useSeries(names.map((name) => path('hosts', name, 'stats')));
     const data = useMemo(() => sum(list), [list.map((one) => one.time_ms.at(-1)).join()]);
     return html`<${Graphs} live=${data} urls=${names.map((name) => path('hosts', name, 'history'))} cpus=${data?.cpus} memory=${data?.memory}
-        gaps=${incomplete ? 'Hosts that are down are left out.' : ''}
+        gaps=${incomplete ? 'Offline hosts aren’t included.' : ''}
         cpu=${[['User', 'cpu_user'], ['System', 'cpu_system'], ['Steal', 'cpu_steal']]}
-        disk=${[['Read', 'disk_read'], ['Written', 'disk_written']]} net=${NET} />`;
+        disk=${[['Read', 'disk_read'], ['Write', 'disk_written']]} net=${NET} />`;
 }
 
 export function MachineGraphs({ machine, runs }) {
     const [data] = useSeries(runs ? [path('machines', machine.uuid, 'stats')] : []);
     return html`<${Graphs} live=${data} runs=${runs} urls=${[path('machines', machine.uuid, 'history')]} cpus=${machine.cpus} memory=${machine.memory}
-        cpu=${[['Used', 'cpu'], ['Waited for a CPU', 'cpu_steal']]} disk=${[['Read and written', 'disk']]} net=${NET} />`;
+        cpu=${[['Used', 'cpu'], ['CPU wait', 'cpu_steal']]} disk=${[['Read + write', 'disk']]} net=${NET} />`;
 }
 
 // Returns the last sample of each machine that runs, by its UUID. `wanted(host)` says which hosts are asked.

@@ -16,20 +16,20 @@ function ofStore(state) {
     const list = [];
     if (state.error) list.push({ bad: true, text: state.error.message, href: to('cluster') });
     else if (state.on_confirmations)
-        list.push({ bad: true, text: 'The store doesn’t answer. Machines continue as long as all hosts confirm each other.', href: to('cluster') });
+        list.push({ bad: true, text: 'The cluster store isn’t responding. Machines will keep running as long as all hosts stay in contact with each other.', href: to('cluster') });
     else if (state.voters_alive < state.voters && !state.may_fail)
-        list.push({ bad: true, text: `Only ${state.voters_alive} of ${state.voters} voters are up. If one more fails, the store stops.`, href: to('cluster') });
+        list.push({ bad: true, text: `Only ${state.voters_alive} of ${state.voters} voters are up. If one more fails, the cluster will lose quorum.`, href: to('cluster') });
     for (const one of state.verdicts || []) {
         if (one.kind === 'cluster') list.push({ bad: true, text: sentence(one.verdict_reason), href: to('cluster') });
         if (one.kind === 'host') list.push({ ...problemOf(one), name: one.name, href: to('hosts', one.name) });
-        if (one.kind === 'schedule') list.push({ bad: true, text: `The backup schedule ${one.name} ${problemOf(one).text}`, href: to('events') });
+        if (one.kind === 'schedule') list.push({ bad: true, text: `Backup schedule ${one.name} ${problemOf(one).text}`, href: to('events') });
     }
     // A cluster that keeps room has a warning already.
     const tight = state.settings?.keep_room ? [] : (state.room || []).filter(({ unplaced }) => unplaced);
-    if (tight.length) list.push({ text: `There is no room for the failure of ${tight.length > 1 ? many(tight.length, 'host') : tight[0].host}.`, href: to('cluster') });
+    if (tight.length) list.push({ text: `Not enough failover capacity if ${tight.length > 1 ? `any of ${many(tight.length, 'host')}` : tight[0].host} fails.`, href: to('cluster') });
     for (const { symptom } of state.balance?.overloaded || []) list.push({ text: sentence(symptom), href: to('cluster') });
     if (state.settings?.held)
-        list.push({ bad: true, text: 'The cluster was restored, and waits for hosts of the old one. No machine starts before they are back.', href: to('cluster') });
+        list.push({ bad: true, text: 'The cluster was restored and is waiting for its original hosts. No machines will start until they reconnect.', href: to('cluster') });
     return list;
 }
 
@@ -74,7 +74,7 @@ export function Problems({ state, machines, certificates }) {
     const single = worstFirst(ofMachines(machines));
     const shown = worstFirst([...general.slice(0, SHOWN), ...single.slice(0, SHOWN)]);
     if (!general.length && !single.length)
-        return html`<p class="all-well"><${Icon} name="check" />Everything works as it should.</p>`;
+        return html`<p class="all-well"><${Icon} name="check" />No problems detected.</p>`;
     return html`<section class="problems" aria-label="Problems">
         <ul>
             ${shown.map(
@@ -83,7 +83,7 @@ export function Problems({ state, machines, certificates }) {
                     <p>${name && html`<a href=${href}>${name}</a>`} ${withStop(text)} ${!name && html`<a href=${href}>Details</a>`}</p>
                 </li>`,
             )}
-            <${More} list=${general} words=${['more problem of hosts', 'more problems of hosts']} href=${to('hosts')} />
+            <${More} list=${general} words=${['more host problem', 'more host problems']} href=${to('hosts')} />
             <${More} list=${single} words=${['more machine needs attention', 'more machines need attention']} href=${`${to('machines')}?state=${ATTENTION}`} />
         </ul>
     </section>`;

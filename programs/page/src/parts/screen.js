@@ -50,7 +50,7 @@ export function Screen({ machine }) {
     useEffect(() => {
         if (!element) return;
         const started = import('@novnc/novnc').then((module) => keepConnected(module.default, element, machine.uuid, setViewer));
-        started.catch(() => setError(new Error('The screen’s program could not be loaded. Load the page again.')));
+        started.catch(() => setError(new Error('Failed to load the screen viewer. Reload the page to try again.')));
         return () => started.then((end) => end(), () => {});
     }, [element, machine.uuid]);
     // A guest may be hostile, so only a click changes the clipboard.
@@ -68,15 +68,15 @@ export function Screen({ machine }) {
         <section class="console viewer" aria-label="Screen">
             <header>
                 <p role="status"><span class="state ${viewer ? 'ok' : 'warn'}"><i aria-hidden="true"></i>${viewer ? 'Connected' : 'Connecting'}</span></p>
-                <button type="button" class="quiet" disabled=${!viewer} onClick=${() => viewer.focus()}>Use the keyboard</button>
-                <${Ask} class="quiet" dialog=${() => type(machine)}>Type a text<//>
-                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => typeClipboard(machine))}>Type the clipboard</button>
-                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => sendClipboard(viewer))} title="The guest needs spice-vdagent">Share the clipboard</button>
-                ${copied && html`<button type="button" class="quiet" onClick=${act(async () => navigator.clipboard.writeText(copied))}>Copy the guest’s clipboard</button>`}
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${() => viewer.focus()}>Capture keyboard</button>
+                <${Ask} class="quiet" dialog=${() => type(machine)}>Send keystrokes<//>
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => typeClipboard(machine))}>Paste as keystrokes</button>
+                <button type="button" class="quiet" disabled=${!viewer} onClick=${act(() => sendClipboard(viewer))} title="Requires spice-vdagent in the guest">Send clipboard</button>
+                ${copied && html`<button type="button" class="quiet" onClick=${act(async () => navigator.clipboard.writeText(copied))}>Copy guest clipboard</button>`}
                 <button type="button" class="quiet" disabled=${!viewer} onClick=${() => viewer.sendCtrlAltDel()}>Ctrl+Alt+Del</button>
                 ${document.fullscreenEnabled && html`<button type="button" class="quiet" onClick=${act(switchFullScreen)}>Full screen</button>`}
             </header>
             <div class="display" ref=${setElement} onKeyDownCapture=${leave}></div>
         </section>
-        <p class="hint none">Click into the screen to use it. <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd> takes the keyboard back.</p>`;
+        <p class="hint none">Click the screen to capture the keyboard, and press <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd> to release it.</p>`;
 }

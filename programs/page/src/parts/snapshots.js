@@ -11,7 +11,7 @@ import { useAnswer } from './use.js';
 
 const BUSY_MS = 1000;
 
-const isSnapshotName = (text) => (!NAME.test(text) || text.includes('.')) && 'Small letters, digits, hyphens and underscores, up to 40.';
+const isSnapshotName = (text) => (!NAME.test(text) || text.includes('.')) && 'Use up to 40 lowercase letters, digits, hyphens or underscores.';
 
 function freeName(list) {
     let number = list.length + 1;
@@ -20,12 +20,12 @@ function freeName(list) {
 }
 
 const create = (machine, list, read) => ({
-    title: `Make a snapshot of ${machine.name}`,
-    text: hasProcess(machine) ? 'It has the disks and the memory of one moment. The machine runs meanwhile.' : 'It has the disks of the stopped machine.',
-    verb: 'Make snapshot',
+    title: `Take a snapshot of ${machine.name}`,
+    text: hasProcess(machine) ? 'Captures the current disk and memory state while the machine keeps running.' : 'The machine is stopped, so only its disks will be captured.',
+    verb: 'Take snapshot',
     fields: [
         { key: 'snapshot', label: 'Name', initial: freeName(list), check: isSnapshotName },
-        hasProcess(machine) && { key: 'disks_only', label: 'Leave the memory out', initial: false },
+        hasProcess(machine) && { key: 'disks_only', label: 'Disks only (exclude memory)', initial: false },
     ],
     command: ({ snapshot, disks_only }) => ferry('vm', 'snapshot', fullName(machine), snapshot || 'NAME', disks_only && '--disks-only'),
     run: (values) => change(machine, 'snapshots', values).finally(read),
@@ -43,20 +43,20 @@ async function awaitVerification(machine, params) {
 }
 
 const verify = (machine, { name }, read) => ({
-    title: `Verify the snapshot ${name}?`,
-    text: 'Its host reads all of it, and compares it with its checksums. Nothing changes.',
+    title: `Verify snapshot ${name}?`,
+    text: 'The host will read the entire snapshot and verify its checksums. Nothing will be modified.',
     verb: 'Verify',
-    done: `No damage was found in ${name}.`,
+    done: `No corruption found in ${name}.`,
     command: () => ferry('vm', 'snapshot', 'verify', fullName(machine), name),
     run: () => awaitVerification(machine, { snapshot: name }).finally(read),
 });
 
 const restore = (machine, { name, memory }) => ({
-    title: `Bring ${machine.name} back to ${name}?`,
-    text: `All changes since the snapshot will be lost. ${memory ? 'The machine continues from that moment' : 'The disks are restored, and the machine reboots if it is running'}.`,
+    title: `Restore ${machine.name} to ${name}?`,
+    text: `All changes since the snapshot will be lost. ${memory ? 'The machine will resume from the saved state' : 'The disks will be restored, and the machine will reboot if it’s running'}.`,
     verb: 'Restore',
     danger: true,
-    done: `${machine.name} is restored from ${name}.`,
+    done: `Restored ${machine.name} to ${name}.`,
     command: () => ferry('vm', 'restore', fullName(machine), name, '--yes'),
     run: async () => {
         await awaitOperation(await change(machine, 'restore', { snapshot: name }));
@@ -64,8 +64,8 @@ const restore = (machine, { name, memory }) => ({
 });
 
 const remove = (machine, { name }, read) => ({
-    title: `Remove the snapshot ${name}?`,
-    text: 'The machine and its other snapshots stay as they are.',
+    title: `Remove snapshot ${name}?`,
+    text: 'The machine and its other snapshots won’t be affected.',
     verb: 'Remove',
     danger: true,
     command: () => ferry('vm', 'snapshot', 'rm', fullName(machine), name),
@@ -83,7 +83,7 @@ export function Snapshots({ machine }) {
     const { snapshots, busy, failure } = answer;
     const may = mayHosts() && !busy;
     const row = (snapshot) => [
-        html`${snapshot.name}${snapshot.present && html`<p class="hint">the disks come from this one</p>`}`,
+        html`${snapshot.name}${snapshot.present && html`<p class="hint">current disks are based on this snapshot</p>`}`,
         time(snapshot.created * 1000),
         `${bytes(snapshot.bytes)}, ${snapshot.memory ? 'with' : 'without'} memory`,
         snapshot.parent || '–',
@@ -92,7 +92,7 @@ export function Snapshots({ machine }) {
         </div>`,
     ];
     return html`<${Card} title="Snapshots" actions=${may && html`<${Ask} dialog=${() => create(machine, snapshots, read)}><${Icon} name="plus" />New snapshot<//>`}>
-        <p role="status" class="muted">${busy ? sentence(`its host is ${busy}`) : failure && sentence(failure)}</p>
-        <${Table} label="List of snapshots" columns=${['Snapshot', 'Made', 'Size', 'After', '']} rows=${snapshots.map(row)} none="It has no snapshots." />
+        <p role="status" class="muted">${busy ? sentence(`the host is ${busy}`) : failure && sentence(failure)}</p>
+        <${Table} label="List of snapshots" columns=${['Snapshot', 'Created', 'Size', 'Parent', '']} rows=${snapshots.map(row)} none="No snapshots yet." />
     <//>`;
 }

@@ -55,7 +55,7 @@ const TONES = {
     leader: 'ok',
     voter: 'ok',
     done: 'ok',
-    'under way': 'busy',
+    'in progress': 'busy',
     starting: 'busy',
     pending: 'warn',
     paused: 'warn',
@@ -85,7 +85,7 @@ export function State({ of }) {
 
 export function Loading() {
     // Most answers come at once, so the words appear only after a moment (by the style sheet).
-    return html`<p class="loading" role="status">Loading …</p>`;
+    return html`<p class="loading" role="status">Loading…</p>`;
 }
 
 export function Empty({ title, children }) {

@@ -9,8 +9,8 @@ import { Empty, Icon, Loading, Page, Problem } from '../parts/ui.js';
 import { useAsked } from '../parts/use.js';
 
 const DAY = 24 * 3600 * 1000;
-const PERIODS = [['1', 'Last day'], ['7', 'Last 7 days'], ['30', 'Last 30 days'], ['all', 'All that is kept']];
-const COLUMNS = [{ name: 'Time' }, { name: 'Who' }, { name: 'What' }, { name: 'Result' }];
+const PERIODS = [['1', 'Last 24 hours'], ['7', 'Last 7 days'], ['30', 'Last 30 days'], ['all', 'All retained entries']];
+const COLUMNS = [{ name: 'Time' }, { name: 'User' }, { name: 'Action' }, { name: 'Result' }];
 
 // The server begins with the oldest change.
 async function readPeriod(days) {
@@ -26,14 +26,14 @@ async function readPeriod(days) {
 export const toDeletions = (name) => to('audit') + query({ method: 'vm.delete', days: 'all', q: name });
 
 const whatOf = (entry) => `${methodText(entry.method)} ${entry.target} (${entry.method})`;
-const whoOf = (entry) => [entry.who, entry.origin && `at ${entry.origin}`, entry.tenant && `(${entry.tenant})`].filter(Boolean).join(' ');
+const whoOf = (entry) => [entry.who, entry.origin && `from ${entry.origin}`, entry.tenant && `(${entry.tenant})`].filter(Boolean).join(' ');
 const resultOf = (entry) => (entry.reason ? `${entry.result}: ${entry.reason}` : entry.result);
 
 function draw(entry) {
     const result = resultOf(entry);
     return [
         html`<time datetime=${new Date(entry.time_ms).toISOString()}>${time(entry.time_ms)}</time>`,
-        html`<span title=${`${whoOf(entry)}, through ${entry.host}`}>${entry.who}</span>`,
+        html`<span title=${`${whoOf(entry)}, via ${entry.host}`}>${entry.who}</span>`,
         html`<span title=${whatOf(entry)}>${methodText(entry.method)} <strong>${entry.target}</strong></span>`,
         html`<span class=${`what ${['failed', 'refused'].includes(entry.result) ? 'bad' : ''}`} title=${result}>${result}</span>`,
     ];
@@ -52,25 +52,25 @@ export function Audit() {
     }, [all, text, method]);
     const methods = useMemo(() => [...new Set([method, ...(all || []).map((entry) => entry.method)])].filter(Boolean).sort((a, b) => byName(methodText(a), methodText(b))), [all, method]);
     const change = (key) => (event) => setSearch({ ...Object.fromEntries(search), [key]: event.target.value });
-    return html`<${Page} title="Audit" note="Who has changed what.">
+    return html`<${Page} title="Audit log" note="Who changed what, and when.">
         <div class="list-head">
             <form class="filter" role="search" onSubmit=${(event) => event.preventDefault()}>
                 <span class="with-icon">
                     <${Icon} name="search" />
-                    <input type="search" aria-label="Filter" placeholder="Person, machine or word" value=${text} onInput=${change('q')} />
+                    <input type="search" aria-label="Filter" placeholder="User, machine or keyword" value=${text} onInput=${change('q')} />
                 </span>
-                <select aria-label="Kind of change" value=${method} onChange=${change('method')}>
-                    <option value="">All changes</option>
+                <select aria-label="Action" value=${method} onChange=${change('method')}>
+                    <option value="">All actions</option>
                     ${methods.map((one) => html`<option key=${one} value=${one}>${methodText(one)}</option>`)}
                 </select>
-                <select aria-label="Period" value=${days} onChange=${change('days')}>
+                <select aria-label="Time range" value=${days} onChange=${change('days')}>
                     ${PERIODS.map(([value, name]) => html`<option key=${value} value=${value}>${name}</option>`)}
                 </select>
             </form>
         </div>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!all && !error && html`<${Loading} />`}
-        ${all && !found.length && html`<${Empty} title=${all.length ? 'No change matches' : 'No changes'}>${all.length ? 'Try another word, or a longer time.' : 'Nobody has changed anything in this time.'}<//>`}
-        ${found.length > 0 && html`<${Rows} items=${found} label="Changes" kind="audit" keyOf=${(entry) => entry.id} columns=${COLUMNS} draw=${draw} />`}
+        ${all && !found.length && html`<${Empty} title=${all.length ? 'No matching entries' : 'No entries'}>${all.length ? 'Try a different search or a longer time range.' : 'No changes were made in this period.'}<//>`}
+        ${found.length > 0 && html`<${Rows} items=${found} label="Audit entries" kind="audit" keyOf=${(entry) => entry.id} columns=${COLUMNS} draw=${draw} />`}
     <//>`;
 }

@@ -10,7 +10,7 @@ import { Ask, ferry } from '../parts/ask.js';
 import { Balance, SpareCapacity } from '../parts/balance.js';
 import { Card, Facts, Icon, Loading, Page, Problem, State } from '../parts/ui.js';
 
-const ROLES = { leader: 'leads', voter: 'votes', learner: 'learns', leaving: 'is leaving', joining: 'is joining' };
+const ROLES = { leader: 'Leader', voter: 'Voter', learner: 'Learner', leaving: 'Leaving', joining: 'Joining' };
 
 // How many entries it lacks of the longest log.
 function behind(member, longest) {
@@ -24,7 +24,7 @@ function Members({ members }) {
     const knows = members.some((member) => member.match !== null);
     return html`<div class="scroll"><table class="plain">
         <thead>
-            <tr><th scope="col">Host</th><th scope="col">Role</th><th scope="col">State</th><th scope="col" class="number less">Log</th><th scope="col">Behind</th></tr>
+            <tr><th scope="col">Host</th><th scope="col">Role</th><th scope="col">State</th><th scope="col" class="number less">Log index</th><th scope="col">Lag</th></tr>
         </thead>
         <tbody>
             ${[...members].sort((a, b) => byName(a.name, b.name)).map(
@@ -38,17 +38,17 @@ function Members({ members }) {
             )}
         </tbody>
     </table></div>
-    ${!knows && html`<p class="hint">Only the leader knows how far the other logs are.</p>`}`;
+    ${!knows && html`<p class="hint">Replication progress is only available on the leader.</p>`}`;
 }
 
 function Majority({ state }) {
     const { voters, voters_alive: alive, may_fail: spare } = state;
     const bad = alive <= voters / 2;
     const text = bad
-        ? 'There is no majority, so nothing can be changed.'
+        ? 'The cluster has lost quorum, so no changes can be made.'
         : spare
-          ? `${many(spare, 'more voter')} can fail without stopping the store.`
-          : 'If one more voter fails, the store stops.';
+          ? `The cluster can lose ${many(spare, 'more voter')} and still have quorum.`
+          : 'If one more voter fails, the cluster will lose quorum.';
     return html`<div class="majority">
         <p><strong>${alive} of ${voters}</strong> voters are up</p>
         <div class="pips" aria-hidden="true">${Array.from({ length: voters }, (_, i) => html`<i class=${i < alive ? 'on' : ''}></i>`)}</div>
@@ -60,22 +60,22 @@ function Majority({ state }) {
 
 const addHost = () => ({
     title: 'Add a host',
-    text: 'Install ferry on the new host, and start ferryd there. It joins with a token, which is valid for an hour, and for one host.',
-    verb: 'Make a token',
+    text: 'Install ferry and start ferryd on the new host, then create a join token. Each token is valid for one host and expires after an hour.',
+    verb: 'Create token',
     command: () => ferry('cluster', 'token'),
     run: async () => {
         const { token, address } = await request('POST', path('cluster', 'join-tokens'), {});
-        return { title: 'Run this on the new host', text: 'Keep it secret: a host can change everything in the cluster.', secret: ferry('cluster', 'join', `${token}@${address || 'HOST:PORT'}`) };
+        return { title: 'Run this on the new host', text: 'Keep this token secret, because any host that joins has full control of the cluster.', secret: ferry('cluster', 'join', `${token}@${address || 'HOST:PORT'}`) };
     },
 });
 
-export const addHostButton = () => may('admin') && html`<${Ask} class="main" dialog=${addHost}><${Icon} name="plus" />Add a host<//>`;
+export const addHostButton = () => may('admin') && html`<${Ask} class="main" dialog=${addHost}><${Icon} name="plus" />Add host<//>`;
 
 function backUp() {
     const name = `cluster-${new Date().toISOString().slice(0, 10)}.backup`;
     return {
         title: 'Back up the cluster',
-        text: 'The file has the records of hosts, machines and tenants, and no disks. Keep it secret: it has what machines were given for cloud-init.',
+        text: 'The backup contains host, machine and tenant records, but no disk data. Store it securely, because it includes each machine’s cloud-init data.',
         verb: 'Download',
         command: () => ferry('cluster', 'backup', name),
         run: async () => {
@@ -92,10 +92,10 @@ function changeVoters(members) {
         return { add: names(true), remove: names(false) };
     };
     return {
-        title: 'Change the voters',
-        text: 'There are 1, 3, 5 or 7 voters. Of three one may fail, of five two, of seven three.',
-        verb: 'Change',
-        done: 'The voters are being changed.',
+        title: 'Change voters',
+        text: 'Select 1, 3, 5 or 7 voters. Three voters can tolerate one failure, five can tolerate two, and seven can tolerate three.',
+        verb: 'Save',
+        done: 'Updating voters.',
         fields: [...members].sort((a, b) => byName(a.name, b.name)).map((member) => ({ key: member.name, label: member.name, initial: votes(member) })),
         command: (values) => {
             const { add, remove } = differences(values);
@@ -116,22 +116,22 @@ export function Cluster() {
         ${members &&
         html`<div class="columns">
             <div>
-                <${Card} title="Members of the store" actions=${may('operator') && html`<${Ask} dialog=${() => changeVoters(members)}>Change voters<//>`}><${Members} members=${members} /><//>
+                <${Card} title="Store members" actions=${may('operator') && html`<${Ask} dialog=${() => changeVoters(members)}>Change voters<//>`}><${Members} members=${members} /><//>
                 <${SpareCapacity} state=${state} />
                 <${Balance} />
             </div>
             <div>
-                <${Card} title="Majority"><${Majority} state=${state} /><//>
-                <${Card} title="About">
+                <${Card} title="Quorum"><${Majority} state=${state} /><//>
+                <${Card} title="Details">
                     <${Facts}
                         of=${[
                             ['Leader', members.find((member) => member.role === 'leader')?.name || 'none'],
                             ['Manager', state.manager || 'none'],
                             ['Hosts', `${state.hosts_alive} of ${state.hosts} up`],
-                            ['Machines', `${count(state.machines_running)} of ${count(state.machines)} run`],
-                            ['Migrations', state.migrations || state.migrations_waiting ? `${state.migrations} under way, ${state.migrations_waiting} waiting` : 'none'],
-                            ['A lost host is noticed after', duration(settings.lease_ns / 1e6)],
-                            ['Cluster', html`<code>${settings.cluster}</code>`],
+                            ['Machines', `${count(state.machines_running)} of ${count(state.machines)} running`],
+                            ['Migrations', state.migrations || state.migrations_waiting ? `${state.migrations} in progress, ${state.migrations_waiting} queued` : 'none'],
+                            ['Host failure timeout', duration(settings.lease_ns / 1e6)],
+                            ['Cluster ID', html`<code>${settings.cluster}</code>`],
                         ]}
                     />
                 <//>

@@ -12,8 +12,8 @@ import { describe, toneOf } from '../parts/event_text.js';
 import { useAsked } from '../parts/use.js';
 import { toDeletions } from './audit.js';
 
-const ABOUT = { name: 'About' };
-const COLUMNS = [{ name: 'Time' }, ABOUT, { name: 'What happened' }];
+const ABOUT = { name: 'Resource' };
+const COLUMNS = [{ name: 'Time' }, ABOUT, { name: 'Event' }];
 
 function about(event) {
     if (event.name) return html`<a href=${toMachine(event)} title=${fullName(event)}>${fullName(event)}</a>`;
@@ -41,7 +41,7 @@ function withNames(events) {
 
 const LARGE = 1000; // machines
 const MINUTE = 60 * 1000;
-const PERIODS = [[24 * 60 * MINUTE, 'day'], [60 * MINUTE, 'hour'], [10 * MINUTE, 'ten minutes']];
+const PERIODS = [[24 * 60 * MINUTE, '24 hours'], [60 * MINUTE, 'hour'], [10 * MINUTE, '10 minutes']];
 
 // Reads the longest period that fits into one answer. Returns {events, period}.
 async function readHistory(name) {
@@ -76,7 +76,7 @@ function EventRows({ items, single }) {
     const draw = (event) => [
         html`<time datetime=${event.time}>${time(event.time)}</time>`,
         ...(single ? [] : [about(event)]),
-        html`<span class=${`what ${toneOf(event)}`} title=${describe(event)}>${describe(event)}${event.event === 'gone' && may('admin') && html`. <a href=${toDeletions(event.name)}>By whom?</a>`}</span>`,
+        html`<span class=${`what ${toneOf(event)}`} title=${describe(event)}>${describe(event)}${event.event === 'gone' && may('admin') && html`. <a href=${toDeletions(event.name)}>View in audit log</a>`}</span>`,
     ];
     return html`<${Rows} items=${items} label="Events" kind=${single ? 'events single' : 'events'} keyOf=${keyOf} columns=${columns} draw=${draw} />`;
 }
@@ -85,7 +85,7 @@ export function MachineEvents({ machine }) {
     const { all, error, read } = useEvents(machine.uuid);
     if (error && !all?.length) return html`<${Problem} error=${error} again=${read} />`;
     if (!all) return html`<${Loading} />`;
-    if (!all.length) return html`<${Empty} title="No events">Nothing has happened to it in the last day.<//>`;
+    if (!all.length) return html`<${Empty} title="No events">No events were recorded for this machine in the last 24 hours.<//>`;
     return html`<${EventRows} items=${all} single />`;
 }
 
@@ -100,17 +100,17 @@ export function Events() {
     let list = html`<${EventRows} items=${found} />`;
     if (!all) list = html`<${Loading} />`;
     else if (!found.length)
-        list = html`<${Empty} title=${text ? 'No event matches' : 'No events'}>${text ? 'Try another word.' : 'Nothing has happened in the last day.'}<//>`;
-    return html`<${Page} title="Events" note=${may('admin') && html`What has happened. The <a href=${to('audit')}>audit</a> says who has asked for it.`}>
+        list = html`<${Empty} title=${text ? 'No matching events' : 'No events'}>${text ? 'Try a different search.' : 'No events were recorded in the last 24 hours.'}<//>`;
+    return html`<${Page} title="Events" note=${may('admin') && html`To find out who requested a change, see the <a href=${to('audit')}>audit log</a>.`}>
         <div class="list-head">
             <form class="filter" role="search" onSubmit=${(event) => event.preventDefault()}>
                 <span class="with-icon">
                     <${Icon} name="search" />
-                    <input type="search" aria-label="Filter" placeholder="Machine, host or word" value=${text}
+                    <input type="search" aria-label="Filter" placeholder="Machine, host or keyword" value=${text}
                         onInput=${(event) => setSearch({ q: event.target.value })} />
                 </span>
             </form>
-            ${period && html`<p class="muted">From the last ${period}, as far as the store has them</p>`}
+            ${period && html`<p class="muted">Showing retained events from the last ${period}</p>`}
         </div>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${(all || !error) && list}

@@ -22,9 +22,9 @@ import { MachineRows } from './machines.js';
 // A machine that fails again and again has nothing that could migrate.
 function Obstacle({ machine }) {
     const link = html`<a href=${toMachine(machine)}>${fullName(machine)}</a>`;
-    if (machine.waits) return html`<${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span>${link} waits ${machine.waits}</span>`;
+    if (machine.waits) return html`<${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span>${link} is waiting ${machine.waits}</span>`;
     return html`<${Icon} name="alert" />
-        <span>${link} has failed, so it can’t migrate. Stop it. Its next start is on another host.
+        <span>${link} has failed and can’t be migrated. Stop it, and it will start on another host next time.
             ${may('operator') && html`<${Ask} class="link" dialog=${() => stop([machine])}>Stop ${fullName(machine)}<//>`}</span>`;
 }
 
@@ -36,11 +36,11 @@ function Drain({ host, items }) {
     const operation = answer?.operations.find((one) => one.method === 'cluster.drain' && one.name === host.name);
     const left = items.length;
     const waiting = items.filter(({ waits, state, desired }) => waits || (state === 'failed' && desired === 'running'));
-    return html`<${Card} title=${left ? 'Machines are leaving this host' : 'This host is empty'} class="drain">
+    return html`<${Card} title=${left ? 'Drain in progress' : 'Drain complete'} class="drain">
         <p role="status">
-            ${left ? `${many(left, 'machine')} still here.` : 'You can switch it off now. No machine starts here until you accept machines again.'}
+            ${left ? `${many(left, 'machine')} remaining.` : 'This host is empty and can be powered off. No machines will start on it until you undrain it.'}
         </p>
-        ${left > 0 && operation?.percent !== undefined && html`<${Bar} value=${operation.percent} max=${100} label="Progress of the drain" calm />`}
+        ${left > 0 && operation?.percent !== undefined && html`<${Bar} value=${operation.percent} max=${100} label="Drain progress" calm />`}
         ${waiting.length > 0 &&
         html`<ul class="reasons">
             ${waiting.slice(0, 20).map((machine) => html`<li key=${machine.uuid}><${Obstacle} machine=${machine} /></li>`)}
@@ -56,7 +56,7 @@ async function changeHost(host, method, verb, body) {
 
 export const drain = (host) => ({
     title: `Drain ${host.name}?`,
-    text: `It has ${many(host.machines, 'machine')}. Machines migrate to other hosts while they run. None starts here until you accept machines again.`,
+    text: `This host has ${many(host.machines, 'machine')}. Draining live-migrates its machines to other hosts, and prevents machines from starting on it until you undrain it.`,
     verb: 'Drain',
     command: () => ferry('cluster', 'drain', host.name),
     run: () => changeHost(host, 'POST', 'drain', {}).then(() => go('hosts', host.name)), // which shows the progress
@@ -64,7 +64,7 @@ export const drain = (host) => ({
 
 const remove = (host) => ({
     title: `Remove ${host.name} from the cluster?`,
-    text: 'The cluster forgets it. To come back, it has to join as a new host.',
+    text: 'To add this host back later, you’ll need to join it as a new host.',
     verb: 'Remove',
     danger: true,
     command: () => ferry('cluster', 'remove', host.name),
@@ -73,18 +73,18 @@ const remove = (host) => ({
 
 // Only a fence proves that the machines with a deadline have stopped.
 function atStake(host, items) {
-    if (host.state === 'unreported') return 'The restored cluster no longer waits for it. Any machine may still run there.';
+    if (host.state === 'unreported') return 'The restored cluster will stop waiting for this host, even though any machine could still be running on it.';
     const names = items.filter(({ ha, deadline = ha }) => !deadline || host.state !== 'dead').map(fullName);
-    const list = names.length ? `, which may still run there: ${names.join(', ')}` : '';
-    return `This lets ${many(names.length, 'waiting machine')} start elsewhere${list}.`;
+    const list = names.length ? `. These may still be running on the host: ${names.join(', ')}` : '';
+    return `This allows ${many(names.length, 'waiting machine')} to start elsewhere${list}.`;
 }
 
 const declareDead = (host, items) => ({
     title: `Declare ${host.name} dead?`,
-    text: `Check that it has no power, or can never reach its disks again. If you are wrong, machines run twice, and can damage their disks. ${atStake(host, items)}`,
+    text: `Make sure that the host is powered off or permanently cut off from its disks. Otherwise, machines could run on two hosts at the same time and corrupt their disks. ${atStake(host, items)}`,
     verb: 'Declare dead',
     danger: true,
-    done: `${host.name} is declared dead.`,
+    done: `${host.name} declared dead.`,
     fields: [typedName(host.name)],
     command: () => ferry('cluster', 'declare-dead', host.name),
     run: () => changeHost(host, 'POST', 'declare-dead', { incarnation: host.incarnation }),
@@ -93,11 +93,11 @@ const declareDead = (host, items) => ({
 function HostActions({ host, items }) {
     if (!may('operator')) return null;
     return html`
-        ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Accept machines again<//>`}
+        ${host.state === 'drained' && html`<${Action} class="main" run=${() => changeHost(host, 'POST', 'undrain', {})}>Undrain<//>`}
         ${host.state === 'alive' && !host.machines && html`<${Ask} dialog=${() => refill(host)}>Refill<//>`}
         ${host.state === 'alive' && html`<${Ask} dialog=${() => drain(host)}>Drain<//>`}
         ${['dead', 'silent', 'unreported'].includes(host.state) && html`<${Ask} class="danger" dialog=${() => declareDead(host, items)}>Declare dead<//>`}
-        ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from the cluster<//>`}
+        ${host.state === 'dead' && !host.machines && html`<${Ask} class="danger" dialog=${() => remove(host)}>Remove from cluster<//>`}
     `;
 }
 
@@ -109,7 +109,7 @@ export function Use({ host }) {
     return html`<dl class="use">
         <div>
             <dt>vCPUs</dt>
-            <dd>${count(host.cpus_used)} of ${count(cpus)}${cpus !== host.cpus && `, on ${many(host.cpus, 'CPU')}`}</dd>
+            <dd>${count(host.cpus_used)} of ${count(cpus)}${cpus !== host.cpus && ` (${many(host.cpus, 'host CPU')})`}</dd>
             <dd><${CpuBar} host=${host} /></dd>
         </div>
         <div>
@@ -123,7 +123,7 @@ export function Use({ host }) {
 function About({ host }) {
     return html`<${Facts}
         of=${[
-            ['In the store', host.role || 'not a member'],
+            ['Store role', host.role || 'not a member'],
             ['Address', html`<code>${host.address}</code>`],
             ['Version', host.version],
             ['CPU level', host.cpu_level && `x86-64-v${host.cpu_level}`],
@@ -142,17 +142,17 @@ export function Host({ name }) {
     if (!all) return html`<${Page} title=${name}><${Loading} /><//>`;
     if (!host)
         return html`<${Page} title=${name}>
-            <${Empty} title="There is no such host"><a href=${to('hosts')}>See all hosts</a><//>
+            <${Empty} title="Host not found"><a href=${to('hosts')}>View all hosts</a><//>
         <//>`;
     const up = ['alive', 'drained'].includes(host.state);
     return html`<${Page} title=${host.name} state=${hostState(host)} actions=${html`<${HostActions} host=${host} items=${items} />`}>
         ${host.verdict_reason && html`<div class="callout bad"><${Icon} name="alert" /><p>${sentence(`This host is ${verdictText(host)}`)}</p></div>`}
         <${Drain} host=${host} items=${items} />
         <div class="columns">
-            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">There are no graphs while this host is down, because only the host itself has its numbers.</p>`}</div>
+            <div>${up ? html`<${HostGraphs} names=${[host.name]} />` : html`<p class="hint">Graphs are unavailable while this host is down, because its metrics are stored locally.</p>`}</div>
             <div>
-                <${Card} title="In use"><${Use} host=${host} /><//>
-                <${Card} title="About"><${About} host=${host} /><//>
+                <${Card} title="Allocation"><${Use} host=${host} /><//>
+                <${Card} title="Details"><${About} host=${host} /><//>
             </div>
         </div>
         <${Busiest} items=${items} only=${name} />

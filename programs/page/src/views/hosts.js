@@ -27,7 +27,7 @@ const row = (host) => [
 export function Hosts() {
     const all = useTopic(hosts);
     if (!all) return html`<${Page} title="Hosts"><${Loading} /><//>`;
-    return html`<${Page} title="Hosts" note="Drain a host before its maintenance: its machines then migrate to the others." actions=${addHostButton()}>
-        <${Card}><${Table} label="List of hosts" columns=${['Host', 'State', 'Machines', 'vCPUs', 'Memory', 'Version', '']} rows=${all.map(row)} none="There are no hosts." /><//>
+    return html`<${Page} title="Hosts" note="Before maintenance, drain a host to migrate its machines elsewhere." actions=${addHostButton()}>
+        <${Card}><${Table} label="List of hosts" columns=${['Host', 'State', 'Machines', 'vCPUs', 'Memory', 'Version', '']} rows=${all.map(row)} none="No hosts." /><//>
     <//>`;
 }

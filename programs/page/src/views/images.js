@@ -9,15 +9,15 @@ import { useAnswer, useRepeated } from '../parts/use.js';
 
 const NAMED = 8; // more hosts are only counted
 const REFRESH_MS = 2000;
-const ROLES = { seed: 'has it', leecher: 'receives it', waiting: 'waits' };
-const STATES = { choked: 'busy with others', failed: 'doesn’t answer', dropped: 'sent a wrong piece' };
+const ROLES = { seed: 'complete', leecher: 'downloading', waiting: 'waiting' };
+const STATES = { choked: 'serving other peers', failed: 'not responding', dropped: 'sent a corrupt piece' };
 
 const nameOf = ({ name, digest }) => name || digest.slice(0, 12);
 const hostsText = (names) => (names.length > NAMED ? many(names.length, 'host') : names.join(', '));
 
 const spread = (name, read) => ({
-    title: 'Bring an image to the hosts',
-    text: 'If no host has it, one of them downloads it. The others get it from each other.',
+    title: 'Spread an image across hosts',
+    text: 'Hosts copy the image from each other. If none of them has it yet, one host downloads it first.',
     verb: 'Spread',
     fields: [
         { key: 'name', label: 'Image', initial: name, placeholder: 'debian:12', check: isFilled },
@@ -32,12 +32,12 @@ const checksumOf = (text) => (/^[0-9a-f]+$/i.test(text) ? `sha${text.length * 4}
 
 const importImage = (read) => ({
     title: 'Import an image',
-    text: 'A host downloads the disk, checks it and converts it. Tenants can then use it, too.',
+    text: 'One host will download, verify and convert the image. Imported images are also available to tenants.',
     verb: 'Import',
     fields: [
         { key: 'name', label: 'Name', placeholder: 'mine:1', check: isFilled },
-        { key: 'url', label: 'Address', placeholder: 'https://example.org/disk.qcow2', check: isFilled },
-        { key: 'checksum', label: 'Checksum', hint: 'The SHA-256 or SHA-512 of the file.', check: isFilled },
+        { key: 'url', label: 'URL', placeholder: 'https://example.org/disk.qcow2', check: isFilled },
+        { key: 'checksum', label: 'Checksum', hint: 'The file’s SHA-256 or SHA-512 hash.', check: isFilled },
     ],
     command: ({ name, url, checksum }) => ferry('cluster', 'api', 'image.import', `name=${name}`, `url=${url}`, `checksum=${checksumOf(checksum)}`),
     run: ({ name, url, checksum }) => request('POST', path('images', name, 'import'), { url, checksum: checksumOf(checksum) }).then(read),
@@ -45,14 +45,14 @@ const importImage = (read) => ({
 
 const remove = (image, read) => ({
     title: `Remove ${nameOf(image)} from all hosts?`,
-    text: 'Machines keep their disks. An image that was imported can’t be downloaded again.',
+    text: 'Existing machines will keep their disks. Imported images can’t be downloaded again.',
     verb: 'Remove',
     danger: true,
     command: () => ferry('image', 'rm', nameOf(image), '--cluster'),
     run: () => request('POST', path('images', image.digest, 'remove'), {}).then(read),
 });
 
-const faultText = ({ host, kind, text }) => (kind === 'dropped' ? `${host} got wrong pieces from ${text}.` : `${host}: ${text}`);
+const faultText = ({ host, kind, text }) => (kind === 'dropped' ? `${host} received corrupt pieces from ${text}.` : `${host}: ${text}`);
 const sourceText = ({ host, state, bytes: sent }) => `${host} ${bytes(sent)}${STATES[state] ? ` (${STATES[state]})` : ''}`;
 
 function Peers({ image }) {
@@ -65,9 +65,9 @@ function Peers({ image }) {
         duration_ms ? rate((sources.reduce((sum, source) => sum + source.bytes, 0) * 1000) / duration_ms) : '–',
         silence || sources.map(sourceText).join(', ') || '–',
     ];
-    return html`<${Card} title=${`Who sends ${nameOf(image)} to whom`}>
+    return html`<${Card} title=${`Peers for ${nameOf(image)}`}>
         ${error && html`<${Problem} error=${error} again=${read} />`} ${!answer && !error && html`<${Loading} />`}
-        ${answer && html`<${Table} label="List of peers" columns=${['Host', 'Pieces', 'Rate', 'From']} rows=${answer.peers.map(row)} none="No host has it." />`}
+        ${answer && html`<${Table} label="List of peers" columns=${['Host', 'Pieces', 'Rate', 'Sources']} rows=${answer.peers.map(row)} none="No hosts have this image." />`}
     <//>`;
 }
 
@@ -80,21 +80,21 @@ export function Images() {
     const row = (image) => [
         nameOf(image),
         image.size ? bytes(image.size) : '–',
-        html`${hostsText(image.holders) || '–'} ${image.pending.length > 0 && html`<p class="hint">Under way on ${hostsText(image.pending)}</p>`}
+        html`${hostsText(image.holders) || '–'} ${image.pending.length > 0 && html`<p class="hint">Downloading to ${hostsText(image.pending)}</p>`}
             ${image.faults.slice(0, NAMED).map((fault) => html`<p class="what bad">${faultText(fault)}</p>`)}`,
         html`<div class="row-actions">
-            <button type="button" class="quiet" aria-label=${`Peers of ${nameOf(image)}`} onClick=${() => setOpened(image.digest)}>Peers</button>
+            <button type="button" class="quiet" aria-label=${`Peers for ${nameOf(image)}`} onClick=${() => setOpened(image.digest)}>Peers</button>
             ${may('operator') &&
             html`<${Ask} class="quiet" label=${`Spread ${nameOf(image)}`} dialog=${() => spread(nameOf(image), read)}>Spread<//>
                 <${Ask} class="quiet" label=${`Remove ${nameOf(image)}`} dialog=${() => remove(image, read)}>Remove<//>`}
         </div>`,
     ];
-    return html`<${Page} title="Images" note=${html`Hosts get them from each other. <code>ferry image import</code> on any host adds a file of your own.`}
-        actions=${may('operator') && html`<${Ask} dialog=${() => importImage(read)}>Import an image<//>
-            <${Ask} class="main" dialog=${() => spread('', read)}>Get an image<//>`}>
+    return html`<${Page} title="Images" note=${html`Hosts share images peer to peer. To add a local file, run <code>ferry image import</code> on any host.`}
+        actions=${may('operator') && html`<${Ask} dialog=${() => importImage(read)}>Import image<//>
+            <${Ask} class="main" dialog=${() => spread('', read)}>Spread image<//>`}>
         ${error && html`<${Problem} error=${error} again=${read} />`} ${!answer && !error && html`<${Loading} />`}
         <div class="cards">
-            ${answer && html`<${Card}><${Table} label="List of images" columns=${['Image', 'Size', 'Hosts', '']} rows=${answer.images.map(row)} none="No host has an image yet." /><//>`}
+            ${answer && html`<${Card}><${Table} label="List of images" columns=${['Image', 'Size', 'Hosts', '']} rows=${answer.images.map(row)} none="No images yet." /><//>`}
             ${shown && html`<${Peers} key=${opened} image=${shown} />`}
         </div>
     <//>`;

@@ -27,13 +27,13 @@ export function Login() {
     return html`<main class="alone">
         <form class="card login" onSubmit=${submit}>
             <h1><img src="icon.svg" alt="" width="32" height="32" />Sign in to ferry</h1>
-            ${hasClosed() && html`<p role="status">Your session has ended.</p>`}
+            ${hasClosed() && html`<p role="status">You’ve been signed out. Sign in again to continue.</p>`}
             <${Field} label="Token" error=${error}>
                 ${(field) => html`<input ...${field} ref=${input} type="password" autocomplete="current-password" required
                     spellcheck="false" value=${token} onInput=${(event) => setToken(event.target.value)} />`}
             <//>
             <button class="main" aria-busy=${busy}>Sign in</button>
-            <p class="hint">Make a token on a host of the cluster:<br /><code>ferry cluster token create --role operator</code></p>
+            <p class="hint">To create a token, run this on any cluster host:<br /><code>ferry cluster token create --role operator</code></p>
         </form>
     </main>`;
 }

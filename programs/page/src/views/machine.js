@@ -33,7 +33,7 @@ function Placement({ machine, explanation: { answer, error, read } }) {
     if (!answer) return html`<${Loading} />`;
     return html`<table class="plain">
         <thead>
-            <tr><th scope="col">Host</th><th scope="col">Can it run there?</th></tr>
+            <tr><th scope="col">Host</th><th scope="col">Eligibility</th></tr>
         </thead>
         <tbody>
             ${answer.hosts.map(({ host, reason, text }) => {
@@ -43,7 +43,7 @@ function Placement({ machine, explanation: { answer, error, read } }) {
                     <th scope="row"><a href=${to('hosts', host)}>${host}</a></th>
                     <td>
                         <span class=${fits ? 'yes' : 'no'}><${Icon} name=${fits ? 'check' : 'close'} /></span>
-                        ${here ? 'It is here.' : fits ? (host === answer.best ? 'Yes, the best one.' : 'Yes.') : sentence(text)}
+                        ${here ? 'Current host' : fits ? (host === answer.best ? 'Eligible (best fit)' : 'Eligible') : sentence(text)}
                     </td>
                 </tr>`;
             })}
@@ -56,11 +56,11 @@ function Placement({ machine, explanation: { answer, error, read } }) {
 function Why({ machine }) {
     const [findings, setFindings] = useState(null);
     const measure = async () => setFindings((await get(path('machines', machine.uuid, 'why'))).findings);
-    return html`<${Card} title="What slows it down" actions=${html`<${Action} run=${measure}>Measure<//>`}>
+    return html`<${Card} title="Bottlenecks" actions=${html`<${Action} run=${measure}>Analyze<//>`}>
         <div role="status">
             ${findings
                 ? html`<ul class="reasons">${findings.map(({ text, action }) => html`<li><div>${sentence(text)}${action && html`<p class="muted">${sentence(action)}</p>`}</div></li>`)}</ul>`
-                : html`<p class="muted">ferry watches it for three seconds, and says what to do.</p>`}
+                : html`<p class="muted">Samples the machine for three seconds to find what’s slowing it down, and suggests fixes.</p>`}
         </div>
         ${findings && html`<${Command} of=${ferry('vm', 'why', fullName(machine))} />`}
     <//>`;
@@ -73,7 +73,7 @@ function imageOf(description) {
 }
 
 function Login({ machine, seed }) {
-    return html`as ${seed.user}, on its <a href=${toMachine(machine, 'console')}>console</a>${seed.keys?.length > 0 && html`<div>or by <code>${ferry('vm', 'ssh', fullName(machine))}</code></div>`}`;
+    return html`${seed.user}, via the <a href=${toMachine(machine, 'console')}>console</a>${seed.keys?.length > 0 && html`<div>or <code>${ferry('vm', 'ssh', fullName(machine))}</code></div>`}`;
 }
 
 const willHaveScreen = ({ next, description }) => Boolean((next || description)?.screen);
@@ -86,15 +86,15 @@ function About({ machine, protection }) {
     return html`<${Facts}
         of=${[
             ['Host', machine.host && (session.value.tenant ? machine.host : html`<a href=${to('hosts', machine.host)}>${machine.host}</a>`)],
-            ['Addresses', html`<${Addresses} machine=${machine} />`],
-            ['Log in', description.image?.seed && html`<${Login} machine=${machine} seed=${description.image.seed} />`],
+            ['IP addresses', html`<${Addresses} machine=${machine} />`],
+            ['Login', description.image?.seed && html`<${Login} machine=${machine} seed=${description.image.seed} />`],
             ['vCPUs', machine.cpus],
-            ['Memory', html`${bytes(machine.memory)} ${shrinks && html`<${Ask} class="link" dialog=${() => balloon(machine)}>Use less<//>`}`],
-            ['Screen', html`${description.screen ? 'yes' : 'none'} ${may('operator') && html`<${Ask} class="link" dialog=${() => setScreen(machine, !screen)}>${screen ? 'Remove it' : 'Add one'}<//>`}`],
-            ['Started from', imageOf(description)],
+            ['Memory', html`${bytes(machine.memory)} ${shrinks && html`<${Ask} class="link" dialog=${() => balloon(machine)}>Balloon<//>`}`],
+            ['Screen', html`${description.screen ? 'enabled' : 'none'} ${may('operator') && html`<${Ask} class="link" dialog=${() => setScreen(machine, !screen)}>${screen ? 'Remove screen' : 'Add screen'}<//>`}`],
+            ['Boot image', imageOf(description)],
             ['Disks', devices(description.disks?.length)],
-            ['Network cards', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
-            ['When it ends', RESTARTS[machine.restart]],
+            ['NICs', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
+            ['Restart policy', RESTARTS[machine.restart]],
             ['Failover', protection && sentence(protection)],
             ['Restarts', machine.restarts || undefined],
             ['Priority', machine.placement?.priority || undefined],
@@ -112,7 +112,7 @@ function Reason({ machine, toOutput }) {
     const text = problem ? `This machine ${problem.text}` : note;
     return html`<div class="callout ${problem?.bad ? 'bad' : 'warn'}">
         <${Icon} name=${problem?.bad ? 'alert' : 'wait'} />
-        <p>${sentence(text)} ${retries && `It was started again ${many(machine.restarts, 'time')}.`} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>See its last output</a>`}</p>
+        <p>${sentence(text)} ${retries && `Restarted ${many(machine.restarts, 'time')}.`} ${toOutput && machine.state === 'failed' && html`<a href=${toOutput}>View console log</a>`}</p>
         ${machine.state === 'lost' && mayHosts() && html`<${Ask} class="danger" dialog=${() => declareDead(machine)}>Declare dead<//>`}
     </div>`;
 }
@@ -124,12 +124,12 @@ function Pending({ machine }) {
     const changes = [
         next.cpus !== machine.cpus && many(next.cpus, 'vCPU'),
         next.memory !== machine.memory && `${bytes(next.memory)} of memory`,
-        Boolean(next.screen) !== Boolean(description.screen) && (next.screen ? 'a screen' : 'no screen'),
+        Boolean(next.screen) !== Boolean(description.screen) && (next.screen ? 'add screen' : 'remove screen'),
     ].filter(Boolean);
     if (!changes.length) return null;
     return html`<div class="callout warn">
         <${Icon} name="wait" />
-        <p>From its next start on it has ${changes.join(', ')}.</p>
+        <p>Changes pending until the next start: ${changes.join(', ')}.</p>
         ${may('operator') && hasProcess(machine) && machine.desired === 'running' && html`<${Ask} class="link" dialog=${() => restart([machine])}>Restart now<//>`}
     </div>`;
 }
@@ -142,10 +142,10 @@ function Summary({ machine }) {
         <div>
             <${MachineGraphs} machine=${machine} runs=${hasProcess(machine)} />
             ${whole && machine.state === 'running' && html`<${Why} machine=${machine} />`}
-            ${whole && html`<${Card} title="Which host" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Change rules<//>`}><${Placement} machine=${machine} explanation=${explanation} /><//>`}
+            ${whole && html`<${Card} title="Placement" actions=${mayHosts() && html`<${Ask} dialog=${() => rules(machine)}>Edit rules<//>`}><${Placement} machine=${machine} explanation=${explanation} /><//>`}
         </div>
         <div>
-            <${Card} title="About"><${About} machine=${machine} protection=${explanation.answer?.protection} /><//>
+            <${Card} title="Details"><${About} machine=${machine} protection=${explanation.answer?.protection} /><//>
             <${CpuTime} machine=${machine} />
             <${Backups} machine=${machine} />
         </div>
@@ -185,29 +185,29 @@ function LiveConsole({ machine }) {
         try {
             terminal.paste(await navigator.clipboard.readText());
         } catch {
-            setState([state[0], 'The browser doesn’t let the page read the clipboard. Click into the console and press Ctrl+Shift+V.']);
+            setState([state[0], 'Clipboard access denied. Click the console and press Ctrl+Shift+V to paste.']);
         }
     };
-    if (error) return html`<${Problem} error=${new Error('The console’s program could not be loaded. Load the page again.')} />`;
+    if (error) return html`<${Problem} error=${new Error('Failed to load the console. Reload the page to try again.')} />`;
     const words = { connecting: 'Connecting', open: 'Connected', closed: 'Not connected' }[state[0]];
     return html`<section class="console" aria-label="Serial console">
         <header>
             <p role="status"><span class="state ${state[0] === 'open' ? 'ok' : 'warn'}"><i aria-hidden="true"></i>${words}</span> ${state[1]}</p>
-            <p class="muted keys">Leave with <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd></p>
+            <p class="muted keys">Release keyboard: <kbd>Ctrl</kbd> <kbd>Shift</kbd> <kbd>Esc</kbd></p>
             <button type="button" disabled=${!terminal} onClick=${paste}>Paste</button>
         </header>
         <div class="screen" ref=${setElement}></div>
     </section>
-    <p class="hint none">This is its serial port. If it shows no prompt, press Enter.</p>`;
+    <p class="hint none">This is the machine’s serial console. If you don’t see a prompt, press Enter.</p>`;
 }
 
 function ScreenView({ machine }) {
     if (!machine.description?.screen)
         return html`<${Empty} title="This machine has no screen">
-            ${willHaveScreen(machine) ? 'It gets one at its next start.' : may('operator') && html`<${Ask} class="main" dialog=${() => setScreen(machine, true)}>Add a screen<//>`}
+            ${willHaveScreen(machine) ? 'A screen will be added the next time it starts.' : may('operator') && html`<${Ask} class="main" dialog=${() => setScreen(machine, true)}>Add screen<//>`}
         <//>`;
-    if (!may('operator')) return html`<${Empty} title="Only operators may use screens" />`;
-    return LIVE.includes(machine.state) ? html`<${Screen} machine=${machine} />` : html`<${Empty} title="The machine doesn’t run" />`;
+    if (!may('operator')) return html`<${Empty} title="Screen access requires the operator role" />`;
+    return LIVE.includes(machine.state) ? html`<${Screen} machine=${machine} />` : html`<${Empty} title="The machine isn’t running" />`;
 }
 
 // ---- together ----
@@ -222,7 +222,7 @@ const TABS = [
 ];
 
 function Tabs({ name, now }) {
-    return html`<nav class="tabs" aria-label="About this machine">
+    return html`<nav class="tabs" aria-label="Machine tabs">
         ${TABS.filter(([, part]) => part !== 'snapshots' || !session.value.tenant).map(([title, part]) => html`<a key=${part} href=${to('machines', name, ...(part ? [part] : []))} aria-current=${part === now ? 'page' : undefined}>${title}</a>`)}
     </nav>`;
 }
@@ -235,8 +235,8 @@ export function Machine({ name }) {
     const tab = parts[2] || '';
     if (error?.status === 404)
         return html`<${Page} title=${name}>
-            <${Empty} title="There is no such machine">
-                <a href=${to('machines')}>See all machines</a>${may('admin') && html`, or <a href=${toDeletions()}>who has deleted which</a>`}
+            <${Empty} title="Machine not found">
+                <a href=${to('machines')}>View all machines</a>${may('admin') && html` or <a href=${toDeletions()}>check the audit log for deletions</a>`}
             <//>
         <//>`;
     if (error && !machine) return html`<${Page} title=${name}><${Problem} error=${error} again=${read} /><//>`;

@@ -69,7 +69,7 @@ function LiveRows({ found, search, chosen, setChosen }) {
     };
     const withChoice = (label, list, checked, text) => html`${chooses && html`<${Choice} label=${label} checked=${checked} set=${choose(list)} />`}${text}`;
     const columns = [
-        { name: withChoice('Choose all', found, found.every(({ uuid }) => chosen.has(uuid)), sorter('Name', '')), class: 'first', sorted: use ? undefined : 'ascending' },
+        { name: withChoice('Select all', found, found.every(({ uuid }) => chosen.has(uuid)), sorter('Name', '')), class: 'first', sorted: use ? undefined : 'ascending' },
         ...COLUMNS.slice(1, -1).map((column, i) => (i < 2 ? column : { ...column, class: 'number less wide' })),
         ...uses.map((one) => ({ name: sorter(one.name, one.key), class: `number of-${one.key} ${one === use ? 'by' : 'less'}`, sorted: one === use ? 'descending' : undefined })),
         COLUMNS.at(-1),
@@ -77,7 +77,7 @@ function LiveRows({ found, search, chosen, setChosen }) {
     const draw = (machine) => {
         const [name, ...cells] = machineRow(machine);
         const values = uses.map((one) => [one, valueOf(one, numbers.get(machine.uuid))]).map(([one, value]) => (value < 0 ? '–' : one.format(value)));
-        return [withChoice(`Choose ${fullName(machine)}`, [machine], chosen.has(machine.uuid), name), ...cells.slice(0, -1), ...values, cells.at(-1)];
+        return [withChoice(`Select ${fullName(machine)}`, [machine], chosen.has(machine.uuid), name), ...cells.slice(0, -1), ...values, cells.at(-1)];
     };
     return html`<${Rows} items=${items} label="Machines" kind=${uses.length ? 'machines live' : 'machines'} keyOf=${(machine) => machine.uuid} columns=${columns} draw=${draw} about=${[numbers, chosen, use]} />`;
 }
@@ -85,10 +85,10 @@ function LiveRows({ found, search, chosen, setChosen }) {
 // Machines that the filter hides aren't changed.
 function Selection({ list, clear }) {
     if (!list.length) return null;
-    return html`<div class="selection actions" role="group" aria-label="Chosen machines">
-        <strong>${count(list.length)} chosen</strong>
+    return html`<div class="selection actions" role="group" aria-label="Selected machines">
+        <strong>${count(list.length)} selected</strong>
         <${SelectionActions} list=${list} />
-        <button type="button" class="quiet" onClick=${clear}>Choose none</button>
+        <button type="button" class="quiet" onClick=${clear}>Clear selection</button>
     </div>`;
 }
 
@@ -100,7 +100,7 @@ function Filter({ all, search }) {
         const counts = new Map();
         for (const { state } of all) counts.set(state, (counts.get(state) || 0) + 1);
         const sorted = [...counts].sort(([a], [b]) => (a < b ? -1 : 1)).map(([state, number]) => [state, state, number]);
-        return [[ATTENTION, 'need attention', all.filter(problemOf).length], ...sorted];
+        return [[ATTENTION, 'needs attention', all.filter(problemOf).length], ...sorted];
     }, [all]);
     const change = (name) => (event) => setSearch({ ...Object.fromEntries(search), [name]: event.target.value });
     return html`<form class="filter" role="search" onSubmit=${(event) => event.preventDefault()}>
@@ -113,8 +113,8 @@ function Filter({ all, search }) {
             ${states.map(([state, words, number]) => html`<option key=${state} value=${state}>${words} (${count(number)})</option>`)}
         </select>
         ${!session.value.tenant &&
-        html`<select aria-label="Order" value=${search.get('sort') || ''} onChange=${change('sort')}>
-            <option value="">By name</option>
+        html`<select aria-label="Sort order" value=${search.get('sort') || ''} onChange=${change('sort')}>
+            <option value="">Sort by name</option>
             ${USES.map(({ key, order }) => html`<option key=${key} value=${key}>${order}</option>`)}
         </select>`}
     </form>`;
@@ -139,9 +139,9 @@ export function Machines() {
     if (!all) list = html`<${Loading} />`;
     else if (!all.length)
         list = html`<${Empty} title="No machines yet">
-            ${may('operator') ? html`<a href=${to('new')}>Create the first one</a> from an image.` : 'Machines appear here as soon as there are some.'}
+            ${may('operator') ? html`<a href=${to('new')}>Create your first machine</a> from an image.` : 'Machines will appear here once they’re created.'}
         <//>`;
-    else if (!found.length) list = html`<${Empty} title="No machine matches">Try another name, or all states.<//>`;
+    else if (!found.length) list = html`<${Empty} title="No matching machines">Try a different search or clear the state filter.<//>`;
     return html`<${Page} title="Machines" actions=${newMachineButton()}>
         ${all?.length > 0 &&
         html`<div class="list-head">

@@ -8,7 +8,7 @@ import { useAnswer } from '../parts/use.js';
 import { HostNetworks } from './resources.js';
 
 const mayChange = () => may('admin') && !session.value.tenant;
-const isNetworkName = (text) => !/^[a-z0-9][a-z0-9-]{0,9}$/.test(text) && 'Small letters, digits and hyphens, up to 10.';
+const isNetworkName = (text) => !/^[a-z0-9][a-z0-9-]{0,9}$/.test(text) && 'Use up to 10 lowercase letters, digits or hyphens.';
 const hasTunnel = ({ uplink }) => !uplink;
 
 // The parameters that are set, as pairs. The command's options have the same names.
@@ -17,40 +17,40 @@ const choicesOf = ({ tenant, uplink, vlan, subnet, nat, encrypted }) =>
 
 const create = (tenants, then) => ({
     title: 'New network',
-    text: 'Each host sets it up when a machine needs it there.',
+    text: 'The network is set up on each host when a machine there first needs it.',
     verb: 'Create',
-    done: 'The network is created.',
+    done: 'Network created.',
     fields: [
         { key: 'name', label: 'Name', check: isNetworkName },
-        tenants.length > 0 && { key: 'tenant', label: 'Belongs to', options: [['', 'the cluster itself'], ...tenants.map(({ name }) => [name, `the tenant ${name}`])] },
-        { key: 'uplink', label: 'Uplink', hint: 'An interface of each host that leads to your own network, such as eth1. Empty: a tunnel connects the hosts.' },
-        { key: 'vlan', label: 'VLAN', hint: 'Empty: none.', check: orEmpty(isNumber), when: ({ uplink }) => uplink },
-        { key: 'subnet', label: 'Subnet', hint: 'Such as 10.1.0.0/24. Empty: a free one.', when: hasTunnel },
-        { key: 'nat', label: 'Machines reach the outside (NAT)', initial: true, when: hasTunnel },
-        { key: 'encrypted', label: 'Encrypt frames between hosts', initial: true, when: hasTunnel },
+        tenants.length > 0 && { key: 'tenant', label: 'Owner', options: [['', 'Cluster (no tenant)'], ...tenants.map(({ name }) => [name, `Tenant: ${name}`])] },
+        { key: 'uplink', label: 'Uplink', hint: 'The interface that connects each host to your network, such as eth1. Leave blank to tunnel between hosts.' },
+        { key: 'vlan', label: 'VLAN', hint: 'Leave blank for no VLAN.', check: orEmpty(isNumber), when: ({ uplink }) => uplink },
+        { key: 'subnet', label: 'Subnet', hint: 'For example, 10.1.0.0/24. Leave blank to pick an unused subnet.', when: hasTunnel },
+        { key: 'nat', label: 'Allow outbound access (NAT)', initial: true, when: hasTunnel },
+        { key: 'encrypted', label: 'Encrypt traffic between hosts', initial: true, when: hasTunnel },
     ],
     command: (values) => ferry('net', 'create', values.name || 'NAME', '--cluster', choicesOf(values).map(([key, value]) => [`--${key.replace('_', '-')}`, value !== true && value])),
     run: (values) => request('POST', path('networks'), { network: values.name, ...Object.fromEntries(choicesOf(values)) }).then(() => void then()),
 });
 
 const remove = (name, then) => ({
-    title: `Remove the network ${name}?`,
-    text: 'No machine may have a card in it.',
+    title: `Remove network ${name}?`,
+    text: 'A network can only be removed if no NICs are attached to it.',
     verb: 'Remove',
     danger: true,
-    done: `The network ${name} is removed.`,
+    done: `Network ${name} removed.`,
     command: () => ferry('net', 'rm', name),
     run: () => request('DELETE', path('networks', name)).then(() => void then()),
 });
 
 const summaryOf = ({ tenant, subnet, nat, encrypted, uplink, vlan, mtu }) =>
-    [subnet, nat && 'NAT', uplink ? `uplink ${uplink}` : encrypted ? 'encrypted' : 'not encrypted', vlan && `VLAN ${vlan}`, `MTU ${mtu}`, tenant && `for the tenant ${tenant}`].filter(Boolean).join(', ');
+    [subnet, nat && 'NAT', uplink ? `uplink ${uplink}` : encrypted ? 'encrypted' : 'not encrypted', vlan && `VLAN ${vlan}`, `MTU ${mtu}`, tenant && `tenant ${tenant}`].filter(Boolean).join(', ');
 
 function Machines({ name }) {
     const { answer, error, read } = useAnswer(path('networks', name));
     if (!answer) return error ? html`<${Problem} error=${error} again=${read} />` : html`<${Loading} />`;
     const row = (nic) => [nic.name, html`<code>${nic.ip || nic.mac}</code>`, nic.host || '–', nic.open ? nic.open.join(' ') || 'none' : 'all'];
-    return html`<${Table} label=${`Machines in ${name}`} columns=${['Machine', 'Address', 'Host', 'Open ports']} rows=${answer.machines.map(row)} none="It has no machines." />`;
+    return html`<${Table} label=${`Machines on ${name}`} columns=${['Machine', 'Address', 'Host', 'Open ports']} rows=${answer.machines.map(row)} none="No machines on this network." />`;
 }
 
 function Network({ network, changed }) {
@@ -65,9 +65,9 @@ function Network({ network, changed }) {
         <p class="muted intro">${summaryOf(network)}</p>
         <div role="status">
             ${(checked?.failures || refusals).map(({ from, host, reason }) => html`<p class="intro tone-warn">${from && `${from} to `}${host}: ${reason}</p>`)}
-            ${checked?.failures.length === 0 && html`<p class="intro">The largest frame passes between all hosts that are alive.</p>`}
+            ${checked?.failures.length === 0 && html`<p class="intro">All online hosts can reach each other at the full MTU.</p>`}
         </div>
-        <details onToggle=${(event) => setOpen(event.target.open)}><summary>Network cards (${cards})</summary>${open && html`<${Machines} name=${name} />`}</details>
+        <details onToggle=${(event) => setOpen(event.target.open)}><summary>NICs (${cards})</summary>${open && html`<${Machines} name=${name} />`}</details>
     <//>`;
 }
 
@@ -76,10 +76,10 @@ export function Networks() {
     const { answer: owners } = useAnswer(mayChange() ? '/v1/tenants' : null);
     const list = answer?.networks;
     const actions = owners && html`<${Ask} class="main" dialog=${() => create(owners.tenants, read)}><${Icon} name="plus" />New network<//>`;
-    return html`<${Page} title="Networks" note="What network cards can be connected to." actions=${actions}>
+    return html`<${Page} title="Networks" note="Networks available to your machines." actions=${actions}>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!list && !error && html`<${Loading} />`}
-        ${list?.length === 0 && html`<${Empty} title="No networks in the cluster">In such a network, machines reach each other by name, on whichever host they run.<//>`}
+        ${list?.length === 0 && html`<${Empty} title="No cluster networks">A cluster network lets machines reach each other by name, no matter which host they’re on.<//>`}
         <div class="cards">
             ${list?.map((network) => html`<${Network} key=${network.name} network=${network} changed=${read} />`)}
             ${list && !session.value.tenant && html`<${HostNetworks} shared=${list.map(({ name }) => name)} />`}

@@ -54,34 +54,34 @@ const firstFields = (images, up, { image }) =>
             key: 'image',
             label: 'Image',
             hint: images.find(({ name }) => name === image)?.title,
-            options: [...images.map(({ name }) => [name, name]), ...(poolsOf(up).length ? [['', 'none: install from an ISO file']] : [])],
+            options: [...images.map(({ name }) => [name, name]), ...(poolsOf(up).length ? [['', 'None (install from ISO)']] : [])],
         },
-        !image && { key: 'iso', label: 'ISO file', hint: 'POOL:FILE, or a path that the hosts offer. Put the file there first.', check: isFilled },
+        !image && { key: 'iso', label: 'ISO file', hint: 'POOL:FILE, or an allowed host path. The file must already exist.', check: isFilled },
     ].filter(Boolean);
 
 // Questions that have only one answer aren't asked. People of a tenant see no hosts, and so no pools. `networks` are their own.
 function mainFields(up, tenants, networks, { image }) {
     const pools = poolsOf(up);
     return [
-        pools.length > 1 && { key: 'pool', label: 'Pool for its disk', options: pools.map((pool) => [pool.name, poolText(pool)]) },
-        { key: 'net', label: 'Network', options: [['', 'shares the address of its host'], ...networksOf(up), ...networks.map(({ name }) => [name, name]), ['none', 'none']] },
-        tenants.length > 0 && { key: 'tenant', label: 'Belongs to', hint: 'This can’t be changed later.', options: [['', 'the cluster itself'], ...tenants.map(({ name }) => [name, `the tenant ${name}`])] },
-        image && { key: 'key', label: 'SSH key', lines: 2, hint: 'A public key, such as ~/.ssh/id_ed25519.pub. Without one you log in on its console, which needs no password.' },
+        pools.length > 1 && { key: 'pool', label: 'Storage pool', options: pools.map((pool) => [pool.name, poolText(pool)]) },
+        { key: 'net', label: 'Network', options: [['', 'User mode (shares the host’s IP)'], ...networksOf(up), ...networks.map(({ name }) => [name, name]), ['none', 'None']] },
+        tenants.length > 0 && { key: 'tenant', label: 'Owner', hint: 'This can’t be changed later.', options: [['', 'Cluster (no tenant)'], ...tenants.map(({ name }) => [name, `Tenant: ${name}`])] },
+        image && { key: 'key', label: 'SSH key', lines: 2, hint: 'Paste a public key, such as the contents of ~/.ssh/id_ed25519.pub. Without a key, you can log in on the console with no password.' },
     ].filter(Boolean);
 }
 
 const moreFields = (up, form) =>
     [
         { key: 'cpus', label: 'vCPUs', ...CPUS },
-        { key: 'memory', label: 'Memory', ...SIZE, check: (text) => !(parseSize(text) >= 16 * 2 ** 20) && 'A size such as 2G, at least 16M.' },
-        { key: 'disk', label: 'Disk', hint: form.image ? 'For example 20G. Empty: 10G, or more if the image needs it.' : `Empty: ${INSTALLER_DISK}.`, check: orEmpty(SIZE.check) },
-        session.value.tenant && { key: 'pool', label: 'Pool for its disk', hint: 'Only needed if the cluster has several. Its operator knows their names.' },
-        form.image && { key: 'user', label: 'User', hint: 'Who logs in.', check: isFilled },
-        up.length > 0 && { key: 'host', label: 'Host', options: [['', 'the best one'], ...up.map(({ name }) => [name, `only ${name}`])] },
-        form.image && { key: 'screen', label: 'Screen', options: [['', 'none, only the console'], ['yes', 'with keyboard and pointer']] },
-        form.image && !session.value.tenant && { key: 'kernel', label: 'Kernel', hint: 'A file that all hosts have. Empty: the one on the disk.' },
-        form.image && form.kernel && { key: 'append', label: 'Kernel options' },
-        { key: 'ha', label: 'If its host is lost', options: [['yes', 'it starts on another host'], ['no', 'it waits for an operator']] },
+        { key: 'memory', label: 'Memory', ...SIZE, check: (text) => !(parseSize(text) >= 16 * 2 ** 20) && 'Enter a size of at least 16M, such as 2G.' },
+        { key: 'disk', label: 'Disk size', hint: form.image ? 'For example, 20G. Defaults to 10G, or more if the image requires it.' : `Defaults to ${INSTALLER_DISK}.`, check: orEmpty(SIZE.check) },
+        session.value.tenant && { key: 'pool', label: 'Storage pool', hint: 'Required only if the cluster has multiple pools. Ask your operator which one to use.' },
+        form.image && { key: 'user', label: 'User', hint: 'The account you’ll log in with.', check: isFilled },
+        up.length > 0 && { key: 'host', label: 'Host', options: [['', 'Automatic'], ...up.map(({ name }) => [name, `${name} only`])] },
+        form.image && { key: 'screen', label: 'Screen', options: [['', 'None (serial console only)'], ['yes', 'Screen, keyboard and mouse']] },
+        form.image && !session.value.tenant && { key: 'kernel', label: 'Kernel', hint: 'The file must exist on every host. Leave blank to boot the kernel on the disk.' },
+        form.image && form.kernel && { key: 'append', label: 'Kernel parameters' },
+        { key: 'ha', label: 'On host failure', options: [['yes', 'Restart on another host'], ['no', 'Wait for an operator']] },
     ].filter(Boolean);
 
 function Shortage({ up, form }) {
@@ -89,7 +89,7 @@ function Shortage({ up, form }) {
     const most = Math.max(...possible.map(freeMemory));
     const short = possible.length > 0 && parseSize(form.memory) > most;
     return html`<div role="status" class="shortage">
-        ${short && html`<div class="callout warn"><${Icon} name="wait" /><p>This is more memory than a host has free (${bytes(most)}). The machine would wait until there is enough.</p></div>`}
+        ${short && html`<div class="callout warn"><${Icon} name="wait" /><p>No host has enough free memory (at most ${bytes(most)} available). The machine won’t start until more is freed.</p></div>`}
     </div>`;
 }
 
@@ -217,7 +217,7 @@ function Form({ images, tenants, networks }) {
         <div class="row-of-buttons">
             <button class="main" aria-busy=${busy}>Create</button>
             <a class="button" href=${to('machines')}>Cancel</a>
-            <p class="hint" role="status">${busy && form.image && `Looking up ${form.image} …`}</p>
+            <p class="hint" role="status">${busy && form.image && `Looking up ${form.image}…`}</p>
         </div>
     </form>`;
 }

@@ -11,7 +11,7 @@ import { Card, Loading, Page, Problem, State, Table } from '../parts/ui.js';
 import { useAsked } from '../parts/use.js';
 
 const SHOWN = 200;
-const CANCELS = { 'vm.create': 'The machine is stopped.', 'vm.start': 'The machine is stopped.', 'vm.migrate': 'The machine stays on its host.', 'cluster.drain': 'The host accepts machines again.' };
+const CANCELS = { 'vm.create': 'The machine will be stopped.', 'vm.start': 'The machine will be stopped.', 'vm.migrate': 'The machine will remain on its current host.', 'cluster.drain': 'The host will accept machines again.' };
 
 // Those that run come first, then the newest ones.
 async function readOperations() {
@@ -29,7 +29,7 @@ const whatOf = ({ method, name }) => `${methodText(method)} ${name}`;
 const cancel = (operation, read) => ({
     title: `Cancel “${whatOf(operation)}”?`,
     text: CANCELS[operation.method],
-    verb: 'Cancel it',
+    verb: 'Cancel operation',
     danger: true,
     command: () => ferry('cluster', 'api', 'operation.cancel', `id=${operation.id}`),
     run: () => request('DELETE', path('operations', operation.id)).then(read),
@@ -39,16 +39,16 @@ export function Operations() {
     const { answer, error, read } = useAsked(readOperations, [], [useTopic(machines)]);
     const row = (one) => [
         whatOf(one),
-        html`<${State} of=${one.state === 'running' ? 'under way' : one.state} />
-            <p class="hint">${[one.state === 'running' && one.percent !== undefined && `${one.percent} %`, one.message].filter(Boolean).join(', ')}</p>`,
+        html`<${State} of=${one.state === 'running' ? 'in progress' : one.state} />
+            <p class="hint">${[one.state === 'running' && one.percent !== undefined && `${one.percent}%`, one.message].filter(Boolean).join(', ')}</p>`,
         time(one.begun_ms),
         html`<div class="row-actions">
             ${one.state === 'running' && CANCELS[one.method] && may('operator') && html`<${Ask} class="quiet" label=${`Cancel: ${whatOf(one)}`} dialog=${() => cancel(one, read)}>Cancel<//>`}
         </div>`,
     ];
-    return html`<${Page} title="Operations" note=${answer?.length > SHOWN ? `The newest ${SHOWN} of the last 24 hours` : 'Of the last 24 hours'}>
+    return html`<${Page} title="Operations" note=${answer?.length > SHOWN ? `Latest ${SHOWN} from the last 24 hours` : 'Last 24 hours'}>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!answer && !error && html`<${Loading} />`}
-        ${answer && html`<${Card}><${Table} label="List of operations" columns=${['What', 'State', 'Begun', '']} rows=${answer.slice(0, SHOWN).map(row)} none="There were none." /><//>`}
+        ${answer && html`<${Card}><${Table} label="List of operations" columns=${['Operation', 'State', 'Started', '']} rows=${answer.slice(0, SHOWN).map(row)} none="No recent operations." /><//>`}
     <//>`;
 }

@@ -30,17 +30,17 @@ function lacking(all, places) {
 function spaceOf({ name, size, free, error }) {
     if (error) return html`<span class="what bad">${error}</span>`;
     if (!size) return '–';
-    return html`${bytes(free)} of ${bytes(size)} free<${Bar} value=${size - free} max=${size} label=${`Used in ${name}`} />`;
+    return html`${bytes(free)} of ${bytes(size)} free<${Bar} value=${size - free} max=${size} label=${`Space used in ${name}`} />`;
 }
 
 function Pool({ name, places, missing }) {
     const [[, { shared, closed, type }]] = places;
     return html`<${Card} title=${name} actions=${html`<span class="muted">${type}</span>`}>
         <p class="muted intro">
-            ${shared ? 'Its hosts see the same disks, so machines can start on each of them.' : 'Each host has its own disks in it.'}
-            ${closed && ' Only users of a host can use it.'} ${missing.length > 0 && `It is missing on ${namesOf(missing)}.`}
+            ${shared ? 'Shared pool: machines can start on any host that has access to it.' : 'Local pool: each host stores its own disks.'}
+            ${closed && ' Restricted to local users on the host.'} ${missing.length > 0 && `Not available on ${namesOf(missing)}.`}
         </p>
-        <${Table} label=${`Hosts with ${name}`} columns=${['Host', 'Where', 'Space']} rows=${places.map(([host, pool]) => [linkTo(host), html`<code>${pool.path}</code>`, spaceOf(pool)])} />
+        <${Table} label=${`Hosts with ${name}`} columns=${['Host', 'Path', 'Space']} rows=${places.map(([host, pool]) => [linkTo(host), html`<code>${pool.path}</code>`, spaceOf(pool)])} />
     <//>`;
 }
 
@@ -48,8 +48,8 @@ export function Pools() {
     const all = useTopic(hosts);
     if (!all) return html`<${Page} title="Pools"><${Loading} /><//>`;
     const pools = gather(all, (host) => host.pools, (pool) => pool.name);
-    return html`<${Page} title="Pools" note=${html`Where machines have their disks. A line <code>host-pool = NAME=PATH</code> in a host’s ferryd.conf adds one.`}>
-        ${!pools.length && html`<${Empty} title="No pools">Machines from images need one.<//>`}
+    return html`<${Page} title="Pools" note=${html`Pools store machine disks. To add one, set <code>host-pool = NAME=PATH</code> in a host’s ferryd.conf.`}>
+        ${!pools.length && html`<${Empty} title="No pools">You need a pool to create machines from images.<//>`}
         <div class="cards">${pools.map(([name, places]) => html`<${Pool} key=${name} name=${name} places=${places} missing=${lacking(all, places)} />`)}</div>
     <//>`;
 }
@@ -60,8 +60,8 @@ export function HostNetworks({ shared }) {
     if (!all) return html`<${Loading} />`;
     const row = ([name, places]) => {
         const missing = lacking(all, places);
-        return [name, missing.length ? namesOf(places.map(([host]) => host)) : 'all', missing.length ? `Its machines can’t run on ${namesOf(missing)}.` : ''];
+        return [name, missing.length ? namesOf(places.map(([host]) => host)) : 'all', missing.length ? `Machines that use this network can’t run on ${namesOf(missing)}.` : ''];
     };
-    const rows = [...gather(all, (host) => host.nets?.filter((name) => !shared.includes(name)), (name) => name).map(row), ['user', 'all', 'A machine shares the address of its host. This needs no set-up.']];
-    return html`<${Card} title="Networks of single hosts"><${Table} label="List of networks" columns=${['Network', 'Hosts', 'Note']} rows=${rows} /><//>`;
+    const rows = [...gather(all, (host) => host.nets?.filter((name) => !shared.includes(name)), (name) => name).map(row), ['user', 'all', 'Machines share their host’s IP address. No setup required.']];
+    return html`<${Card} title="Host networks"><${Table} label="List of networks" columns=${['Network', 'Hosts', 'Note']} rows=${rows} /><//>`;
 }

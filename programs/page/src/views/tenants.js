@@ -25,7 +25,7 @@ function Quota({ title, used = 0, limit, format }) {
 
 const asText = (quota, value) => (value === undefined ? '' : quota.size ? sizeText(value) : String(value));
 const asNumber = (quota, text) => (quota.size ? parseSize(text) : Number(text));
-const checkOf = (quota) => orEmpty(quota.size ? (text) => Number.isNaN(parseSize(text)) && 'A size such as 16G.' : isNumber);
+const checkOf = (quota) => orEmpty(quota.size ? (text) => Number.isNaN(parseSize(text)) && 'Enter a size such as 16G.' : isNumber);
 
 // "license:sql=4, gpu=1" and back.
 const labelsText = (labels = {}) => Object.entries(labels).map(([label, most]) => `${label}=${most}`).join(', ');
@@ -56,26 +56,26 @@ function optionsOf(limits, before) {
 
 // Without a name it makes a new tenant.
 const edit = ({ name, limits = {} }, then) => ({
-    title: name ? `Quotas of ${name}` : 'New tenant',
-    text: 'The numbers are limits for all its machines together. An empty field means no limit.',
+    title: name ? `Quotas for ${name}` : 'New tenant',
+    text: 'Quotas apply to all of the tenant’s machines combined. Leave a field blank for no limit.',
     verb: name ? 'Save' : 'Create',
-    done: name ? 'The quotas are saved.' : 'The tenant is created. Now give people access to it.',
+    done: name ? 'Quotas saved.' : 'Tenant created. You can now grant users access to it.',
     fields: [
         !name && { key: 'name', label: 'Name', check: isName },
-        ...QUOTAS.map((quota) => ({ key: quota.key, label: quota.title, placeholder: 'no limit', initial: asText(quota, limits[quota.key]), check: checkOf(quota) })),
-        { key: 'labels', label: 'Labels', hint: 'How many machines with a label may run, such as license:sql=4', initial: labelsText(limits.labels), check: (text) => !readLabels(text) && 'Write each as LABEL=NUMBER.' },
-        { key: 'networks', label: 'Its machines reach', placeholder: 'internet,private', hint: 'Such as internet,10.1.0.0/16. From their next start on', initial: limits.networks },
+        ...QUOTAS.map((quota) => ({ key: quota.key, label: quota.title, placeholder: 'Unlimited', initial: asText(quota, limits[quota.key]), check: checkOf(quota) })),
+        { key: 'labels', label: 'Labels', hint: 'Maximum number of running machines per label, such as license:sql=4', initial: labelsText(limits.labels), check: (text) => !readLabels(text) && 'Use the format LABEL=NUMBER.' },
+        { key: 'networks', label: 'Allowed networks', placeholder: 'internet,private', hint: 'For example, internet,10.1.0.0/16. Takes effect the next time each machine starts.', initial: limits.networks },
     ],
     command: (values) => ferry('cluster', 'tenant', 'set', name || values.name || 'NAME', optionsOf(limitsOf(values, limits), limits)),
     run: (values) => request('PUT', path('tenants', name || values.name), { limits: limitsOf(values, limits) }).then(then),
 });
 
 const remove = (name, then) => ({
-    title: `Remove the tenant ${name}?`,
+    title: `Remove tenant ${name}?`,
     text: 'Delete its machines and revoke its tokens first.',
     verb: 'Remove',
     danger: true,
-    done: `${name} is removed.`,
+    done: `Tenant ${name} removed.`,
     command: () => ferry('cluster', 'tenant', 'remove', name),
     run: () => request('DELETE', path('tenants', name)).then(then),
 });
@@ -88,16 +88,16 @@ function Access({ tokens }) {
 function Tenant({ tenant, tokens, changed }) {
     const { name, limits = {}, use = {} } = tenant;
     return html`<li class="card host">
-        <header><h2>${name}</h2><a href=${to('machines') + query({ q: `${name}/` })} aria-label=${`See machines of ${name}`}>See machines</a></header>
+        <header><h2>${name}</h2><a href=${to('machines') + query({ q: `${name}/` })} aria-label=${`View machines owned by ${name}`}>View machines</a></header>
         <dl class="use">
             ${QUOTAS.map(({ key, title, format }) => html`<${Quota} key=${key} title=${title} used=${use[key]} limit=${limits[key]} format=${format} />`)}
             ${Object.entries(limits.labels || {}).map(([label, most]) => html`<${Quota} key=${label} title=${label} used=${use.labels?.[label]} limit=${most} format=${count} />`)}
         </dl>
         ${tokens && html`<${Access} tokens=${tokens.filter((token) => token.tenant === name)} />`}
         <div class="actions">
-            <${Ask} label=${`Give access to ${name}`} dialog=${() => newToken([name], changed, name)}>Give access<//>
+            <${Ask} label=${`Grant access to ${name}`} dialog=${() => newToken([name], changed, name)}>Grant access<//>
             <a class="button" href=${to('new') + query({ tenant: name })} aria-label=${`New machine for ${name}`}>New machine</a>
-            <${Ask} label=${`Change the quotas of ${name}`} dialog=${() => edit(tenant, changed)}>Quotas<//>
+            <${Ask} label=${`Edit quotas for ${name}`} dialog=${() => edit(tenant, changed)}>Quotas<//>
             <${Ask} class="danger" label=${`Remove ${name}`} dialog=${() => remove(name, changed)}>Remove<//>
         </div>
     </li>`;
@@ -111,7 +111,7 @@ export function Tenants() {
     return html`<${Page} title="Tenants" actions=${list && actions}>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!answer && !error && html`<${Loading} />`}
-        ${list?.length === 0 && html`<${Empty} title="No tenants">All machines belong to the cluster itself. To give a colleague machines of their own, create a tenant, and then give access to it. Its people see only its machines.<//>`}
+        ${list?.length === 0 && html`<${Empty} title="No tenants">All machines currently belong to the cluster. To give someone their own machines, create a tenant and grant them access. A tenant’s users can only see that tenant’s machines.<//>`}
         ${list?.length > 0 && html`<ul class="hosts">${list.map((tenant) => html`<${Tenant} key=${tenant.name} tenant=${tenant} tokens=${tokens} changed=${read} />`)}</ul>`}
     <//>`;
 }

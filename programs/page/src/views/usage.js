@@ -13,10 +13,10 @@ const MONTHS = 13;
 const SUMS = [
     { title: 'Running', unit: 'hours', key: 'machine_hours' },
     { title: 'vCPUs', unit: 'hours', key: 'vcpu_hours' },
-    { title: 'Memory', unit: 'GiB hours', key: 'memory_gib_hours' },
-    { title: 'Disks', unit: 'GiB hours', key: 'disk_gib_hours' },
+    { title: 'Memory', unit: 'GiB-hours', key: 'memory_gib_hours' },
+    { title: 'Disks', unit: 'GiB-hours', key: 'disk_gib_hours' },
 ];
-const COLUMNS = [{ name: 'Machine' }, ...SUMS.map(({ title, unit }, i) => ({ name: `${title}, ${unit}`, class: i ? 'number less' : 'number' }))];
+const COLUMNS = [{ name: 'Machine' }, ...SUMS.map(({ title, unit }, i) => ({ name: `${title} (${unit})`, class: i ? 'number less' : 'number' }))];
 
 // "2026-11", the latest first.
 function lastMonths() {
@@ -77,10 +77,10 @@ export function Usage() {
         </div>
         ${error && html`<${Problem} error=${error} again=${read} />`}
         ${!all && !error && html`<${Loading} />`}
-        ${all && !list.length && html`<${Empty} title="Nothing was used">No machine existed in this month.<//>`}
+        ${all && !list.length && html`<${Empty} title="No usage">No machines existed during this month.<//>`}
         ${list.length > 0 &&
         html`<${Totals} list=${list} />
-            <${Rows} items=${list} label="Usage of each machine" kind="usage" keyOf=${(one) => one.uuid} columns=${COLUMNS}
+            <${Rows} items=${list} label="Usage by machine" kind="usage" keyOf=${(one) => one.uuid} columns=${COLUMNS}
                 draw=${(one) => [fullName(one), ...SUMS.map(({ key }) => hours(one[key]))]} />`}
     <//>`;
 }
