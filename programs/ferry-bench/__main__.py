@@ -32,13 +32,13 @@ def on_signal(number, _frame):
 def check_needs(request, draws, directory=None):
     """Before hours of measuring."""
     if draws and not shutil.which("gnuplot"):
-        raise Failure("the plots need gnuplot (Debian: apt-get install gnuplot-nox)")
+        raise Failure("gnuplot is required to draw the plots. To install it on Debian, run: apt-get install gnuplot-nox")
     for option in (key for key in request if key.startswith("export-")):
         path = Path(plan.last(request, option))
         if str(path) == "-":
             continue
         if path.is_dir() or not (path.parent == directory or os.access(path if path.exists() else path.parent, os.W_OK)):
-            raise UsageError(f"--{option}: '{path}' can't be written")
+            raise UsageError(f"--{option}: cannot write to '{path}'")
 
 
 def publish(request, document, exports):
@@ -75,7 +75,7 @@ def bench(request):
         write_whole(experiment.directory / name, make(document))
     publish(request, document, {"json": json.dumps, "csv": tables.summary_csv})
     experiment.save_state(finished_runs=request["runs"])
-    print(f"\nThe report is {directory / 'report.html'}", file=sys.stderr)
+    print(f"\nReport saved to {directory / 'report.html'}", file=sys.stderr)
     return int(any(row["failed"] or not row["values"] for row in document["rows"]))
 
 
@@ -83,7 +83,7 @@ def read_percent(request, option, default):
     """The sign is required, because 0.05 could mean 5% or 0.05%."""
     text = plan.last(request, option, default)
     if not re.fullmatch(r"[0-9]*\.?[0-9]+%", text):
-        raise UsageError(f"--{option}: '{text}' is not a percentage, such as 3%")
+        raise UsageError(f"--{option}: invalid value '{text}': expected a percentage, such as 3%")
     return float(text[:-1]) / 100
 
 
@@ -125,7 +125,7 @@ def main():
             return request["usage-status"]
         return Failure.status
     except Exception as why:  # Python's own status would be 1, which means "worse"
-        complain(request, f"the benchmark's files may be damaged: {why!r}")
+        complain(request, f"unexpected error (the benchmark's files may be corrupt): {why!r}")
         return Failure.status
 
 

@@ -54,9 +54,10 @@ class Experiment:
         if request["overwrite"] or "plan" not in self.state:
             self.begin()
         elif changes := inputs.changes_since(self.state, plan):
-            raise UsageError(f"'{directory}' has a benchmark that differs in {', '.join(changes)}: choose another --out, or add --overwrite")
+            raise UsageError(f"cannot resume the benchmark in '{directory}': {', '.join(changes)} changed. "
+                             "Use a different --out, or pass --overwrite to start over")
         elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
-            raise UsageError(f"'{directory}' has the finished benchmark: choose another --out, more --runs, or add --overwrite")
+            raise UsageError(f"'{directory}' already contains a finished benchmark. Use a different --out, increase --runs, or pass --overwrite")
 
     def is_new_report(self):
         """The same runs can be compared with another baseline."""
@@ -68,7 +69,7 @@ class Experiment:
             return results.read_document(path, "state")
         for name in OWN_FILES:
             if os.path.lexists(self.directory / name):
-                raise UsageError(f"'{self.directory / name}' exists, and isn't from `ferry bench`: choose another --out")
+                raise UsageError(f"'{self.directory / name}' already exists and wasn't created by `ferry bench`. Use a different --out")
         return {"id": int(os.urandom(3).hex(), 16)}
 
     def save_state(self, **changes):
@@ -100,7 +101,7 @@ class Experiment:
             made = self.machines.make_template(name, label_of(combination), combination, self.plan)
             image = combination["image"]
             if image in earlier and made["digests"].get(image, earlier[image]) != earlier[image]:
-                raise Failure(f"the image '{image}' has changed since the earlier runs: add --overwrite")
+                raise Failure(f"cannot resume the benchmark: image '{image}' has changed since the earlier runs. Pass --overwrite to start over")
             self.save_state(templates={**self.state["templates"], name: made})
 
     def measure(self, number, index):
@@ -114,7 +115,7 @@ class Experiment:
                 for line in output:
                     show_progress(line.rstrip().expandtabs(), stays=True)
         if "error" in record:
-            show_progress(f"run {number + 1} of {label_of(combination)} has failed: {record['error']}", stays=True)
+            show_progress(f"run {number + 1} of {label_of(combination)} failed: {record['error']}", stays=True)
 
     def run(self):
         schedule = list(interleave(range(len(self.templates)), self.request["runs"]))
@@ -135,10 +136,10 @@ class Experiment:
         machines, images = self.machines.clean_up(keep=self.state["templates"] if may_continue else ())
         show_progress("")
         if may_continue:
-            show_progress(f"To continue, repeat the command with --out {shlex.quote(str(self.directory))}", stays=True)
+            show_progress(f"To resume, rerun the command with --out {shlex.quote(str(self.directory))}", stays=True)
         commands = [f"ferry {command} {' '.join(names)}" for command, names in (("rm --yes", machines), ("image rm", images)) if names]
         if commands:
-            show_progress(f"To remove the benchmark's templates: {'; '.join(commands)}", stays=True)
+            show_progress(f"To remove the benchmark's templates, run: {'; '.join(commands)}", stays=True)
 
     def collect(self, baseline):
         """Returns the contents of results.json."""

@@ -16,7 +16,7 @@ def open_entry(path, name, flags, directory):
         return os.open(name, flags | os.O_NOFOLLOW, 0o666, dir_fd=directory)
     except OSError as why:
         if why.errno in (errno.ELOOP, errno.ENOTDIR):
-            raise Failure(f"'{path}': '{name}' has become a symbolic link or another file, which a guest may have made") from None
+            raise Failure(f"cannot open '{path}': '{name}' was replaced with a symbolic link or another type of file, possibly by a guest") from None
         raise OSError(why.errno, why.strerror, str(path)) from None
 
 

@@ -13,7 +13,7 @@ from errors import UsageError
 
 HASH_ROUNDS = 200_000  # so that guessing a secret from its fingerprint is slow
 SERVED = re.compile(r"(nbd[a-z+]*://|rbd:)")
-PLAN_NAMES = {"machine_options": "the machine's options", "environment": "--env, --workdir or --user", "kept": "--keep",
+PLAN_NAMES = {"machine_options": "the machine options", "environment": "--env, --workdir or --user", "kept": "--keep",
               "actions": "--at", "inputs": "--in", "files": "the input files", "keeps_output": "--show-output",
               "ignore_failure": "--ignore-failure", "fail_on_kernel_event": "--fail-on-kernel-event"}
 
@@ -56,9 +56,9 @@ def refuse_compared_storage(plan):
              for combination in plan["combinations"]]
     for position in range(max(map(len, kinds))):
         if len({each[position] for each in kinds if position < len(each)}) > 1:
-            raise UsageError("a parameter can't compare the storage or the format of writable disks, because each run uses a raw copy in "
-                             "ferry's data directory. Add ,ro to measure reads. Or run one benchmark for each storage, with "
-                             "FERRY_DATA_DIR there, and then `ferry bench compare`")
+            raise UsageError("cannot compare the storage or format of writable disks with a parameter: every run uses a raw copy in "
+                             "ferry's data directory. To measure reads only, add ',ro' to the disk. Otherwise, run a separate benchmark "
+                             "with FERRY_DATA_DIR on each storage location, then use `ferry bench compare`")
 
 
 def describe_disks(combination, machine):

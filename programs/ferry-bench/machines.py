@@ -59,8 +59,8 @@ class Machines:
             for line in lines:
                 self.announce(line, stays=True)
         if process.returncode and check:
-            raise Failure(f"{what or f'`ferry {words[0]}`'} has failed with status {process.returncode}: "
-                          + (last_words(errors or output) or "it has printed nothing"))
+            raise Failure(f"{what or f'`ferry {words[0]}`'} failed with status {process.returncode}: "
+                          + (last_words(errors or output) or "no output"))
         return output
 
     def ask(self, *words):
@@ -94,7 +94,7 @@ class Machines:
     def boot(self, name, image, combination, inputs):
         """Returns the path of the image's disk. The user sees cloud-init's warnings, and the console of a boot that fails."""
         self.call("run", f"--name={name}", "--detach", "--no-wait", *combination["machine_options"], image)
-        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what=f"the boot of {label_of(combination)}", shows_errors=True)
+        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what=f"booting {label_of(combination)}", shows_errors=True)
         user = [word for word in combination["environment"] if word.startswith("--user=")]
         for option, _, directory in (word.partition("=") for word in combination["environment"]):
             if option == "--workdir":
@@ -108,7 +108,7 @@ class Machines:
                              [word for word in combination["machine_options"] if word.startswith(DISK_OPTIONS)])
         if name in self.own_names("image", "ls"):
             return name
-        self.announce("running the set-up")
+        self.announce("running --setup")
         disk = self.directory / f"{name}.raw"
         files.remove(disk)
         try:
@@ -140,7 +140,7 @@ class Machines:
         for _ in range(plan["warmup"]):
             self.run_scripts(name, combination, "prepare")
             self.call("exec", measure_option(plan), *combination["environment"], *combination["timeout"], name, "--",
-                      *combination["command"], what="a warmup run", check=not plan["ignore_failure"])
+                      *combination["command"], what="warmup run", check=not plan["ignore_failure"])
         # Without sync, each clone would write the boot's dirty pages while it is measured.
         kernel = self.call("exec", name, "--", "sh", "-c", "sync; uname -r").strip()[:100]
         self.call("snapshot", "--freeze=off", name, SNAPSHOT)

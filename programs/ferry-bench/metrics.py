@@ -40,20 +40,20 @@ def jq(text, output):
         return subprocess.run(["jq", "-c", f" {text}"], input=output, capture_output=True, text=True, errors="replace",
                               timeout=JQ_SECONDS, check=False)
     except subprocess.TimeoutExpired:
-        raise Failure(f"jq needs more than {JQ_SECONDS} s for the filter {text}") from None
+        raise Failure(f"jq timed out after {JQ_SECONDS} s while running the filter '{text}'") from None
 
 
 def require_jq(option):
     if not shutil.which("jq"):
-        raise Failure(f"--{option} needs jq (Debian: apt-get install jq)")
+        raise Failure(f"--{option} requires jq. To install it on Debian, run: apt-get install jq")
 
 
 def parse(option, text):
     """Checks the value of the option "metric" or "series". Only the user says what is better: a name doesn't show that."""
     found = re.fullmatch(NAME + "=(.+)", text, re.S)
     if not found:
-        raise UsageError(f"--{option}: '{text}' is not NAME=FILTER, such as score=.total or 'score=/total: ([0-9.]+)/'. "
-                         "For a tool's ready-made metrics, use --metrics TOOL")
+        raise UsageError(f"--{option}: invalid value '{text}': expected NAME=FILTER, such as score=.total or 'score=/total: ([0-9.]+)/'. "
+                         "For a tool's built-in metrics, use --metrics TOOL")
     name, better, source = found.groups()
     if re.match(r"/.*(\[:[a-z]+:\]|/[imsx]+\Z)", source):
         raise UsageError(f"--{option} {name}: patterns use Python's syntax, so write \\d for [[:digit:]], and /(?i).../ for /.../i")
@@ -62,8 +62,8 @@ def parse(option, text):
     except re.error as why:
         raise UsageError(f"--{option} {name}: {why}") from None
     if pattern and pattern.groups != (1 if option == "metric" else 2):
-        raise UsageError(f"--{option} {name}: put " + ("the number in one pair" if option == "metric" else
-                                                      "the seconds and the value in two pairs") + " of parentheses")
+        raise UsageError(f"--{option} {name}: the pattern must have exactly "
+                         + ("one capture group, for the number" if option == "metric" else "two capture groups, for the seconds and the value"))
     if not pattern:
         require_jq(option)
     if not pattern and (trial := jq(source, "")).returncode == JQ_COMPILE_ERROR:
@@ -81,7 +81,7 @@ class Output:
     def read(self, stream):
         path = self.folder / stream
         if self.guest[f"{stream}_is_cut"]:
-            raise Failure(f"the command's {stream} has more than the {path.stat().st_size >> 20} MiB that the guest can hold for a filter")
+            raise Failure(f"the command's {stream} is too large to filter: the guest can only buffer {path.stat().st_size >> 20} MiB")
         return read_text(path)
 
 
@@ -197,13 +197,13 @@ def find_all(metric, streams):
             raise ValueError(result.stderr.strip()[:200])
         return [json.loads(line) for line in result.stdout.split("\n") if line not in ("", "null")]
     except (ValueError, RecursionError) as why:
-        raise Failure(f"reading {metric['name']} from the command's output: {why}") from None
+        raise Failure(f"cannot read '{metric['name']}' from the command's output: {why}") from None
 
 
 def read_value(metric, streams):
     found = find_all(metric, streams)
     if len(found) != 1 or not is_number(found[0]):
-        raise Failure(f"--metric {metric['name']} must find one number in the command's output, but finds "
+        raise Failure(f"--metric {metric['name']}: expected exactly one number in the command's output, but found "
                       + (json.dumps(found)[1:-1][:60] or "nothing"))
     return found[0]
 
@@ -217,5 +217,5 @@ def read_series(series, streams):
     if len(found) == 1 and isinstance(found[0], list) and not is_point(found[0]):
         found = found[0]
     if not found or not all(map(is_point, found)):
-        raise Failure(f"--series {series['name']} must find pairs of [seconds, value] in the command's output")
+        raise Failure(f"--series {series['name']}: expected [seconds, value] pairs in the command's output")
     return sorted(found)

@@ -13,7 +13,7 @@ from files import make_directory, open_resolved, read_text
 from machines import end_process, last_words, measure_option
 from results import describe_kernel_event, read_report
 
-OUTCOMES = {"crash": "the guest has crashed", "timeout": "the command has timed out", "interrupted": "the command was interrupted"}
+OUTCOMES = {"crash": "the guest crashed", "timeout": "the command timed out", "interrupted": "the command was interrupted"}
 POINTS_LIMIT = 600
 
 
@@ -23,7 +23,7 @@ class Action(threading.Timer):
         self.daemon, self.machines, self.machine, self.label = True, machines, name, action["label"]
         self.words = [word.replace("{machine}", name) for word in action["words"]]
         self.begin = self.end = None
-        self.error = f"the command has ended before --at {action['at_s']:g}s '{self.label}'"
+        self.error = f"the command exited before --at {action['at_s']:g}s '{self.label}' was due"
 
     def act(self):
         self.begin = time.time()
@@ -72,11 +72,11 @@ def find_failure(plan, status, report):
     """Why the run doesn't count, or None. `status` is that of `ferry exec`."""
     outcome, guest = report.get("outcome"), report.get("guest", {})
     if outcome == "signal":
-        return f"the signal {guest['signal']} has ended the command"
+        return f"the command was killed by signal {guest['signal']}"
     if outcome != "exit" or status != guest["exit_status"]:
-        return OUTCOMES.get(outcome, "ferry has failed")
+        return OUTCOMES.get(outcome, "ferry failed to run the command")
     if status and not plan["ignore_failure"]:
-        return f"the command has exited with {status}"
+        return f"the command exited with status {status}"
     if plan["fail_on_kernel_event"] and report.get("kernel_events"):
         return describe_kernel_event(report["kernel_events"][0])
     return None
@@ -91,7 +91,7 @@ def evaluate(plan, status, actions, folder):
     started = datetime.datetime.fromisoformat(report["started"].replace("Z", "+00:00")).timestamp()
     for action in actions:
         if action.error and action.begin and action.end > started + report["elapsed_s"]:
-            raise Failure(f"the command has ended before --at '{action.label}' was done: let the command run longer")
+            raise Failure(f"the command exited before --at '{action.label}' finished. Use a longer-running command")
         if action.error:
             raise Failure(action.error)
     output = metrics.Output(folder, report["guest"])

@@ -19,12 +19,12 @@ METRICS_PER_TABLE = 5
 STEPS_LIMIT = 300
 VERDICT_COLOURS = {"better": "2f855a", "worse": "c53030"}
 # Counters of a run's report: key, title, factor.
-COSTS = [("vcpu_ns", "vCPUs, s", 1e-9), ("ferry_ns", "ferry's threads, s", 1e-9), ("steal_ns", "steal time, s", 1e-9),
-         ("kvm_exits", "KVM exits", 1), ("page_faults", "page faults", 1), ("disk_bytes", "disk, MB", 1e-6),
-         ("net_received_bytes", "received, MB", 1e-6), ("net_sent_bytes", "sent, MB", 1e-6)]
-RATES = [("CPU time, % of one CPU", 1e-7, {"vcpu_ns": "vCPUs", "ferry_ns": "ferry's threads", "steal_ns": "steal time"}),
+COSTS = [("vcpu_ns", "vCPU time (s)", 1e-9), ("ferry_ns", "ferry threads (s)", 1e-9), ("steal_ns", "steal time (s)", 1e-9),
+         ("kvm_exits", "KVM exits", 1), ("page_faults", "page faults", 1), ("disk_bytes", "disk (MB)", 1e-6),
+         ("net_received_bytes", "received (MB)", 1e-6), ("net_sent_bytes", "sent (MB)", 1e-6)]
+RATES = [("CPU usage (% of one CPU)", 1e-7, {"vcpu_ns": "vCPUs", "ferry_ns": "ferry threads", "steal_ns": "steal time"}),
          ("Disk requests per second", 1, {"disk_reads": "reads", "disk_writes": "writes"}),
-         ("Network, MB/s", 1e-6, {"net_received_bytes": "received", "net_sent_bytes": "sent"})]
+         ("Network throughput (MB/s)", 1e-6, {"net_received_bytes": "received", "net_sent_bytes": "sent"})]
 
 
 def tag(name, text, kind=""):
@@ -85,7 +85,7 @@ def distribution_figure(document, metric):
             else:
                 strips.append((row["label"], plots.colour_of(i), row["values"]))
     strips = [strip for strip in strips if strip[2]]
-    caption = "Each dot is a run. The line is the median, and the band is its confidence interval. The axis may not begin at zero."
+    caption = "Each dot is one run. Lines mark the medians, and bands show their confidence intervals. The axis may not start at zero."
     return figure([plots.distribution(tables.title_of(metric), strips)], 75 + 38 * len(strips), caption) if strips else ""
 
 
@@ -100,8 +100,8 @@ def changes_figure(document, metric):
         changes = [row["difference"][key] for key in ("change", "change_low", "change_high")]
         bars.append((row["label"], VERDICT_COLOURS.get(row["verdict"], plots.GREY), *(1 + each if as_factors else each * 100 for each in changes)))
     baseline = "before" if document["kind"] == "comparison" else "{name}={value}".format_map(document["baseline"])
-    axis = f"change of {metric['name']} from {baseline}, {'as a factor' if as_factors else 'in %'}"
-    caption = f"Each change, with an interval of at least {100 - 100 * document['alpha']:g}% confidence. Red is worse, and green is better."
+    axis = f"change in {metric['name']} vs. {baseline} ({'ratio' if as_factors else '%'})"
+    caption = f"Estimated changes with confidence intervals (at least {100 - 100 * document['alpha']:g}%). Regressions are red, improvements green."
     return figure([plots.intervals(axis, bars, as_factors)], 85 + 30 * len(bars), caption)
 
 
@@ -119,7 +119,7 @@ def curves_figure(document, metric):
         if len(lines) <= len(plots.COLOURS):
             panels.append(plots.curves(tables.title_of(metric), name,
                                        [(label, plots.colour_of(i), points) for i, (label, points) in enumerate(lines.items())]))
-    return figure(panels, 300, "The medians, with their confidence intervals.") if panels else ""
+    return figure(panels, 300, "Medians with confidence intervals.") if panels else ""
 
 
 def metric_section(document, metric):
@@ -156,11 +156,11 @@ def timelines(results, combination, directory):
         lines = [(label, plots.colour_of(i), plots.rates(samples, "elapsed_s", key, scale)) for i, (key, label) in enumerate(counters.items())]
         if lines := [line for line in lines if any(value for _, value in line[2])]:
             panels.append(plots.timeline(title, lines, marks, end))
-    caption = f"Run {typical['round']}, which has the median {name}." + " Faint lines are other runs." * bool(typical["series"] and others)
+    caption = f"Run {typical['round']} (the median run by {name})." + " Faint lines show other runs." * bool(typical["series"] and others)
     events = [[run["round"], event["label"], f"{event['begin_s']:.2f} to {event['end_s']:.2f} s", event["output"]]
               for run in good_runs(combination) for event in run["events"]]
     return ((figure(panels, 210, caption) if panels else "")
-            + (table(["run", "event", "time", "ferry's output"], *events, kind="facts") if events else ""))
+            + (table(["run", "event", "time", "output"], *events, kind="facts") if events else ""))
 
 
 def costs(combinations):
@@ -194,11 +194,11 @@ def conditions(results):
 
 
 def whole_page(document, title, subtitle, sections):
-    method = ("Each run starts in a new clone of a booted machine, and the combinations of a benchmark take turns. Intervals are "
-              "distribution-free. A change is the median of the changes between all pairs of runs. "
-              "Noise is the interquartile range as a share of the median. p is from the two-sided Mann-Whitney U test "
-              f"with Holm's correction, at a level of {document['alpha'] * 100:g}% for all comparisons on this page together. "
-              "“No difference found” doesn't prove that there is none.")
+    method = ("Each run starts from a fresh clone of a booted machine, with the parameter combinations interleaved. Confidence intervals are "
+              "distribution-free. The reported change is the median change across all pairs of runs. "
+              "Noise is the interquartile range divided by the median. P-values come from a two-sided Mann-Whitney U test "
+              f"with Holm's correction, at a significance level of {document['alpha'] * 100:g}% across all comparisons on this page. "
+              "“No difference found” doesn't rule out a difference.")
     warnings = "".join(tag("li", warning) for warning in [*document.get("regression", {}).get("reasons", []), *document["warnings"]])
     return "\n".join([
         '<!doctype html><html lang=en><meta charset=utf-8><meta name=viewport content="width=device-width,initial-scale=1">',
@@ -217,14 +217,14 @@ def of_results(results, directory):
     sections = [tag("h2", "Failed runs"), table([], *failures, kind="facts")] * bool(failures)
     events = [tag("h3", f"{label_of(each)}, run {run['round']}") + tag("pre", "\n".join(event["lines"]))
               for each in combinations for run in each["runs"] for event in run.get("kernel_events", [])]
-    sections += [tag("h2", "Reports of the guest's kernel"), *events] * bool(events)
+    sections += [tag("h2", "Guest kernel messages"), *events] * bool(events)
     if measured:
-        sections += [tag("h2", "Over time"),
+        sections += [tag("h2", "Timeline"),
                      *(details(label_of(each), timelines(results, each, directory), each is measured[0] or bool(each["actions"]))
-                       for each in measured), tag("h2", "Cost on the host"), costs(measured)]
+                       for each in measured), tag("h2", "Host resource usage"), costs(measured)]
     files = {"summary.csv": tables.summary_csv(results), "runs.csv": tables.runs_csv(results)}
-    sections += [tag("h2", "Conditions"), conditions(results), tag("h2", "Data"), details("All runs", all_runs(results)),
-                 details("Machines", tag("pre", json.dumps({label_of(each): each["machine"] for each in combinations}, indent=2))),
+    sections += [tag("h2", "Environment"), conditions(results), tag("h2", "Raw data"), details("All runs", all_runs(results)),
+                 details("Machine configurations", tag("pre", json.dumps({label_of(each): each["machine"] for each in combinations}, indent=2))),
                  "<p>" + " · ".join(f'<a download={name} href="{data_url("text/csv", text)}">{name}</a>' for name, text in files.items())]
     subtitle = [", ".join(dict.fromkeys(each["image"] for each in combinations)),
                 f"{len(combinations)} × " * (len(combinations) > 1) + f"{len(combinations[0]['runs'])} runs",
@@ -234,4 +234,4 @@ def of_results(results, directory):
 
 def of_comparison(comparison, before, after, names):
     return whole_page(comparison, after.get("title", ""), " → ".join(names),
-                      [tag("h2", "Conditions before"), conditions(before), tag("h2", "Conditions after"), conditions(after)])
+                      [tag("h2", "Environment (before)"), conditions(before), tag("h2", "Environment (after)"), conditions(after)])

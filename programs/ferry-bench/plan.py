@@ -30,22 +30,22 @@ def scan(name, *texts):
             return [f"{low + i * step:f}" for i in range(int((high - low) / step) + 1)]
     except ArithmeticError:
         pass
-    raise UsageError(f"--parameter-scan {name}: MIN, MAX and the step must be numbers that give 1 to {COMBINATIONS_LIMIT} values")
+    raise UsageError(f"--parameter-scan {name}: invalid range: MIN, MAX and the step must be numbers that produce 1 to {COMBINATIONS_LIMIT} values")
 
 
 def check_unique(what, names):
     for name in names:
         if names.count(name) > 1:
-            raise UsageError(f"{what} '{name}' exists twice")
+            raise UsageError(f"duplicate {what} '{name}'")
 
 
 def read_scripts(request):
     """{name: script} of the commands that follow the image as in hyperfine: each is one argument, for a shell."""
     scripts, names = request["arguments"][1:], request.get("command-name", [])
     if len(names) > len(scripts):
-        raise UsageError("each --command-name needs a command of its own: ferry bench IMAGE -n NAME 'COMMAND' -n NAME 'COMMAND'")
+        raise UsageError("more --command-name options than commands. Usage: ferry bench IMAGE -n NAME 'COMMAND' -n NAME 'COMMAND'")
     names = names + scripts[len(names):]
-    check_unique("the command", names)
+    check_unique("command", names)
     return dict(zip(names, scripts))
 
 
@@ -55,7 +55,7 @@ def prepare_scripts(request, names, name):
     if len(names) < 2 or len(scripts) < 2:
         return scripts
     if len(scripts) != len(names):
-        raise UsageError(f"{len(names)} commands need one --prepare for all, or one for each, but there are {len(scripts)}")
+        raise UsageError(f"--prepare was specified {len(scripts)} times for {len(names)} commands. Specify it once, or once per command")
     return [scripts[names.index(name)]]
 
 
@@ -68,9 +68,9 @@ def read_baseline(request, parameters):
         return next(({"name": name, "value": parameters[name][0]} for name in reversed(named or varied)), None)
     name, has_value, value = last(request, "baseline").partition("=")
     if name not in varied:
-        raise UsageError(f"--baseline: '{name}' is no parameter with several values. Those are: {', '.join(varied) or 'none'}")
+        raise UsageError(f"--baseline: '{name}' isn't a parameter with multiple values (available: {', '.join(varied) or 'none'})")
     if has_value and value not in parameters[name]:
-        raise UsageError(f"--baseline: {name} has no value '{value}'. Its values are: {', '.join(parameters[name])}")
+        raise UsageError(f"--baseline: unknown value '{value}' for parameter '{name}' (available: {', '.join(parameters[name])})")
     return {"name": name, "value": value if has_value else parameters[name][0]}
 
 
@@ -84,22 +84,22 @@ def numbers_of(texts):
 def read_parameters(request):
     """{name: values}. Several commands are the parameter "command"."""
     if "parameter-step-size" in request and "parameter-scan" not in request:
-        raise UsageError("--parameter-step-size needs --parameter-scan")
+        raise UsageError("--parameter-step-size requires --parameter-scan")
     lists = [(name, [value.replace("\\,", ",") for value in re.split(r"(?<!\\),", values)])
              for name, values in request.get("parameter-list", [])]
     lists += [(name, scan(name, low, high, last(request, "parameter-step-size", "1")))
               for name, low, high in request.get("parameter-scan", [])]
     scripts = read_scripts(request)
-    check_unique("the parameter", [name for name, _ in lists] + ["command"] * (len(scripts) > 1))
+    check_unique("parameter", [name for name, _ in lists] + ["command"] * (len(scripts) > 1))
     if math.prod(len(values) for _, values in lists) * max(1, len(scripts)) > COMBINATIONS_LIMIT:
-        raise UsageError(f"the parameters have more than {COMBINATIONS_LIMIT} combinations")
+        raise UsageError(f"too many parameter combinations (maximum: {COMBINATIONS_LIMIT})")
     for name, values in lists:
-        check_unique(f"in the parameter {name}, the value", values)
+        check_unique(f"'{name}' parameter value", values)
         if not re.fullmatch(r"[\w-]+", name) or name == "machine":
-            raise UsageError(f"a parameter can't have the name '{name}'")
+            raise UsageError(f"invalid parameter name '{name}'")
         if name not in request["run-options"] and not mentions(request, name):
-            raise UsageError(f"the parameter '{name}' has no effect: name an option of `ferry run` that applies to clones, "
-                             f"or write {{{name}}} in the command")
+            raise UsageError(f"parameter '{name}' has no effect. Name it after a `ferry run` option that applies to clones, "
+                             f"or use {{{name}}} in the command")
     return dict(lists + [("command", list(scripts))] * (len(scripts) > 1))
 
 
@@ -117,7 +117,7 @@ def option_words(request, options):
         elif value in FLAG_VALUES:
             words += [f"--{name}"] * FLAG_VALUES[value]
         else:
-            raise UsageError(f"--{name} is a flag: its values are on and off, not '{value}'")
+            raise UsageError(f"invalid value '{value}' for flag --{name}: expected on or off")
     return words
 
 
@@ -125,7 +125,7 @@ def read_action(seconds, text):
     try:
         words = shlex.split(text)
     except ValueError as why:
-        raise UsageError(f"--at: {text}: {why}") from None
+        raise UsageError(f"--at: cannot parse '{text}': {why}") from None
     return {"at_s": seconds, "label": text, "words": words if "{machine}" in text else [words[0], "{machine}", *words[1:]]}
 
 
@@ -144,8 +144,8 @@ def combine(request, values):
     kept = [fill(path) for path in request.get("keep", [])]
     for path in kept:
         if ":" in path or PurePath(path).name in ("", ".."):
-            raise UsageError(f"--keep: '{path}' must name a file or directory of the guest, and have no colon")
-    check_unique("--keep: the name", [PurePath(path).name for path in kept])
+            raise UsageError(f"--keep: invalid path '{path}': expected a file or directory in the guest, without colons")
+    check_unique("--keep file name", [PurePath(path).name for path in kept])
     if program.startswith("./") and ":" not in program and "workdir" not in dict(options) and Path(program).is_file():
         options.insert(0, ("in", program))  # as `ferry run` does
     # A kernel without the pvpanic driver would hang after a panic. A reset fails the run.
@@ -179,7 +179,7 @@ def digest(path, results):
             while block := file.read(1 << 20):
                 total.update(block)
     else:
-        raise UsageError(f"there is no file '{path}'")
+        raise UsageError(f"file '{path}' not found")
     return total.hexdigest()
 
 
@@ -189,8 +189,8 @@ def make(request, parameters, directory):
     measured = [*(metrics.parse("metric", text) for text in request.get("metric", [])),
                 *tool_metrics.parse(request.get("metrics", [])), metrics.TIME]
     series = [metrics.parse("series", text) for text in request.get("series", [])]
-    check_unique("the metric", [metric["name"] for metric in measured + metrics.CPU_TIMES])
-    check_unique("the series", [each["name"] for each in series])
+    check_unique("metric", [metric["name"] for metric in measured + metrics.CPU_TIMES])
+    check_unique("series", [each["name"] for each in series])
     files = sorted({file for combination in combinations for file in combination["files"]})
     return {"combinations": combinations, "metrics": measured, "series": series, "warmup": request["warmup"],
             "keeps_output": any(option in request for option in ("metric", "metrics", "series")) or request["show-output"],

@@ -42,7 +42,7 @@ def find_bad_runs(row, limit):
 def describe_bad_runs(row, tail):
     runs = [f"run {row['rounds'][index]} ({number(row['values'][index])})" for index in tail.indexes]
     more = f" and {len(runs) - NAMED_RUNS_LIMIT} more" if len(runs) > NAMED_RUNS_LIMIT else ""
-    return (f"{row['metric']} of {row['label']} is much worse than the baseline's median ({number(row['baseline']['median'])}) in "
+    return (f"{row['metric']} for {row['label']} is much worse than the baseline median ({number(row['baseline']['median'])}) in "
             f"{', '.join(runs[:NAMED_RUNS_LIMIT])}{more}")
 
 
@@ -51,7 +51,7 @@ def describe_zeros(row):
     for label, values in ((row["label"], row["values"]), (row["baseline_label"], row["baseline_values"])):
         if row["better"] == "higher" and values and not any(values):
             where = " of the earlier benchmark" * (label == row["label"] and any(row["values"]))
-            return f"{row['metric']} of {label} is zero in every run{where}: check that the metric applies to this workload"
+            return f"{row['metric']} for {label} is zero in every run{where}. Check that the metric applies to this workload"
     return None
 
 
@@ -79,14 +79,14 @@ def looks_worse(row, limit, alpha):
 
 def explain_undecided(row, limit, alpha, worse_alpha):
     if "difference" in row and row["baseline"]["median"] == 0 and any(row["values"] + row["baseline_values"]):
-        return (f"{row['metric']} of {row['label']} varies, but a percentage doesn't apply to the baseline's median of 0: "
-                "select other metrics with --metric")
+        return (f"{row['metric']} for {row['label']} varies, but a percentage change from a baseline median of 0 is undefined. "
+                "Select other metrics with --metric")
     runs = runs_to_tell(row, limit, alpha, worse_alpha)
     interval = loss_interval(row, alpha)
-    found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for an interval"
-    advice = (f"about {runs} runs on each side would tell" if runs <= RUNS_LIMIT else
-              f"not even {RUNS_LIMIT} runs would tell, because the change is too near the limit for this noise")
-    return f"{row['metric']} of {row['label']} {found}: {advice}"
+    found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for a confidence interval"
+    advice = (f"About {runs} runs per benchmark would be needed to decide" if runs <= RUNS_LIMIT else
+              f"Even {RUNS_LIMIT} runs wouldn't be enough, because the change is too close to the limit at this noise level")
+    return f"{row['metric']} for {row['label']} {found}. {advice}"
 
 
 def decide(comparison, limit):
@@ -94,7 +94,7 @@ def decide(comparison, limit):
     enough to fail, so that level is divided among them. A noisy ready-made metric only matters if it looks worse."""
     for metric in comparison["metrics"]:
         if not metric["better"]:
-            raise UsageError(f"--fail-if-worse: it is unknown whether more or less of {metric['name']} is better: add --metric "
+            raise UsageError(f"--fail-if-worse: cannot tell whether higher or lower is better for '{metric['name']}'. Pass --metric "
                              f"{metric['name']}:higher or {metric['name']}:lower, or choose other metrics, such as --metric time")
     limit = round(limit, DIGITS)
     rows, alpha = comparison["rows"], comparison["alpha"]
@@ -106,7 +106,7 @@ def decide(comparison, limit):
         tail = find_bad_runs(row, limit)  # the intervals assume that all runs shift alike
         has_repeated_spikes = tail and len(tail.indexes) > 1 and row["baseline"]["median"]
         if proven and proven[0] > limit:
-            worse.append(f"{row['metric']} of {row['label']} is worse by more than {limit * 100:g}%")
+            worse.append(f"{row['metric']} for {row['label']} is worse by more than {limit * 100:g}%")
         elif tail and tail.p <= worse_alpha / 2:
             worse.append(describe_bad_runs(row, tail))
         elif zeros := describe_zeros(row):
@@ -116,17 +116,17 @@ def decide(comparison, limit):
                 excused.add(row["metric"])
         else:
             if tail:
-                undecided.append(f"{describe_bad_runs(row, tail)}: more runs would tell whether that is chance")
+                undecided.append(f"{describe_bad_runs(row, tail)}. More runs would show whether this is due to chance")
             if not possible or possible[1] > limit:
                 undecided.append(explain_undecided(row, limit, alpha, worse_alpha))
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:
-        undecided.append("runs have failed, their exit statuses differ, they now leave processes behind or trigger kernel errors, "
-                         "or only one of the benchmarks has them")
+        undecided.append("some runs failed, exited with a different status, started leaving processes behind or triggering kernel errors, "
+                         "or are missing from one of the benchmarks")
     if undecided:
-        return {"answer": UNDECIDED, "reasons": [f"can't tell whether the limit of {limit * 100:g}% holds: {each}" for each in undecided]}
-    reason = f"nothing is worse by more than {limit * 100:g}%"
+        return {"answer": UNDECIDED, "reasons": [f"the {limit * 100:g}% regression check is inconclusive: {each}" for each in undecided]}
+    reason = f"no metric is worse by more than {limit * 100:g}%"
     if excused:
         reason += f", except possibly {', '.join(sorted(excused))} (too noisy to tell). To require a metric to pass, select it with --metric"
     return {"answer": PASSED, "reasons": [reason]}

@@ -25,18 +25,18 @@ def read_document(path, kind):
     try:
         document = json.loads(path.read_text())
     except (ValueError, RecursionError) as why:
-        raise Failure(f"'{path}' is damaged: {why}") from None
+        raise Failure(f"'{path}' is corrupt: {why}") from None
     if not isinstance(document, dict) or document.get("kind") != kind:
-        raise Failure(f"'{path}' doesn't have the {kind} of `ferry bench`")
+        raise Failure(f"'{path}' isn't a `ferry bench` {kind} file")
     if document.get("format") != FORMAT:
-        raise Failure(f"'{path}' has format {document.get('format')}, and this ferry reads format {FORMAT}")
+        raise Failure(f"'{path}' uses unsupported format {document.get('format')} (expected format {FORMAT})")
     return document
 
 
 def read_results(path):
     file = path / "results.json" if path.is_dir() else path
     if not file.exists():
-        raise Failure(f"'{path}' has no results of a finished benchmark")
+        raise Failure(f"no finished benchmark found at '{path}'")
     return read_document(file, "results")
 
 
@@ -57,7 +57,7 @@ def statuses_of(combination):
 def values_of(combination, metric):
     values = [run["values"][metric["name"]] for run in good_runs(combination) if metric["name"] in run["values"]]
     if not all(map(is_number, values)):
-        raise Failure(f"a value of {metric['name']} is not a number")
+        raise Failure(f"metric '{metric['name']}' has a non-numeric value")
     return values
 
 
@@ -98,17 +98,18 @@ def judge(rows, alpha):
         if row["verdict"] in ("better", "no difference found") and (tail := regression.find_bad_runs(row, regression.WARNING_LIMIT)):
             warnings.append(regression.describe_bad_runs(row, tail))
         if difference.is_within_noise and (difference.noise or 0) > abs(difference.change or 0):
-            warnings.append(f"{row['metric']} of {row['label']}: the noise ({percent(difference.noise)}) is larger than "
+            warnings.append(f"{row['metric']} for {row['label']}: the noise ({percent(difference.noise)}) is larger than "
                             f"the difference ({percent(difference.change, '+')})")
     for name in dict.fromkeys(row["metric"] for row in rows if not row["better"]):
-        warnings.append(f"{name} has no verdict, because its direction is unknown: write {name}:higher or {name}:lower in --metric")
+        warnings.append(f"{name} has no verdict because ferry can't tell whether higher or lower is better. "
+                        f"Use {name}:higher or {name}:lower in --metric")
     if any(row["verdict"] == "too few runs" for row in rows):
-        warnings.append("no difference found, but so few runs can't prove any: use more --runs")
+        warnings.append("too few runs to detect a difference. Increase --runs")
     return warnings
 
 
 def describe_kernel_event(event):
-    return f"the guest's kernel has reported: {next(iter(event['lines']), event['kind'])}"
+    return f"the guest kernel reported: {next(iter(event['lines']), event['kind'])}"
 
 
 def kernel_event_kinds(combination):
@@ -124,8 +125,8 @@ def warnings_about_disks(combination):
     disks, runs = combination.get("disks", []), good_runs(combination)
     for disk in disks:
         if disk.get("named_storage", disk["storage"]) != disk["storage"]:
-            yield (f"the runs have used a copy of '{disk['named']}' on {disk['storage']}, and not {disk['named_storage']}: "
-                   "to measure that storage, set FERRY_DATA_DIR to a directory there")
+            yield (f"the runs used a copy of '{disk['named']}' on {disk['storage']} instead of {disk['named_storage']}. "
+                   "To measure the original storage, set FERRY_DATA_DIR to a directory on it")
     reads, read_bytes, storage_bytes = (sum(run["totals"].get(key, 0) for run in runs)
                                         for key in ("disk_reads", "disk_read_bytes", "storage_read_bytes"))
     if not runs or (reads < MANY_READS * len(runs) and read_bytes < MANY_READ_BYTES * len(runs)):
@@ -133,9 +134,9 @@ def warnings_about_disks(combination):
     # Another process reads a served disk, so the machine's counter says nothing about it.
     if storage_bytes < read_bytes / 2 and not any(disk["is_served"] and disk["cache"] == "none" for disk in disks):
         is_direct = all(disk["cache"] == "none" for disk in disks)
-        advice = ("the blocks were never written, or the file system has a cache of its own" if is_direct else
-                  "to measure the storage, add --disk-cache none, or cache=none to a --disk")
-        yield f"the host's cache has answered {percent(1 - storage_bytes / read_bytes)} of the guest's disk reads: {advice}"
+        advice = ("Either the blocks were never written, or the file system has its own cache" if is_direct else
+                  "To measure the storage itself, pass --disk-cache none or add cache=none to --disk")
+        yield f"{percent(1 - storage_bytes / read_bytes)} of the guest's disk reads were served from the host cache. {advice}"
 
 
 def warnings_about(results, prefix=""):
@@ -143,16 +144,17 @@ def warnings_about(results, prefix=""):
     for combination in results["combinations"]:
         runs = good_runs(combination)
         if failed := len(combination["runs"]) - len(runs):
-            yield f"{prefix}{label_of(combination)}: {failed} of {len(combination['runs'])} runs have failed, and are left out"
+            yield f"{prefix}{label_of(combination)}: {failed} of {len(combination['runs'])} runs failed and were excluded"
         if ignored := [run["exit_status"] for run in runs if run.get("exit_status")]:
-            yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs have exited with "
-                   f"{' or '.join(map(str, sorted(set(ignored))))}, and count because of --ignore-failure")
+            yield (f"{prefix}{label_of(combination)}: {len(ignored)} of {len(combination['runs'])} runs exited with status "
+                   f"{' or '.join(map(str, sorted(set(ignored))))} but were included because of --ignore-failure")
         for metric in results["metrics"]:
             if "warning" in metric and (most := max(values_of(combination, metric), default=0)):
                 yield f"{prefix}{label_of(combination)}: up to {most:,} {metric['unit']} per run {metric['warning']}"
         if left_running := left_running_of(combination):
-            yield (f"{prefix}{label_of(combination)}: {len(left_running)} of {len(combination['runs'])} runs have left processes in the "
-                   f"background ({left_running[0]}), whose work isn't measured: `wait` for them. In sh, `&>FILE` also starts one")
+            yield (f"{prefix}{label_of(combination)}: {len(left_running)} of {len(combination['runs'])} runs left processes running in the "
+                   f"background ({left_running[0]}), and their work wasn't measured. Add `wait` to the command. "
+                   "Note that in sh, `&>FILE` also starts a background process")
         for run in combination["runs"]:
             yield from (f"{prefix}{label_of(combination)}: in run {run['round']}, {describe_kernel_event(event)}"
                         for event in run.get("kernel_events", [])[:1])
@@ -160,7 +162,7 @@ def warnings_about(results, prefix=""):
         steal, used = (sum(run["totals"].get(key, 0) for run in runs) for key in ("steal_ns", "vcpu_ns"))
         stolen.append(steal / (steal + used or 1))
     if max(stolen, default=0) > STEAL_LIMIT:
-        yield f"{prefix}the vCPUs have waited for a host CPU for up to {percent(max(stolen))} of their time: see `ferry doctor`"
+        yield f"{prefix}vCPUs spent up to {percent(max(stolen))} of their time waiting for a host CPU. For advice, run: ferry doctor"
 
 
 def baseline_of(results, combination):
@@ -233,18 +235,19 @@ def choose_metrics(before, after, choices):
     stated = {}
     for choice in choices:
         if not (found := re.fullmatch(NAME, choice)):
-            raise UsageError(f"--metric: '{choice}' is not NAME, NAME:lower or NAME:higher")
+            raise UsageError(f"--metric: invalid value '{choice}': expected NAME, NAME:lower or NAME:higher")
         stated[found[1]] = found[2]
     sides = [[metric for metric in side["metrics"] + CPU_TIMES if metric["name"] in stated] if stated else side["metrics"]
              for side in (before, after)]
     for name in stated.keys() - {metric["name"] for side in sides for metric in side}:
-        raise UsageError(f"--metric: the results have no metric '{name}'")
+        raise UsageError(f"--metric: metric '{name}' not found in the results")
     pairs, singles = pair_up(*sides, "name")
     chosen = []
     for old, new in pairs:
         directions = {old["better"], new["better"]} - {None}
         if len(directions) > 1 and not stated.get(new["name"]):
-            raise UsageError(f"the benchmarks disagree on what is better for {new['name']}: add --metric {new['name']}:higher or :lower")
+            raise UsageError(f"the benchmarks disagree on whether higher or lower is better for '{new['name']}'. "
+                             f"Pass --metric {new['name']}:higher or {new['name']}:lower")
         metric = {**new, "better": stated.get(new["name"]) or next(iter(directions), None)}
         if stated:
             metric.pop("noisy", None)  # a metric that the user selected has to pass
@@ -260,15 +263,15 @@ def conditions_of(results, combination):
         options.setdefault(name, []).append(value or "on")
     host = {**results["host"]}
     host["noise"] = [re.sub(r": the load average is .*", "", each) for each in host.get("noise") or []]
-    return {"ferry's version": results.get("version"), "the warmup": results.get("warmup"),
-            "--ignore-failure": results.get("ignore_failure"), "keeping the output": results.get("keeps_output"),
-            **{f"the storage of {disk['id']}": disk["storage"] for disk in combination.get("disks", [])},
-            **{f"the host's {key.replace('_', ' ')}": value for key, value in host.items()},
-            **{f"the {key.replace('_', ' ')}": combination.get(key)
+    return {"ferry version": results.get("version"), "--warmup": results.get("warmup"),
+            "--ignore-failure": results.get("ignore_failure"), "output capture": results.get("keeps_output"),
+            **{f"{disk['id']} storage": disk["storage"] for disk in combination.get("disks", [])},
+            **{f"host {key.replace('_', ' ')}": value for key, value in host.items()},
+            **{key.replace("_", " "): combination.get(key)
                for key in ("parameters", "image", "command", "setup", "prepare", "inputs", "guest_kernel")},
             **options, "--at": [f"{action['at_s']:g}s {action['label']}" for action in combination.get("actions", [])],
             "--keep": combination.get("kept"),
-            **{f"the SHA-256 of {name}": digest[:12] for name, digest in {**results["digests"], **combination["digests"]}.items()
+            **{f"SHA-256 of {name}": digest[:12] for name, digest in {**results["digests"], **combination["digests"]}.items()
                if name in combination["digests"] or name in combination.get("files", [])}}
 
 
@@ -281,8 +284,8 @@ def describe_condition(value):
 def differences_between(before, after, pairs, metrics):
     """A sentence for each condition in which the two benchmarks differ."""
     sides = [(conditions_of(before, old), conditions_of(after, new)) for old, new in pairs]
-    sides += [[{f"the filter of {metric['name']}": metric.get("filter")} for metric in pair] for pair in metrics]
-    return list(dict.fromkeys(f"the benchmarks differ in {what}: {describe_condition(old.get(what))} → {describe_condition(new.get(what))}"
+    sides += [[{f"filter for {metric['name']}": metric.get("filter")} for metric in pair] for pair in metrics]
+    return list(dict.fromkeys(f"{what} changed between benchmarks: {describe_condition(old.get(what))} → {describe_condition(new.get(what))}"
                               for old, new in sides for what in {**old, **new} if (old.get(what) or None) != (new.get(what) or None)))
 
 
@@ -293,7 +296,7 @@ def compare(before, after, choices, alpha):
     if len(singles) == 2 and not pairs:
         pairs, singles = [singles], []
     if not pairs or not metrics:
-        raise Failure(f"the two benchmarks have no {'metric' if pairs else 'combination of parameters'} in common")
+        raise Failure(f"cannot compare the benchmarks: they have no {'metrics' if pairs else 'parameter combinations'} in common")
     for _, metric in metrics:
         check_units(metric, pairs)
     rows = [make_row(metric, new, old) for _, metric in metrics for old, new in pairs if applies(metric, old) and applies(metric, new)]
@@ -301,7 +304,7 @@ def compare(before, after, choices, alpha):
         raise Failure("cannot compare the benchmarks: no combination has the same metric in both")
     gaps = [gap for _, metric in metrics for pair in pairs for gap in gaps_in(metric, pair)]
     missing = [*(metric["name"] for metric in single_metrics), *map(label_of, singles)]
-    warnings = [*(f"only one of the benchmarks has {name}" for name in missing), *differences_between(before, after, pairs, metrics),
+    warnings = [*(f"{name} appears in only one of the benchmarks" for name in missing), *differences_between(before, after, pairs, metrics),
                 *gaps, *warnings_about(before, "before: "), *warnings_about(after, "after: "), *judge(rows, alpha)]
     is_complete = not missing and not gaps and not any("error" in run for pair in pairs for side in pair for run in side["runs"])
     # A command is fast if it gives up early, or leaves its work to the background.

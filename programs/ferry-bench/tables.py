@@ -50,7 +50,7 @@ def change(row, *keys):
 
 
 def title_of(metric):
-    return f"{metric['name']}{' in ' * bool(metric['unit'])}{metric['unit']}" + f", {metric['better']} is better" * bool(metric["better"])
+    return metric["name"] + f" ({metric['unit']})" * bool(metric["unit"]) + f", {metric['better']} is better" * bool(metric["better"])
 
 
 def level_of(summary):
@@ -134,7 +134,7 @@ def baseline_note(document):
     if not others:
         return []
     return [f"Each row is compared with {baseline['name']}={baseline['value']} in its own group. "
-            f"For other comparisons, repeat the command with --baseline {others[0]}, and the same --out."]
+            f"To compare by another parameter, rerun the command with the same --out and add --baseline {others[0]}."]
 
 
 def text(document):

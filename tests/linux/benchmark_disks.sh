@@ -32,7 +32,7 @@ bench() {
 }
 bench writeback
 check "by default, the host's cache answers the reads" [ "$(cat writeback.read)" -lt 32 ]
-check "and a warning says so" grep "the host's cache has answered" writeback.out
+check "and a warning says so" grep "served from the host cache" writeback.out
 bench none
 check "with --disk-cache none, the storage answers those of the warmup and the run" [ "$(cat none.read)" -ge 128 ]
 check "which the run's counters say, too" jq -e '.combinations[0].runs[0].totals | .disk_read_bytes >= 67108864 and
@@ -41,8 +41,8 @@ check "and there is no warning" not grep cache none.out
 echo "# the lab's disk has delivered $(cat writeback.read) and $(cat none.read) MiB"
 
 oops='echo f >/proc/sysrq-trigger; sleep 2' # calls the OOM killer
-says "the kernel's report marks a run" 0 "*in run 1, the guest's kernel has reported*" \
+says "the kernel's report marks a run" 0 "*in run 1, the guest kernel reported*" \
     ferry bench small --net none --disk-size 32M --runs 1 --out marked --prepare 'sleep 1000 >/dev/null 2>&1 &' "$oops"
-says "or fails it" 1 "*run 1 of small has failed: the guest's kernel has reported*" \
+says "or fails it" 1 "*run 1 of small failed: the guest kernel reported*" \
     ferry bench small --net none --disk-size 32M --runs 1 --out failed --fail-on-kernel-event --prepare 'sleep 1000 >/dev/null 2>&1 &' "$oops"
 finish

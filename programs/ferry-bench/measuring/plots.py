@@ -137,5 +137,5 @@ def svg(panels, width, height, columns=1, title=""):
               *(line for panel in panels for line in [*STYLE, *panel]), "unset multiplot", ""]
     result = subprocess.run(["gnuplot", "--default-settings"], input="\n".join(script), encoding="utf-8", capture_output=True, check=False)
     if result.returncode:
-        raise OSError(f"gnuplot has failed: {result.stderr.strip()[-300:]}")
+        raise OSError(f"gnuplot failed: {result.stderr.strip()[-300:]}")
     return result.stdout

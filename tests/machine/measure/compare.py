@@ -128,7 +128,7 @@ check_command("much worse runs are named", benchmark(lambda: 100), slowed(benchm
 check_command("also those of a rate", benchmark(lambda: 100, better="higher"), slowed(benchmark(lambda: 100, better="higher"), 0.1), 125, "run 5 (10)")
 check_command("and errors where there were none", benchmark(lambda: 0), benchmark(iter([0] * 9 + [7]).__next__), 125, "run 10 (7)")
 check_command("enough of them fail", benchmark(runs=50), slowed(benchmark(runs=50), 10), 1, "and 5 more")
-check_command("the baseline's own are no regression", slowed(benchmark(lambda: 100), 10), benchmark(lambda: 100), 0, "nothing is worse")
+check_command("the baseline's own are no regression", slowed(benchmark(lambda: 100), 10), benchmark(lambda: 100), 0, "no metric is worse")
 
 # ---- a matrix, whose new build is slower only with 4 vCPUs ----
 matrix = benchmark(combinations=4)
@@ -150,36 +150,37 @@ broken["combinations"][0]["runs"][0] = {"error": "crashed"}
 check_command("equal results", same, same, 0, "no difference found", "10%")
 spread = iter([70, 76, 84, 92, 98, 102, 110, 122, 138, 160] * 2)
 check_command("noise that hides a regression doesn't pass", benchmark(spread.__next__), benchmark(spread.__next__, 1.25), 125,
-              "runs on each side would tell")
+              "runs per benchmark would be needed")
 undirected = benchmark(better=None), benchmark(factor=2, better=None)
 check_command("a metric without a direction can't be checked", *undirected, 255, "--metric m:higher or m:lower")
 check_command("a wrong option stops git bisect", *undirected, 255, "unknown option", options=["--nonsense"])
 check_command("until it gets one", *undirected, 1, "worse by more than 3%", options=["--metric", "m:lower"])
 check_command("errors where there were none are worse", benchmark(lambda: 0), benchmark(lambda: 2), 1, "worse by more than 3%")
-check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0, "nothing is worse")
+check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0, "no metric is worse")
 check_command("a regression fails", same, benchmark(factor=1.2), 1, "worse by more than 3%")
 check_command("unless it is tolerated", same, benchmark(factor=1.2), 0, "worse", "30%")
 check_command("an export to - is printed", same, same, 0, "| --- |", "10%", options=["--export-markdown", "-"])
-check_command("exactly the limit is not more", benchmark(lambda: 100), benchmark(lambda: 103), 0, "nothing is worse")
+check_command("exactly the limit is not more", benchmark(lambda: 100), benchmark(lambda: 103), 0, "no metric is worse")
 check_command("more can be better", benchmark(better="higher"), benchmark(factor=1.2, better="higher"), 0, "  better")
 check_command("noise is named", same, benchmark(lambda: chance.gauss(100, 30), runs=50), 0, "is larger than the difference", "50%")
 check_command("too few runs don't pass", benchmark(runs=3), benchmark(factor=2, runs=3), 125, "too few runs")
-check_command("nor do failed runs", broken, broken, 125, "1 of 10 runs have failed")
+check_command("nor do failed runs", broken, broken, 125, "1 of 10 runs failed")
 gives_up = benchmark(factor=0.1)
 for run in gives_up["combinations"][0]["runs"]:
     run["exit_status"] = 2
-check_command("nor a command that now gives up", same, gives_up, 125, "10 of 10 runs have exited with 2")
+check_command("nor a command that now gives up", same, gives_up, 125, "10 of 10 runs exited with status 2")
 leaves = benchmark(factor=0.1)
 leaves["combinations"][0]["runs"][0]["left_running"] = "work"
-check_command("nor one that now works in the background", same, leaves, 125, "processes in the background (work)")
+check_command("nor one that now works in the background", same, leaves, 125, "processes running in the background (work)")
 cached = benchmark()
 cached["combinations"][0]["disks"] = [{"id": "disk0", "cache": "writeback", "read_only": False, "is_served": False, "storage": "a"}]
 for stored, expected in ((1 << 20, 1), (99 << 20, 0)):
     for run in cached["combinations"][0]["runs"]:
         run["totals"] = {"disk_reads": 100, "disk_read_bytes": 100 << 20, "storage_read_bytes": stored}
     check(f"reads of which the storage has delivered {stored >> 20} % get {expected} warnings",
-          sum("host's cache has answered 99.0%" in warning for warning in results.warnings_about(cached)) == expected == len([*results.warnings_about(cached)]))
+          sum("host cache" in warning and "99.0%" in warning for warning in results.warnings_about(cached))
+          == expected == len([*results.warnings_about(cached)]))
 check_command("nor a missing combination", benchmark(factor=2, combinations=2), same, 125, "only one of the benchmarks")
-check_command("damaged results aren't a regression", same, {**same, "combinations": [7]}, 125, "damaged")
+check_command("damaged results aren't a regression", same, {**same, "combinations": [7]}, 125, "corrupt")
 check_command("another format is named", same, {**same, "format": 9}, 125, "format 9")
 sys.exit(failed)
