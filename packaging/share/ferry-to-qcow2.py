@@ -1,7 +1,8 @@
-"""Describes an overlay or a snapshot of ferry as a chain of small qcow2 files, which refer to ferry's files.
+"""Expose a ferry overlay or snapshot as a chain of small qcow2 files that point to the original files.
 
-It needs no ferry, and copies no data. Read the result with qemu-img or `qemu-nbd --read-only`. It is outdated as soon as the
-machine runs or a snapshot is removed. Unlike `ferry disk export`, this script checks neither checksums nor the base's digest.
+This script works without ferry and doesn't copy any data. Read the result with qemu-img or `qemu-nbd --read-only`. The result becomes
+stale as soon as the machine runs or a snapshot is removed. Unlike `ferry disk export`, this script doesn't verify checksums or
+the backing file's digest.
 """
 
 import argparse
@@ -20,7 +21,7 @@ class Map:
     def __init__(self, path):
         data = path.read_bytes()
         if len(data) < PAGE or data[:12] != b"ferryMAP\1\0\0\0":
-            sys.exit(f"'{path}' is no map of version 1")
+            sys.exit(f"'{path}' isn't a version 1 map file")
         kind, self.block = struct.unpack_from("<II", data, 12)
         self.is_overlay = kind == 1
         self.base_size = struct.unpack_from("<Q", data, 40)[0]
@@ -50,7 +51,7 @@ def write_header(out, data, maps, below):
     header = struct.pack(">4sIQIIQIIQQI12xQ16xII", b"QFI\xfb", 3, 104 + len(extensions), len(backing), block.bit_length() - 1,
                          size, 0, len(starts), 2 * block, block, 1, 4 | 2, 4, 104) + extensions + backing
     if len(header) > block:
-        sys.exit(f"the path of '{data}' is too long for a qcow2 header")
+        sys.exit(f"path '{data}' is too long for a qcow2 header")
     with out.open("xb") as file:
         file.write(header)
         end = (3 + len(starts) * 8 // block) * block
@@ -78,7 +79,7 @@ def find_layers(snapshot, path):
         return [(whole, [])]
     parent = snapshot.parent / record["parent"]
     if read_record(parent)["created_ns"] != record["parent_created_ns"]:
-        sys.exit(f"'{parent}' isn't the snapshot that '{snapshot}' was made from")
+        sys.exit(f"'{parent}' isn't the original parent of snapshot '{snapshot}'")
     return find_layers(parent, path) + [(whole.with_suffix(".layer"), [Map(whole.with_suffix(".map"))])]
 
 
@@ -90,22 +91,22 @@ def find_disk(source, name):
         if disk["id"] == name and not disk.get("read_only"):
             overlay = Map(find_layers(source, disk["path"] + ".map")[0][0]) if disk.get("base") else None
             return find_layers(source, disk["path"]), overlay, disk.get("base")
-    sys.exit(f"the snapshot has no copy of {name}")
+    sys.exit(f"disk '{name}' not found in the snapshot")
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("source", type=Path, help="an overlay, or the directory of a snapshot")
-    parser.add_argument("folder", type=Path, help="a new folder, which gets disk.qcow2")
-    parser.add_argument("--disk", default="disk0", help="which disk of a snapshot (disk0)")
-    parser.add_argument("--base", help="the overlay's base, as the machine's description.json names it")
+    parser.add_argument("source", type=Path, help="overlay file or snapshot directory")
+    parser.add_argument("folder", type=Path, metavar="directory", help="output directory to create for disk.qcow2")
+    parser.add_argument("--disk", default="disk0", help="disk to read from the snapshot (default: disk0)")
+    parser.add_argument("--base", help="the overlay's backing file, as listed in the machine's description.json")
     options = parser.parse_args()
     layers, overlay, base = find_disk(options.source.absolute(), options.disk)
     below = layers[0][0], b"raw"
     if overlay and overlay.is_overlay:
         base = options.base or base
         if not base or Path(base).stat().st_size != overlay.base_size:
-            sys.exit(f"the disk needs a base of {overlay.base_size} bytes: name it with --base")
+            sys.exit(f"this disk requires a backing file of {overlay.base_size} bytes. Specify it with --base")
         below = Path(base).absolute(), b"raw"
         layers = [(file, maps + [overlay]) for file, maps in layers]
     options.folder.mkdir()

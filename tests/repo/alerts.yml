@@ -16,8 +16,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, kind: machine, name: web}
             exp_annotations:
-              summary: The machine web is stuck or unknown
-              description: ferry cluster status has the reason.
+              summary: The machine web is stuck or in an unknown state
+              description: >-
+                For details, run: ferry cluster status
 
   - name: a host is lost, as two ferryds see it
     interval: 30s
@@ -36,10 +37,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, host: h2}
             exp_annotations:
-              summary: Host h2 is lost
+              summary: Host h2 is down
               description: >-
-                Its machines start on other hosts, except those without a deadline. If it never comes
-                back: ferry cluster remove h2
+                Its machines will restart on other hosts, except those without a deadline. If the host
+                won't be coming back, run: ferry cluster remove h2
 
   - name: a host is silent, but isn't fenced, and another one is degraded
     interval: 30s
@@ -58,10 +59,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, host: h2}
             exp_annotations:
-              summary: Host h2 doesn't renew its lease
+              summary: Host h2 has stopped renewing its lease
               description: >-
-                The state of its machines is unknown, and no other host takes them over. ferry cluster
-                status says what to do.
+                Its machines are in an unknown state and won't fail over to another host. For next steps,
+                run: ferry cluster status
       - alertname: FerryHostDegraded
         eval_time: 2m
       - alertname: FerryHostDegraded
@@ -71,8 +72,8 @@ tests:
             exp_annotations:
               summary: Host h3 is degraded
               description: >-
-                One of its pools is failing, or its disk is full. ferry cluster hosts
-                shows the problem.
+                One of the host's pools is failing, or its disk is full. For details, run: ferry cluster
+                hosts
 
   - name: room and CPUs are short for a moment, and later for good
     interval: 1m
@@ -91,15 +92,19 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, host: h2}
             exp_annotations:
-              summary: There is no room for the failure of host h2
-              description: 2 of its machines would stay down. ferry cluster status names them, and says why.
+              summary: Not enough failover capacity for host h2
+              description: >-
+                If this host fails, 2 of its machines can't be restarted elsewhere. To see which ones and
+                why, run: ferry cluster status
       - alertname: FerryHostOverloaded
         eval_time: 25m
         exp_alerts:
           - exp_labels: {severity: warning, host: h2}
             exp_annotations:
-              summary: Guests on host h2 wait for CPUs or memory
-              description: ferry cluster balance shows which machines could migrate, or why none can.
+              summary: Host h2 is overloaded
+              description: >-
+                Guests are waiting for CPU time or memory. To see which machines can be migrated, or why
+                none can, run: ferry cluster balance
 
   - name: a ferryd restarts, and later stays dead
     interval: 30s
@@ -114,8 +119,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, host: h2}
             exp_annotations:
-              summary: ferryd on host h2 is dead or hangs
-              description: Its machines run on, but can't be managed. Restart ferryd there.
+              summary: ferryd on host h2 is down or unresponsive
+              description: >-
+                The host's machines are still running but can't be managed. Restart ferryd on that host.
 
   - name: all hosts are switched off
     interval: 30s
@@ -132,10 +138,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: No ferryd gives its metrics
+              summary: No ferryd instance is reporting metrics
               description: >-
-                Either all hosts of the cluster are down, or Prometheus doesn't reach them. Until then no
-                other alert about the cluster can fire.
+                Either all cluster hosts are down, or Prometheus can't reach them. No other cluster
+                alerts can fire until this is resolved.
 
   - name: one host is cut off, and then all are
     interval: 30s
@@ -150,8 +156,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, instance: a}
             exp_annotations:
-              summary: The host of a doesn't reach the cluster's store
-              description: Other hosts do. Look at its network, and at the log of its ferryd.
+              summary: Host a can't reach the cluster store
+              description: >-
+                The store is reachable from other hosts. Check this host's network and its ferryd log.
       - alertname: FerryNoMajority
         eval_time: 3m
       - alertname: FerryHostCutOff
@@ -161,10 +168,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical}
             exp_annotations:
-              summary: The cluster has no majority
+              summary: The cluster has lost quorum
               description: >-
-                No host reaches the store, so nothing can change. Machines with a deadline run only while
-                all hosts reach each other. Start the lost voters again (ferry cluster status).
+                No host can reach the cluster store, so no changes can be made. Machines with a deadline
+                keep running only while all hosts can reach each other. Bring the failed voters back
+                online. To list them, run: ferry cluster status
 
   - name: machines that fail, wait, run and are stopped
     interval: 30s
@@ -191,9 +199,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, machine: bad}
             exp_annotations:
-              summary: Machine bad fails again and again
+              summary: Machine bad keeps failing
               description: >-
-                It has failed 5 times in a row. ferry vm show bad has the reason.
+                The machine has failed 5 times in a row. For details, run: ferry vm show bad
       - alertname: FerryMachineWaits
         eval_time: 5m
       - alertname: FerryMachineWaits
@@ -201,8 +209,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, machine: waits}
             exp_annotations:
-              summary: Machine waits should run, but doesn't
-              description: ferry vm explain waits says for each host why not.
+              summary: Machine waits should be running but isn't
+              description: >-
+                To see why each host can't run it, run: ferry vm explain waits
 
   - name: what lasts for some minutes
     interval: 1m
@@ -221,10 +230,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: The cluster's store at a is nearly full
+              summary: The cluster store on a is nearly full
               description: >-
-                Above its limit it accepts only deletions. Keep less history (ferryd --history), or raise
-                the limit (ferryd --memory).
+                Once full, the store only accepts deletions. Retain less history (ferryd --history) or
+                raise the limit (ferryd --memory).
       - alertname: FerryClockWrong
         eval_time: 35m
       - alertname: FerryClockWrong
@@ -232,7 +241,7 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: a}
             exp_annotations:
-              summary: The clock of the host of a is wrong
+              summary: Clock skew detected on a
               description: >-
-                It is 1h 0m 0s off from most others. Certificates and the times of
-                events depend on it.
+                The clock differs from most other hosts by 1h 0m 0s, which affects certificate validation
+                and event timestamps.

@@ -24,10 +24,10 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, certificate: host, instance: a}
             exp_annotations:
-              summary: The host certificate at a expires soon
+              summary: The host certificate on a expires soon
               description: >-
-                It is valid for 13d 0h 0m 0s more. ferryd renews the certificates of
-                hosts that the cluster has made itself, so its log says why it didn't.
+                The certificate expires in 13d 0h 0m 0s. ferryd normally renews host certificates issued
+                by the cluster, so check its log to see why it hasn't.
       - alertname: FerryNoBackup
         eval_time: 7d
       - alertname: FerryNoBackup
@@ -35,8 +35,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning}
             exp_annotations:
-              summary: The cluster has had no backup for a week
-              description: ferry cluster backup FILE makes one.
+              summary: The cluster hasn't been backed up in a week
+              description: >-
+                To create a backup, run: ferry cluster backup FILE
       - alertname: FerryBackupOverdue
         eval_time: 28h
       - alertname: FerryBackupOverdue
@@ -44,5 +45,6 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, machine: web, repository: /nas}
             exp_annotations:
-              summary: The scheduled backup of web is six hours late
-              description: /nas lacks the backup. ferry backup schedule ls shows why it has failed.
+              summary: The scheduled backup of web is six hours overdue
+              description: >-
+                The backup is missing from /nas. To see why it failed, run: ferry backup schedule ls

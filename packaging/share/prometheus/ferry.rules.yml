@@ -1,7 +1,7 @@
-# Alerts for a cluster of ferry, from the metrics of ferryd (docs/guide/monitoring.md).
+# Alerting rules for a ferry cluster, based on ferryd's metrics (see docs/guide/monitoring.md).
 #
-# Each ferryd reports all hosts and machines. So the rules take the largest value of all ferryds:
-# one that has lost the others doesn't cause an alert about them.
+# Every ferryd reports on all hosts and machines, so the rules take the maximum across instances.
+# This keeps an isolated ferryd from triggering alerts about the hosts it can't reach.
 groups:
   - name: ferry
     rules:
@@ -11,10 +11,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Host {{ $labels.host }} is lost
+          summary: Host {{ $labels.host }} is down
           description: >-
-            Its machines start on other hosts, except those without a deadline. If it never comes
-            back: ferry cluster remove {{ $labels.host }}
+            Its machines will restart on other hosts, except those without a deadline. If the host won't
+            be coming back, run: ferry cluster remove {{ $labels.host }}
 
       - alert: FerryHostSilent
         expr: max by (host) (ferry_host_silent) == 1
@@ -22,10 +22,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: Host {{ $labels.host }} doesn't renew its lease
+          summary: Host {{ $labels.host }} has stopped renewing its lease
           description: >-
-            The state of its machines is unknown, and no other host takes them over. ferry cluster
-            status says what to do.
+            Its machines are in an unknown state and won't fail over to another host.
+            For next steps, run: ferry cluster status
 
       - alert: FerryHostDegraded
         expr: min by (host) (ferry_host_degraded) == 1
@@ -35,8 +35,8 @@ groups:
         annotations:
           summary: Host {{ $labels.host }} is degraded
           description: >-
-            One of its pools is failing, or its disk is full. ferry cluster hosts
-            shows the problem.
+            One of the host's pools is failing, or its disk is full.
+            For details, run: ferry cluster hosts
 
       - alert: FerryHostUnmanaged
         expr: min by (host) (ferry_host_unmanaged) == 1
@@ -44,8 +44,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: ferryd on host {{ $labels.host }} is dead or hangs
-          description: Its machines run on, but can't be managed. Restart ferryd there.
+          summary: ferryd on host {{ $labels.host }} is down or unresponsive
+          description: The host's machines are still running but can't be managed. Restart ferryd on that host.
 
       - alert: FerryNoMajority
         expr: max(ferry_store_reachable) == 0
@@ -53,10 +53,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The cluster has no majority
+          summary: The cluster has lost quorum
           description: >-
-            No host reaches the store, so nothing can change. Machines with a deadline run only while
-            all hosts reach each other. Start the lost voters again (ferry cluster status).
+            No host can reach the cluster store, so no changes can be made. Machines with a deadline keep
+            running only while all hosts can reach each other. Bring the failed voters back online.
+            To list them, run: ferry cluster status
 
       - alert: FerrySilent
         expr: absent(ferry_store_reachable)
@@ -64,10 +65,10 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: No ferryd gives its metrics
+          summary: No ferryd instance is reporting metrics
           description: >-
-            Either all hosts of the cluster are down, or Prometheus doesn't reach them. Until then no
-            other alert about the cluster can fire.
+            Either all cluster hosts are down, or Prometheus can't reach them. No other cluster alerts
+            can fire until this is resolved.
 
       - alert: FerryHostCutOff
         expr: ferry_store_reachable == 0 and on () max(ferry_store_reachable) == 1
@@ -75,18 +76,18 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: The host of {{ $labels.instance }} doesn't reach the cluster's store
-          description: Other hosts do. Look at its network, and at the log of its ferryd.
+          summary: Host {{ $labels.instance }} can't reach the cluster store
+          description: The store is reachable from other hosts. Check this host's network and its ferryd log.
 
       - alert: FerryMachineFails
         expr: max by (machine) (ferry_machine_failures) >= 4
         labels:
           severity: warning
         annotations:
-          summary: Machine {{ $labels.machine }} fails again and again
+          summary: Machine {{ $labels.machine }} keeps failing
           description: >-
-            It has failed {{ $value }} times in a row. ferry vm show {{ $labels.machine }} has the
-            reason.
+            The machine has failed {{ $value }} times in a row.
+            For details, run: ferry vm show {{ $labels.machine }}
 
       - alert: FerryMachineWaits
         expr: >-
@@ -96,8 +97,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Machine {{ $labels.machine }} should run, but doesn't
-          description: ferry vm explain {{ $labels.machine }} says for each host why not.
+          summary: Machine {{ $labels.machine }} should be running but isn't
+          description: >-
+            To see why each host can't run it, run: ferry vm explain {{ $labels.machine }}
 
       - alert: FerryStuck
         expr: max by (kind, name) (ferry_verdict{verdict=~"stuck|unknown"}) == 1
@@ -105,8 +107,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The {{ $labels.kind }} {{ $labels.name }} is stuck or unknown
-          description: ferry cluster status has the reason.
+          summary: The {{ $labels.kind }} {{ $labels.name }} is stuck or in an unknown state
+          description: >-
+            For details, run: ferry cluster status
 
       - alert: FerryNoRoom
         expr: max by (host) (ferry_host_loss_unplaced_machines) > 0
@@ -114,9 +117,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: There is no room for the failure of host {{ $labels.host }}
+          summary: Not enough failover capacity for host {{ $labels.host }}
           description: >-
-            {{ $value }} of its machines would stay down. ferry cluster status names them, and says why.
+            If this host fails, {{ $value }} of its machines can't be restarted elsewhere.
+            To see which ones and why, run: ferry cluster status
 
       - alert: FerryHostOverloaded
         expr: max by (host) (ferry_host_overloaded) == 1
@@ -124,18 +128,20 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Guests on host {{ $labels.host }} wait for CPUs or memory
-          description: ferry cluster balance shows which machines could migrate, or why none can.
+          summary: Host {{ $labels.host }} is overloaded
+          description: >-
+            Guests are waiting for CPU time or memory. To see which machines can be migrated, or why
+            none can, run: ferry cluster balance
 
       - alert: FerryCertificateExpires
         expr: ferry_certificate_end_timestamp_seconds - time() < 14 * 86400
         labels:
           severity: warning
         annotations:
-          summary: The {{ $labels.certificate }} certificate at {{ $labels.instance }} expires soon
+          summary: The {{ $labels.certificate }} certificate on {{ $labels.instance }} expires soon
           description: >-
-            It is valid for {{ $value | humanizeDuration }} more. ferryd renews the certificates of
-            hosts that the cluster has made itself, so its log says why it didn't.
+            The certificate expires in {{ $value | humanizeDuration }}. ferryd normally renews host
+            certificates issued by the cluster, so check its log to see why it hasn't.
 
       - alert: FerryStoreNearlyFull
         expr: ferry_store_bytes > 0.8 * ferry_store_limit_bytes
@@ -143,9 +149,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The cluster's store at {{ $labels.instance }} is nearly full
+          summary: The cluster store on {{ $labels.instance }} is nearly full
           description: >-
-            Above its limit it accepts only deletions. Keep less history (ferryd --history), or raise
+            Once full, the store only accepts deletions. Retain less history (ferryd --history) or raise
             the limit (ferryd --memory).
 
       - alert: FerryNoBackup
@@ -154,8 +160,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The cluster has had no backup for a week
-          description: ferry cluster backup FILE makes one.
+          summary: The cluster hasn't been backed up in a week
+          description: >-
+            To create a backup, run: ferry cluster backup FILE
 
       - alert: FerryBackupOverdue
         expr: max by (machine, repository) (ferry_backup_due) == 1
@@ -163,9 +170,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The scheduled backup of {{ $labels.machine }} is six hours late
+          summary: The scheduled backup of {{ $labels.machine }} is six hours overdue
           description: >-
-            {{ $labels.repository }} lacks the backup. ferry backup schedule ls shows why it has failed.
+            The backup is missing from {{ $labels.repository }}.
+            To see why it failed, run: ferry backup schedule ls
 
       - alert: FerryClockWrong
         expr: ferry_clock_difference_seconds > 0
@@ -173,7 +181,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The clock of the host of {{ $labels.instance }} is wrong
+          summary: Clock skew detected on {{ $labels.instance }}
           description: >-
-            It is {{ $value | humanizeDuration }} off from most others. Certificates and the times of
-            events depend on it.
+            The clock differs from most other hosts by {{ $value | humanizeDuration }}, which affects
+            certificate validation and event timestamps.
