@@ -1,16 +1,17 @@
 # ferry: build, run, test.
 #
-#   make            release build: build/ferry, ferry-machine, ferryd and ferry-heartbeat
-#   make run        set up, build, boot guests (ends by itself without a terminal)
-#   make shell      a shell in which ferry runs Linux: on this host if it can, and otherwise in emulation
-#   make demo       a cluster of three hosts at work, in a quarter of a minute
-#   make demo-images   an image spreads among eight hosts
-#   make test       set up, build, run the quick tests; make check: those and most others; make soak: the long ones
-#   make page       the web page: build/page (needs npm; everything else works without it)
-#   make deb        the Debian package with the web page: build/deb/ferry_*.deb (needs npm, too)
-#   make bench      figures beside peers (CASE=start: one of them); make lint: style and static checks
-#   make WERROR=1 ...   warnings are errors, as in CI
-#   make FLAVOUR=asan ...   the same programs with ASan and UBSan, and the fuzzers, in build/asan
+#   make            build the release binaries: build/ferry, ferry-machine, ferryd and ferry-heartbeat
+#   make run        install dependencies, build, and boot sample guests (exits automatically without a terminal)
+#   make shell      open a shell for trying ferry, on this host if its KVM can run Linux, otherwise in emulation
+#   make demo       run a 15-second demo of a three-host cluster
+#   make demo-images   show an image being distributed to eight hosts
+#   make test       install dependencies, build, and run the quick tests (make check: most tests; make soak: long tests)
+#   make page       build the web UI in build/page (requires npm; ferry works without it)
+#   make deb        build the Debian package, including the web UI, as build/deb/ferry_*.deb (requires npm)
+#   make bench      benchmark ferry against similar tools (CASE=start runs a single case)
+#   make lint       run style checks and static analysis
+#   make WERROR=1 ...   treat warnings as errors, as in CI
+#   make FLAVOUR=asan ...   build the programs and fuzzers with ASan and UBSan, in build/asan
 #
 # Every .c file in these folders belongs to the library. Each folder may add to this file by FOLDER/module.mk.
 
@@ -81,7 +82,7 @@ WITH_vnc := vmm/screen/vnc_keyboard.c vmm/screen/vnc_server.c
 WITHOUT_vnc := vmm/screen/vnc_server_absent.c
 has_header = $(shell $(CC) $(CPPFLAGS) $(CFLAGS) -M -include $1 -x c /dev/null >/dev/null 2>&1 && echo yes)
 WITHOUT := $(strip $(foreach feature,$(FEATURES),$(if $(call has_header,$(HEADER_$(feature))),,$(feature))))
-$(if $(filter-out $(FEATURES),$(WITHOUT)),$(error WITHOUT can name only these features: $(FEATURES)))
+$(if $(filter-out $(FEATURES),$(WITHOUT)),$(error unknown feature in WITHOUT. Valid features: $(FEATURES)))
 UNUSED_SRCS := $(foreach feature,$(FEATURES),$(if $(filter $(feature),$(WITHOUT)),$(WITH_$(feature)),$(WITHOUT_$(feature))))
 
 LIBRARY := base devices vmm migrate host cluster $(addprefix programs/,libvirt ferryd ferry-machine)
@@ -95,7 +96,7 @@ PROGRAMS := $(if $(CLI_SRCS),$(B)/ferry)
 -include $(sort $(wildcard */module.mk */*/module.mk */*/*/module.mk))
 
 all: $(PROGRAMS)
-	@$(if $(WITHOUT),echo "built without: $(WITHOUT). To add them: scripts/setup features && make",:)
+	@$(if $(WITHOUT),echo "built without: $(WITHOUT). To enable these features, run: scripts/setup features && make",:)
 
 $(B)/libferry.a: $(LIB_OBJS)
 	@rm -f $@
@@ -142,7 +143,7 @@ $(SETUPS): setup-%:
 
 PARALLEL := --no-print-directory -j$(shell nproc)
 # The small Linux guest is made of Debian's packages. Other distributions go on without it.
-LINUX_IS_OPTIONAL = { ! grep -qx ID=debian /etc/os-release && echo "going on without the small Linux guest, which needs Debian's packages"; }
+LINUX_IS_OPTIONAL = { ! grep -qx ID=debian /etc/os-release && echo "skipping the small Linux guest, which requires Debian packages"; }
 # The lab is installed only on a host that needs it.
 LINUX_HERE_OR_IN_LAB = if scripts/kvm-can linux; then scripts/linux-guest --without-lab; else scripts/setup lab && scripts/linux-guest; fi
 # The goals that set up first build in a make of their own, which then finds what was installed.
@@ -226,7 +227,7 @@ install: all
 	install -m 644 packaging/completion/ferry.fish $(DESTDIR)$(FISH_DIR)
 	ln -sf ferry $(DESTDIR)$(BASH_DIR)/ferryd
 	ln -sf ferry.fish $(DESTDIR)$(FISH_DIR)/ferryd.fish
-	@[ -n "$(DESTDIR)" ] || echo "To start machines with --restart after a reboot: systemctl enable --now ferry-machines"
+	@[ -n "$(DESTDIR)" ] || echo "To start machines that use --restart at boot, run: systemctl enable --now ferry-machines"
 
 deb: setup-deb
 	@$(MAKE) --no-print-directory page

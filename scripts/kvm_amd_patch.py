@@ -58,11 +58,11 @@ def patch(module):
         if module.startswith(ALREADY_0, sections[section][4] + offset):
             continue
         if any((section, offset + i) in relocated for i in range(-3, len(code))):
-            raise ValueError(f"the first instructions of {name} have addresses that the kernel fills in")
+            raise ValueError(f"the first instructions of {name} contain relocations")
         start = sections[section][4] + offset
         patched[start : start + len(code)] = code
         done.add(name)
     if "svm_update_cr8_intercept" not in done:  # the other one is new
-        raise ValueError("it has no function svm_update_cr8_intercept")
+        raise ValueError("function svm_update_cr8_intercept not found")
     # The signature is no longer right. A module without its mark counts as one that isn't signed.
     return bytes(patched).removesuffix(SIGNATURE_MARK)

@@ -158,10 +158,10 @@ def follow(bochs, work, options, boot_limit):
             if status := re.search(r"lab: status (\d+)\s", console):
                 return int(status.group(1))
             if options.timeout and elapsed > options.timeout:
-                raise TimeoutError(f"stopped after {options.timeout} s (--timeout)")
+                raise TimeoutError(f"timed out after {options.timeout} s (--timeout)")
             if exited or "end Kernel panic" in console or ("lab: ready" not in console and cpu_seconds(bochs) > boot_limit):
                 tail = console.splitlines()[-60:] + (work / "messages").read_text(errors="replace").splitlines()[-6:]
-                raise ChildProcessError("\nlab: lab1 console: ".join(["lab1 died; the last of its console:", *tail]))
+                raise ChildProcessError("\nlab: lab1 console: ".join(["lab1 died. Last console output:", *tail]))
 
 
 def run(options, kernel, arguments, write_image, boot_limit):

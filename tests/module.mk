@@ -90,7 +90,7 @@ cli-tests: $(CLI_TEST_PROGRAMS) $(LIBRARY_TEST_PROGRAMS)
 test-programs: all unit boot-tests cluster-tests sim defects cli-tests
 check-programs: test-programs linux lab-tests mutants page-if-possible
 	@$(MAKE) --no-print-directory FLAVOUR=asan all unit fuzz
-	@env -u MAKEFLAGS scripts/previous-release >/dev/null || echo "no previous release: the tests of upgrades are skipped"
+	@env -u MAKEFLAGS scripts/previous-release >/dev/null || echo "cannot build the previous release, so the upgrade tests will be skipped"
 
 # Debian's Python has Debian's pytest. T holds more options for pytest, as in: make test T='-x -k migrate'
 PYTEST = /usr/bin/python3 -m pytest --junitxml=$(BUILD_ROOT)/junit-$@.xml

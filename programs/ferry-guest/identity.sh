@@ -169,7 +169,7 @@ renew_nics() {
     for new in $awaited; do
         tries=300
         until has_lease "$new"; do
-            [ $((tries -= 1)) -gt 0 ] || { echo "the card $new gets no address by DHCP" && exit 1; }
+            [ $((tries -= 1)) -gt 0 ] || { echo "timed out waiting for a DHCP address on NIC $new" && exit 1; }
             sleep 0.2
         done
     done

@@ -71,7 +71,7 @@ mount_in_turn() { # TAG PATH
     [ $its_turn = "$turn" ] || return 0
     ! hides_keys "$path" || copy_keys_below "$path"
     case $path in
-    /tmp | /var/tmp) echo "$1 $path: the guest cleans it up, which would delete your files" >>$state/failed ;;
+    /tmp | /var/tmp) echo "$1 $path: not mounted, because the guest cleans this directory automatically and would delete your files" >>$state/failed ;;
     *) mount_share "$1" "$path" ;;
     esac
 }

@@ -17,7 +17,7 @@ install_program() { # MOUNT_POINT
 # this script, which may bring another program or user.
 install_unit() { # LOGIN_USER
     text="[Unit]
-Description=Commands and files from the ferry host
+Description=ferry guest agent
 DefaultDependencies=no
 After=local-fs.target cloud-init.service cloud-init-network.service
 IgnoreOnIsolate=yes
@@ -42,7 +42,7 @@ TasksMax=infinity"
 install_identity_unit() { # LOGIN_USER
     file=${unit%/*}/ferry-identity.service seed=/run/ferry-seed
     text="[Unit]
-Description=Identity of a copied ferry machine
+Description=Apply the new identity of a copied ferry machine
 ConditionPathExists=!/run/ferry-seed-applied
 After=network.target cloud-init-local.service cloud-init.service cloud-init-network.service
 Before=ferry-guest.service ssh.service sshd.service cloud-config.service cloud-final.service

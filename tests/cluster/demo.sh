@@ -65,13 +65,13 @@ all_run_off() {
     all_run && ! on "$asked" vm ls --format json | jq -e ".[] | select(.host == \"$1\")" >/dev/null
 }
 
-say "starting three hosts, each with a network, processes and a ferryd of its own"
+say "Starting three hosts, each with its own network, processes and ferryd"
 hosts_start 3 || must "three hosts form a cluster" false
 if [ -t 1 ]; then
     paint &
     painter=$!
 fi
-say "they are a cluster: each is a voter, one may be lost"
+say "Cluster formed with three voters, so it can survive losing one host"
 
 new() {
     on 1 vm create "$@" --kernel "$guest" --append "test=idle" --memory 64M --restart always
@@ -81,38 +81,38 @@ new db-1 --label db --away label:db >/dev/null
 new db-2 --label db --away label:db >/dev/null
 new web >/dev/null
 must "four machines run" all_run
-say "four machines run; db-1 and db-2 keep away from each other"
+say "Four machines are running, with db-1 and db-2 kept on separate hosts"
 must "counter counts" counts_beyond 1
 show
 
 from=$(machine_field counter host)
 before=$(beat)
 epoch=$(machine_field counter epoch)
-say "counter has counted to $before on $from: it migrates to h3 while it runs"
+say "Live-migrating 'counter' from $from to h3 (its count is at $before)"
 began=$(date +%s%N)
-on 1 vm migrate counter --to h3 --wait >"$work/output" 2>&1 || { say "$(cat "$work/output")"; must "it migrates" false; }
-say "it runs on $(machine_field counter host), $(seconds_since "$began") s later"
-must "it counts on" counts_beyond $((before + 1))
-must "it is the same run" test "$(machine_field counter epoch)" = $((epoch + 1))
-say "and counts on: $(beat). It was never started anew"
+on 1 vm migrate counter --to h3 --wait >"$work/output" 2>&1 || { say "$(cat "$work/output")"; must "live migration" false; }
+say "Migrated to $(machine_field counter host) in $(seconds_since "$began") s"
+must "the guest keeps counting" counts_beyond $((before + 1))
+must "the guest wasn't restarted" test "$(machine_field counter epoch)" = $((epoch + 1))
+say "The guest kept running without a restart, and its count is now $(beat)"
 show
 
 lost=$(on 1 vm ls --format json | jq '[.[] | select(.host == "h3")] | length')
-say "h3 loses its power, with $lost of the machines"
+say "Cutting power to h3, which is running $lost of the machines"
 began=$(date +%s%N)
 power_off 3
 must "all machines run elsewhere" all_run_off h3
-say "after $(seconds_since "$began") s all four run on the two others (a host counts as dead after $lease_seconds s)"
+say "All four machines are running on h1 and h2 after $(seconds_since "$began") s (host failure timeout: $lease_seconds s)"
 show
 
-say "h3 has power again"
+say "Powering h3 back on"
 host_boot 3
 must "h3 is back" hosts_alive 3
-say "and is one of the hosts again"
+say "h3 rejoined the cluster"
 show
 
 must "no machine ran twice" check_traces
-say "each machine's own notes say that it never ran twice"
+say "The machines' own traces confirm that none ever ran in two places at the same time"
 [ -n "$painter" ] && { kill "$painter"; wait "$painter" 2>/dev/null; painter=; printf '\n'; cat "$work/story"; }
-echo "all of it in $(seconds_since "$start") s"
+echo "Finished in $(seconds_since "$start") s"
 finish

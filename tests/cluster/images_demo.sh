@@ -7,8 +7,8 @@ security=
 . tests/lib/cluster_images.sh
 count=${1:-8} mib=${2:-24} rate=${3:-32mbit}
 
-echo "A cluster of $count hosts starts. Each one sends and receives $rate a second at most."
-echo "One more, h1, only has the store. Its link isn't limited, because the records don't shrink with the image."
+echo "Starting a cluster of $count hosts, each limited to $rate per second in both directions."
+echo "An extra host, h1, only runs the store. Its link is unlimited, because store traffic doesn't scale down with the image."
 image_make "$work/disk" "$mib"
 image_swarm_start "$count" "$work/disk" "$rate" || exit 1
 count=$((count + 1))
@@ -35,11 +35,11 @@ done
 wait "$spreading" || exit 1
 for i in $(seq 2 "$count"); do
     link_limit "$i" none
-    is_whole "$i" "$work/disk" || { echo "The image of host h$i is wrong." && exit 1; }
+    is_whole "$i" "$work/disk" || { echo "The image on host h$i is corrupt." && exit 1; }
 done
 printf '\n$ ferry image peers demo\n'
 on 1 image peers demo
 copies=$(peers demo '([.peers[].sources[] | select(.host == "h2") | .bytes] | add) / (.pieces * .piece_size) * 10 | round / 10')
-printf '\nAll hosts had it after %s ms, which is %s times the time of one. Host h2 has sent %s copies.\n' \
+printf '\nCopying to all hosts took %s ms, or %s times as long as copying to one. Host h2 uploaded %s copies.\n' \
     "$(cat "$work/time")" "$(jq -n "$(cat "$work/time") / $alone * 100 | round / 100")" "$copies"
 finish

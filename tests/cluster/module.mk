@@ -25,8 +25,8 @@ demo: setup-demo
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd $(B)/guest/testguest.elf cluster-tests
 	@if [ -n "$(STAND_IN)" ] || scripts/kvm-can test-guest; then exec tests/cluster/demo.sh; fi; \
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \
-	echo "This host has no usable KVM, so the demo runs in the lab, a KVM host in emulation. That takes minutes."; \
-	echo "'make demo STAND_IN=generic' is faster: it uses the tests' stand-in for KVM."; \
+	echo "KVM isn't usable on this host, so the demo will run in the lab, an emulated KVM host. This takes a few minutes."; \
+	echo "For a faster demo that uses the test suite's KVM stand-in, run: make demo STAND_IN=generic"; \
 	scripts/setup lab && exec scripts/lab $$terminal --memory 4G -- tests/cluster/demo.sh
 
 demo-images: setup-demo

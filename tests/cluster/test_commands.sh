@@ -38,5 +38,5 @@ says "a file is copied" 0 "root:*" on 2 cp web:/etc/passwd /dev/stdout
 check "a snapshot freezes" on 2 vm snapshot web "$work/web.snap" --freeze on
 far alice exec web sh -c 'mkdir -p /run/cloud-init && touch /run/cloud-init/result.json'
 export FERRY_DATA_DIR="$work/ferry"
-says "ssh fails once the guest has booted without a server" 255 "*cannot log in to *nothing listens on port 22*" far alice vm ssh web true
+says "ssh fails once the guest has booted without a server" 255 "*cannot log in to *nothing*listening on port 22*" far alice vm ssh web true
 finish

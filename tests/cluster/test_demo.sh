@@ -6,10 +6,10 @@
 require "it succeeds" script -qec tests/cluster/demo.sh "$work/screen" </dev/null
 shows() { grep -q "$1" "$work/screen"; }
 ! shows "# SKIP" || skip_all "the demonstration" "no right to make network namespaces"
-check "machines are placed" shows "four machines run"
-check "one migrates while it counts" shows "and counts on: [0-9]"
-check "a lost host's machines run elsewhere" shows "all four run on the two others"
-invariant "nothing ran twice" shows "never ran twice"
+check "machines are placed" shows "Four machines are running"
+check "one migrates while it counts" shows "count is now [0-9]"
+check "a lost host's machines run elsewhere" shows "All four machines are running on h1 and h2"
+invariant "nothing ran twice" shows "none ever ran in two places"
 check "the table follows" shows "^counter  *running  *running  *h3"
-check "it ends well" shows "^all of it in [0-9]"
+check "it ends well" shows "^Finished in [0-9]"
 finish

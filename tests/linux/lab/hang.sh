@@ -11,7 +11,7 @@ require "a host runs" await grep -q running "$work/hangs"
 require "its emulator is stopped" pkill -STOP -P $hangs
 wait $hangs
 check "the lab has failed" test $? = 125
-check "and says why" grep "lab1 did not answer" "$work/hangs"
+check "and says why" grep "lab1 did not respond" "$work/hangs"
 check "a host that prints nothing for as long ends well" wait $silent
 check "with its output" grep -x awake "$work/silent"
 finish
