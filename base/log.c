@@ -4,11 +4,13 @@
 #include <stdatomic.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/stat.h>
 #include <time.h>
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "base/text/printable.h"
 #include "base/text/utc.h"
 
@@ -64,7 +66,8 @@ void log_write(enum log_level level, const char *format, ...)
 {
     if ((int)level > atomic_load_explicit(&log_limit, memory_order_relaxed))
         return;
-    char line[1200];
+    enum { LINE_LIMIT = 1200 };
+    char line[2 * LINE_LIMIT]; // smaller than other drafts, because signal handlers log too
     size_t used = log_begin_line(line, sizeof(line), level);
     va_list args;
     va_start(args, format);
@@ -72,7 +75,8 @@ void log_write(enum log_level level, const char *format, ...)
     va_end(args);
     if (n < 0)
         return;
-    size_t length = (size_t)n < sizeof(line) - used - 1 ? (size_t)n : sizeof(line) - used - 2;
+    message_fit(line + used, sizeof(line) - used, LINE_LIMIT - used - 1);
+    const size_t length = strlen(line + used);
     printable_make(line + used, length, false); // names come from others, who could add lines
     used += length;
     line[used++] = '\n';

@@ -16,6 +16,7 @@
 #include "base/log.h"
 #include "base/loop_call.h"
 #include "base/retry.h"
+#include "base/text/message.h"
 #include "base/wait_ready.h"
 #include "base/zstd_library.h"
 #include "migrate/acceptor.h"
@@ -51,7 +52,7 @@ void target_send_text(struct channel *channel, uint32_t type, const char *text)
 {
     struct byte_writer w = {0};
     char cut[MIGRATE_TEXT_LIMIT];
-    snprintf(cut, sizeof(cut), "%s", text);
+    message_format(cut, sizeof(cut), "%s", text);
     byte_writer_string(&w, cut);
     channel_send_frame(channel, type, &w);
     byte_writer_free(&w);

@@ -15,6 +15,7 @@
 #include "base/control/local_socket.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/message.h"
 #include "base/text/utc.h"
 
 enum { RECEIVE_SIZE = 64 * 1024, DRAIN_MS = 1000 };
@@ -238,7 +239,7 @@ void control_request_fail(struct control_request *request, const char *code, con
     char message[sizeof(((struct error *)0)->message)];
     va_list args;
     va_start(args, format);
-    vsnprintf(message, sizeof(message), format, args);
+    message_vformat(message, sizeof(message), format, args);
     va_end(args);
     // A message can contain a client's string that was cut in the middle of a character. Then it is
     // not valid UTF-8.

@@ -1,4 +1,5 @@
 #include "cluster/agent/agent_driver.h"
+#include "base/text/message.h"
 #include "cluster/agent/agent_slot.h"
 #include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_report.h"
@@ -154,7 +155,7 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
         log_warning("machine %s: it can't continue: %s", slot->uuid, err.message);
         if (slot->resume_failure[0]) // each attempt writes a new epoch to the store
             slot->machine.not_before = clock_boottime_ns() + NSEC_PER_SEC / 2;
-        snprintf(slot->resume_failure, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1, err.message);
+        message_format(slot->resume_failure, RECORD_TEXT_SIZE, "%s", err.message);
     }
     // Another process has used a disk, so the paused guest can never resume.
     if (r && error_is(&err, "wrong-epoch"))

@@ -8,6 +8,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/message.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
@@ -126,8 +127,8 @@ void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_f
     if (report->view.process != LOCAL_LOST)
         slot->resume_failure[0] = 0;
     if (slot->resume_failure[0])
-        snprintf(report->reason, sizeof(report->reason), "it is paused, and can't continue: %.160s",
-                 slot->resume_failure);
+        message_format(report->reason, sizeof(report->reason),
+                       "cannot resume the paused machine: %s", slot->resume_failure);
     else if (slot->lacks_pool && report->view.process == LOCAL_LIVE && !report->is_blocked)
         snprintf(report->reason, sizeof(report->reason),
                  "it runs, but can't start again or migrate while the ferryd.conf of its host "
@@ -216,7 +217,7 @@ void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record 
                              const char *reason)
 {
     char fitted[RECORD_TEXT_SIZE];
-    record_text_fit(fitted, sizeof(fitted), reason);
+    message_format(fitted, sizeof(fitted), "%s", reason);
     if (strcmp(fitted, slot->migration_failure) != 0)
         log_warning("machine %s: its migration to '%s' failed: %s", slot->uuid,
                     owner->migration.target, reason);

@@ -11,6 +11,7 @@
 #include "base/clock.h"
 #include "base/files/bounded_read.h"
 #include "base/log.h"
+#include "base/text/message.h"
 #include "cluster/heartbeat/confirmations.h"
 #include "cluster/records/host_directory.h"
 #include "cluster/store/client/store_admin.h"
@@ -47,7 +48,7 @@ static void host_lease_publish(struct host_lease *lease, const char *trouble)
         .pid_ns = lease->pid_ns,
     };
     if (trouble)
-        snprintf(lease->trouble, sizeof(lease->trouble), "%.*s", RECORD_TEXT_SIZE - 1, trouble);
+        message_format(lease->trouble, sizeof(lease->trouble), "%s", trouble);
     pthread_cond_signal(&lease->published_self);
     pthread_mutex_unlock(&lease->lock);
 }
@@ -473,7 +474,9 @@ static void host_lease_work(struct host_lease *lease)
         atomic_store(&lease->is_abandoned, true);
     if (!r || !err.message[0])
         return;
-    if (strncmp(lease->trouble, err.message, sizeof(lease->trouble) - 1) != 0)
+    char trouble[RECORD_TEXT_SIZE];
+    message_format(trouble, sizeof(trouble), "%s", err.message);
+    if (strcmp(lease->trouble, trouble) != 0)
         log_warning("this host isn't registered: %s", err.message);
     host_lease_publish(lease, err.message);
 }

@@ -16,6 +16,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/process/process_spawn.h"
+#include "base/text/message.h"
 #include "base/text/printable.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
@@ -110,7 +111,7 @@ void local_read_last_line(int fd, char out[RECORD_TEXT_SIZE])
     text[n > 0 ? n : 0] = 0;
     const char *line = strrchr(text, '\n');
     line = line ? line + 1 : text;
-    snprintf(out, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1, line);
+    message_format(out, RECORD_TEXT_SIZE, "%s", line);
 }
 
 // Also returns true if the lock can't be checked.
@@ -149,7 +150,7 @@ static void local_machines_read_answer(struct local_spawn *spawn, int status)
     }
     bool failed = !answer || json_integer_value(json_object_get(answer, "code")) != 0;
     if (failed && text)
-        snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, text);
+        message_format(spawn->reason, sizeof(spawn->reason), "%s", text);
     else if (failed)
         local_read_last_line(spawn->errors, spawn->reason);
     if (failed && !spawn->reason[0]) // killed, perhaps by the OOM killer
@@ -244,7 +245,7 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
             report->view.end == END_CLEAN && button_reason_is_crash(press);
         if (report->view.is_unexpected_shutdown)
             reason = press == BUTTON_SIGNAL ? "a signal shut it down" : "its last host shut down";
-        record_text_fit(report->reason, sizeof(report->reason), reason);
+        message_format(report->reason, sizeof(report->reason), "%s", reason);
         printable_make(report->reason, strlen(report->reason), false);
     } else if (existed) {
         char death[RUNTIME_DEATH_SIZE];
@@ -282,8 +283,8 @@ static void take_query(const json_t *query, struct local_report *report)
         return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
     const char *problem = json_field_text(query, "waits_for");
-    record_text_fit(report->reason, sizeof(report->reason),
-                    *problem ? problem : json_field_text(query, "disk_problem"));
+    message_format(report->reason, sizeof(report->reason), "%s",
+                   *problem ? problem : json_field_text(query, "disk_problem"));
     printable_make(report->reason, strlen(report->reason), false);
     report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
     if (report->view.keeps_deleted_disk)
@@ -572,7 +573,7 @@ int local_spawn(struct local_machines *machines, const struct local_start *start
     if (!r)
         r = request_start(machines, spawn, start, origin, err);
     if (r)
-        snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);
+        message_format(spawn->reason, sizeof(spawn->reason), "%s", err->message);
     return r;
 }
 
@@ -612,7 +613,7 @@ int local_receive(struct local_machines *machines, const struct local_start *sta
     spawn->advertised = start->from_cluster ? NULL : machines->advertised;
     int r = request_start(machines, spawn, start, json_pack("{s:o}", "receive", settings), err);
     if (r)
-        snprintf(spawn->reason, sizeof(spawn->reason), "%.*s", RECORD_TEXT_SIZE - 1, err->message);
+        message_format(spawn->reason, sizeof(spawn->reason), "%s", err->message);
     return r;
 }
 
@@ -744,7 +745,7 @@ void local_migration(struct local_machines *machines, const char *uuid, char pha
     if (r == 0) {
         snprintf(phase, 24, "%s", json_field_text(status, "phase"));
         const char *text = json_string_value(json_object_get(status, "error"));
-        record_text_fit(reason, RECORD_TEXT_SIZE, text ? text : "");
+        message_format(reason, RECORD_TEXT_SIZE, "%s", text ? text : "");
         if (!text)
             describe_progress(status, reason);
     }

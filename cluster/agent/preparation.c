@@ -9,6 +9,7 @@
 #include <unistd.h>
 
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/disk_users.h"
 #include "cluster/records/facts.h"
@@ -109,8 +110,8 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     preparation->mod = entry->machine.mod;
     preparation->done = false;
     preparation->kill_ns = task.restore ? UINT64_MAX : 0; // a restore removes its copies first
-    snprintf(preparation->text, sizeof(preparation->text), "%.*s", RECORD_TEXT_SIZE - 1,
-             r ? err->message : "prepares the machine's disk");
+    message_format(preparation->text, sizeof(preparation->text), "%s",
+                   r ? err->message : "prepares the machine's disk");
     return r;
 }
 

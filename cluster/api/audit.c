@@ -71,7 +71,7 @@ static int write_entry(struct api_call *call, enum record_kind kind)
     change_put(&change, kind, call->audit_id)->audit = call->audit;
     if (record_client_commit(&call->records, &change, &revision, &err) == CHANGE_COMMITTED)
         return 0;
-    return error_set(&call->err, EAGAIN, "the audit log can't be written: %.300s", err.message);
+    return error_set(&call->err, EAGAIN, "cannot write the audit log: %s", err.message);
 }
 
 static void set_result(struct api_call *call, const char *result, const char *reason)

@@ -4,6 +4,7 @@
 #include <stdlib.h>
 
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "cluster/heartbeat/heartbeat_internal.h"
 
 #define HANG_NS (2 * NSEC_PER_SEC) // a ferryd that reads no report for longer counts as hung
@@ -163,8 +164,8 @@ static void renewer_renew(struct heartbeat *heartbeat)
     if (term != heartbeat->term || is_unexplained)
         return;
     renewal_outcome(renewal, outcome, revision);
-    snprintf(state->trouble, sizeof(state->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
-             outcome == CHANGE_COMMITTED ? "" : err.message);
+    message_format(state->trouble, sizeof(state->trouble), "%s",
+                   outcome == CHANGE_COMMITTED ? "" : err.message);
     if (outcome == CHANGE_COMMITTED && unverified.owner_mod)
         heartbeat->verified = unverified.owner_mod;
     if (outcome == CHANGE_REFUSED && !state->setup.client_host)

@@ -312,7 +312,7 @@ static void fetch_link_use(struct fetch_link *link, struct fetch_peer *peer)
     else if (!peer->links)
         peer->state = r ? PEER_FAILED : PEER_IDLE;
     if (r && (r == -EBADMSG || fetch->refusal.code != EBADMSG))
-        error_set(&fetch->refusal, -r, "host '%s': %.400s", peer->host, err.message);
+        error_set(&fetch->refusal, -r, "host '%s': %s", peer->host, err.message);
 }
 
 static void *fetch_link_run(void *opaque)

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/files/free_space.h"
 #include "base/retry.h"
+#include "base/text/message.h"
 #include "cluster/images/image_fetch.h"
 #include "cluster/images/image_wire.h"
 #include "cluster/worker/cluster_machine.h"
@@ -415,8 +416,8 @@ static int image_task_follow_one(struct image_context *context, struct error *er
     if (r || !job.value.mod)
         return r;
     bool fails = image_task_carry_out(context, &job, &why);
-    snprintf(job.value.image_job.reason, RECORD_TEXT_SIZE, "%.*s", RECORD_TEXT_SIZE - 1,
-             why.message[0] ? why.message : "the image job failed");
+    message_format(job.value.image_job.reason, RECORD_TEXT_SIZE, "%s",
+                   why.message[0] ? why.message : "the image job failed");
     if (fails && why.code == EAGAIN) // the store doesn't answer, so the job is retried
         r = error_set(err, EAGAIN, "%s", why.message);
     else

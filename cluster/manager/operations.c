@@ -7,6 +7,7 @@
 
 #include "base/array.h"
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "base/text/text_list.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/verdict.h"
@@ -26,7 +27,7 @@ static struct operation_status operations_say(enum operation_state state, const 
     struct operation_status status = {.state = state, .percent = -1};
     va_list args;
     va_start(args, format);
-    vsnprintf(status.text, sizeof(status.text), format, args);
+    message_vformat(status.text, sizeof(status.text), format, args);
     va_end(args);
     return status;
 }

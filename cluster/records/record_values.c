@@ -1,5 +1,6 @@
 // The values of records, as JSON. The names of fields and of their values are those of the stored
 // format. They stay as they are, so that different versions can share a store.
+#include "base/text/message.h"
 #include "base/text/name_list.h"
 #include "cluster/records/records.h"
 
@@ -43,35 +44,16 @@ const char *migration_stage_describe(enum migration_stage stage)
     return texts[stage];
 }
 
-void record_text_fit(char *out, size_t size, const char *text)
-{
-    static const char gap[] = RECORD_TEXT_GAP;
-    const size_t length = strlen(text);
-    if (length < size) {
-        memmove(out, text, length + 1);
-        return;
-    }
-    size_t tail = length - size / 5, head = size - size / 5 - sizeof(gap);
-    // JSON only holds valid UTF-8, so no character is split.
-    while (head && (text[head] & 0xc0) == 0x80)
-        head--;
-    while ((text[tail] & 0xc0) == 0x80)
-        tail++;
-    snprintf(out, size, "%.*s%s%s", (int)head, text, gap, text + tail);
-}
-
 void migration_abort(struct migration_record *migration, const char *reason)
 {
     migration->stage = MIGRATION_ABORTED;
-    record_text_fit(migration->reason, sizeof(migration->reason), reason);
+    message_format(migration->reason, sizeof(migration->reason), "%s", reason);
 }
 
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
-    char whole[sizeof(migration->target) + sizeof(migration->reason) + 32];
-    snprintf(whole, sizeof(whole), "its migration to '%s' failed: %s", migration->target,
-             migration->reason[0] ? migration->reason : "see the log of ferryd on its host");
-    record_text_fit(text, size, whole);
+    message_format(text, size, "its migration to '%s' failed: %s", migration->target,
+                   migration->reason[0] ? migration->reason : "see the log of ferryd on its host");
 }
 
 const char *desired_state_name(enum desired_state state)

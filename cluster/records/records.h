@@ -789,10 +789,6 @@ const char *balance_mode_name(enum balance_mode mode);
 int balance_mode_parse(const char *text, enum balance_mode *mode);
 int cluster_restart_parse(const char *text, enum cluster_restart *policy);
 
-// Copies `text` into the `size` bytes of `out`, at least 16. A longer text loses its middle,
-// because an error often ends with its cause.
-void record_text_fit(char *out, size_t size, const char *text);
-#define RECORD_TEXT_GAP " ... " // stands for the part that record_text_fit() has left out
 // Sets the stage and the reason together, so that no reader sees an earlier migration's reason.
 void migration_abort(struct migration_record *migration, const char *reason);
 // Writes a sentence for users about an aborted migration into the `size` bytes of `text`.

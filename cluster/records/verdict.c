@@ -3,6 +3,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 
+#include "base/text/message.h"
 #include "base/utf8.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
@@ -18,7 +19,7 @@ struct verdict verdict_make(enum verdict_kind kind, const char *format, ...)
     va_list arguments;
     uint32_t character;
     va_start(arguments, format);
-    vsnprintf(verdict.reason, sizeof(verdict.reason), format, arguments);
+    message_vformat(verdict.reason, sizeof(verdict.reason), format, arguments);
     va_end(arguments);
     // A text may have been cut within a character, and JSON only holds valid UTF-8.
     for (size_t at = 0, length = strlen(verdict.reason); at < length;) {

@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "base/text/text_list.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/networks.h"
@@ -569,7 +570,7 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
             "ferryd.conf and reload ferryd. This lets remote operators read and overwrite every "
             "file there, and can change the default pool. Pools don't follow symbolic links",
             lines);
-    record_text_fit(name, sizeof(name), tie->name);
+    message_format(name, sizeof(name), "%s", tie->name);
     snprintf(text.why, sizeof(text.why), "'%s' %s", name, why);
     return text;
 }

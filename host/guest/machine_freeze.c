@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text/message.h"
 #include "host/guest/guest_requests.h"
 #include "host/machines/machine_client.h"
 
@@ -110,7 +111,7 @@ static void machine_freeze_end_program(struct machine_freeze *freeze)
     // A paused guest thaws when it continues.
     if (machine_freeze_route(freeze)->program_can_answer(freeze) &&
         guest_thaw(freeze->guest, freeze->session, &err) != 0)
-        fprintf(stderr, "warning: thawing the guest's file systems: %s\n", err.message);
+        message_print("warning: thawing the guest's file systems: %s\n", err.message);
     machine_freeze_disconnect(freeze);
 }
 

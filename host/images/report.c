@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/log.h"
+#include "base/text/message.h"
 #include "base/text/printable.h"
 
 void image_report_note(const struct image_report *report, const char *format, ...)
@@ -11,7 +12,7 @@ void image_report_note(const struct image_report *report, const char *format, ..
     char text[1100];
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(text, sizeof(text), format, arguments);
+    message_vformat(text, sizeof(text), format, arguments);
     va_end(arguments);
     printable_make(text, strlen(text), false);
     if (report->options && report->options->note)

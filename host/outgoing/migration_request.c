@@ -11,6 +11,7 @@
 #include "base/files/file_range.h"
 #include "base/files/regular_file.h"
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "base/units.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
@@ -36,7 +37,7 @@ __attribute__((format(printf, 2, 3))) static void request_report(json_t *list, c
     struct error finding = {.code = EINVAL};
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(finding.message, sizeof(finding.message), format, arguments);
+    message_vformat(finding.message, sizeof(finding.message), format, arguments);
     va_end(arguments);
     incoming_check_append(list, &finding);
 }

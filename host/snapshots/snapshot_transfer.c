@@ -4,6 +4,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/text/message.h"
 #include "host/snapshots/snapshot_tree.h"
 #include "host/snapshots/snapshots_internal.h"
 #include "host/snapshots/transfer_internal.h"
@@ -47,9 +48,10 @@ int transfer_expect(struct transfer_link *link, enum snapshot_message kind)
 
 void transfer_report(struct transfer_link *link)
 {
-    char text[sizeof(link->err.message) + 80];
-    snprintf(text, sizeof(text), "%s (`ferry migrate --no-snapshots` leaves all snapshots behind)",
-             link->err.message);
+    char text[sizeof(link->err.message)];
+    message_format(text, sizeof(text),
+                   "%s (`ferry migrate --no-snapshots` leaves all snapshots behind)",
+                   link->err.message);
     transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
 }
 

@@ -2,7 +2,7 @@
 # programs that write seeds. All flavours have the same code, without sanitizers.
 GUEST_PROGRAM := $(BUILD_ROOT)/guest/ferry-guest
 GUEST_PROGRAM_SRCS := $(sort $(wildcard programs/ferry-guest/*.c base/guest_link/*.c)) base/bytes.c base/error.c \
-	base/files/directory_names.c base/files/file_range.c base/files/free_space.c base/text/printable.c
+	base/files/directory_names.c base/files/file_range.c base/files/free_space.c base/text/message.c base/text/printable.c
 GUEST_PROGRAM_OBJS := $(GUEST_PROGRAM_SRCS:%.c=$(BUILD_ROOT)/guest/ferry-guest-objects/%.o)
 
 $(GUEST_PROGRAM_OBJS): $(BUILD_ROOT)/guest/ferry-guest-objects/%.o: %.c

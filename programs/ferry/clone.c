@@ -6,6 +6,7 @@
 
 #include "base/cleanup.h"
 #include "base/process/run_program.h"
+#include "base/text/message.h"
 #include "host/clones/clone.h"
 #include "host/machines/login.h"
 #include "host/machines/machine_scope.h"
@@ -205,7 +206,7 @@ static void clone_undo(const struct clone_batch *b, const char *name)
         kill_machine(&b->dir, name, &err);
     int r = saved_machine_remove_whole(&b->dir, b->from.runtime_dir, name, &err);
     if (r && r != -ENOENT)
-        fprintf(stderr, "warning: the clone '%s' remains: %s\n", name, err.message);
+        message_print("warning: the clone '%s' remains: %s\n", name, err.message);
 }
 
 static int clone_make_all(struct clone_batch *b, unsigned count, struct error *err)

@@ -9,6 +9,7 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "base/text/base64.h"
+#include "base/text/message.h"
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/agent_access.h"
 #include "programs/ferry/commands.h"
@@ -125,7 +126,7 @@ static void kill_command(const struct common_options *common, const char *name, 
     snprintf(number, sizeof(number), "%lld", (long long)pid);
     json_t *command = json_pack("{s:s, s:[s, s]}", "path", "kill", "arg", "-TERM", number);
     if (agent_link_call(common, name, "guest-exec", command, AGENT_ANSWER_MS, NULL, &err) != 0)
-        fprintf(stderr, "warning: the command keeps running in the guest: %s\n", err.message);
+        message_print("warning: the command keeps running in the guest: %s\n", err.message);
 }
 
 // Prints one output stream of the command.

@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "cluster/api/streams/daemon_client.h"
@@ -348,8 +349,8 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
     }
     if (text_list_has("running paused", ' ', json_field_text(machine, "state")) &&
         daemon_call(common, "vm.device.list", json_incref(params), &live, &why) != 0)
-        fprintf(stderr, "warning: cannot reach '%s', so its saved devices are shown: %s\n", name,
-                why.message);
+        message_print("warning: cannot reach '%s', so its saved devices are shown: %s\n", name,
+                      why.message);
     if (live && daemon_call(common, "vm.addresses", json_incref(params), &addresses, &why) == 0)
         json_object_update(machine, addresses);
     vm_report_protection(common, name, machine);

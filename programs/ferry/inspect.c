@@ -1,6 +1,7 @@
 // ferry inspect
 #include <stdio.h>
 
+#include "base/text/message.h"
 #include "host/machines/next_start.h"
 #include "host/machines/running_machine.h"
 #include "host/machines/saved_machine.h"
@@ -59,7 +60,7 @@ static int inspect_running(const struct common_options *common, struct control_c
     struct unknown_devices unknown;
     int r = running_machine_describe(client, common->runtime_dir, name, &config, &unknown, err);
     if (r == -ENODATA) {
-        fprintf(stderr, "note: %s, so this is only the guest's hardware\n", err->message);
+        message_print("note: %s, so this is only the guest's hardware\n", err->message);
         *err = (struct error){0};
         snprintf(config.name, sizeof(config.name), "%s", name);
         r = running_machine_ask(client, &offer, err);

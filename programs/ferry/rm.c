@@ -8,6 +8,7 @@
 #include "base/ids.h"
 #include "base/json_fields.h"
 #include "base/process/terminal.h"
+#include "base/text/message.h"
 #include "base/units.h"
 #include "cluster/records/tombstones.h"
 #include "host/guest/command_record.h"
@@ -260,14 +261,14 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     // The user's files stay, so an interrupted restore must not leave them half done.
     struct error why = {0};
     if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
-        fprintf(stderr, "warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
+        message_print("warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
     // A machine with --rm has removed itself.
     if (!r && !(o->force && rm_is_gone(dir, common->runtime_dir, name)))
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
         r = rm_end_forwarding(dir->path, name, err);
     if (!r && backups_drop_schedules(common->runtime_dir, name, &why) != 0)
-        fprintf(stderr, "warning: '%s' may still have a schedule: %s\n", name, why.message);
+        message_print("warning: '%s' may still have a schedule: %s\n", name, why.message);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;
@@ -341,7 +342,7 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
             return error_set(err, ENODEV,
                              "%s. Or say --yes to remove '%s' and leave its disks behind",
                              why.message, name);
-        fprintf(stderr, "warning: %s: the disks in missing storage stay: %s\n", name, why.message);
+        message_print("warning: %s: the disks in missing storage stay: %s\n", name, why.message);
         return 0;
     }
     *awaited = list ? json_incref(volumes) : NULL;

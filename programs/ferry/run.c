@@ -9,6 +9,7 @@
 
 #include "base/clock.h"
 #include "base/process/terminal.h"
+#include "base/text/message.h"
 #include "host/machines/host_path.h"
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
@@ -656,8 +657,8 @@ static int run_create_only(struct run_options *o)
         return command_fail(&command_create, &err);
     struct machine_trial trial = {.runtime_dir = o->common.runtime_dir, .config = &o->config};
     if (machine_trial_run(&trial, &err) != 0)
-        fprintf(stderr, "warning: '%s' was created, but can't start yet: %s\n", o->config.name,
-                err.message);
+        message_print("warning: '%s' was created, but can't start yet: %s\n", o->config.name,
+                      err.message);
     if (o->command.arguments && !o->name)
         fprintf(stderr,
                 "note: '%s' and everything after it were saved as the guest's command. To name a "

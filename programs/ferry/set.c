@@ -5,6 +5,7 @@
 #include <unistd.h>
 
 #include "base/process/janitor.h"
+#include "base/text/message.h"
 #include "devices/block/block_overlay.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/inventory.h"
@@ -715,8 +716,8 @@ static void set_try_next_start(const struct change *change)
                                 ? &running
                                 : &change->config;
     if (machine_trial_run(&trial, &why) != 0)
-        fprintf(stderr, "warning: the change is saved, but '%s' couldn't start now: %s\n",
-                change->name, why.message);
+        message_print("warning: the change is saved, but '%s' couldn't start now: %s\n",
+                      change->name, why.message);
 }
 
 static int set_one(const struct runtime_dir *dir, const char *name, void *opaque, struct error *err)

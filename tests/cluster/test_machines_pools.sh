@@ -179,7 +179,7 @@ quiet on 1 vm delete linked --wait
 
 # ---- without TLS, hosts can't ask each other for a trial start ----
 require "a machine is bound to a host" create untried data:1M --host h1
-says "a restart from another host says so" 0 "*note: not tried*host 'h1' can't be asked*" on 2 restart untried --no-trial
+says "a restart from another host says so" 0 "*note: not tried*host 'h1' is unavailable*" on 2 restart untried --no-trial
 
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"

@@ -60,7 +60,7 @@ require "its process can write no file" limit_files 0
 daemons_stop 2
 await status_warns "'mail' is stuck: it has no host"
 daemons_continue 2
-check "it returns to its host, and the status says why it stays paused" await status_warns "'mail'.*can't continue: writing"
+check "it returns to its host, and the status says why it stays paused" await status_warns "'mail'.*cannot resume.*: writing"
 limit_files unlimited
 check "it resumes when it can write" await machine_is mail running
 check "in the same process" kill -0 "$process"

@@ -21,6 +21,7 @@
 #include "base/log.h"
 #include "base/state.h"
 #include "base/text/hex.h"
+#include "base/text/message.h"
 #include "base/units.h"
 #include "devices/guest_memory.h"
 #include "tests/unit/run_suite.h"
@@ -467,6 +468,64 @@ START_TEST(long_paths_keep_the_reason)
 }
 END_TEST
 
+START_TEST(only_the_first_operation_says_cannot)
+{
+    static const char *const cases[][3] = {
+        {"cannot start 'a'", "cannot open 'b': why", "cannot start 'a': failed to open 'b': why"},
+        {"cannot start 'a'", "cannot start 'a': why", "cannot start 'a': why"},
+        {"cannot start 'a'", "cannot start 'a' twice", "cannot start 'a' twice"},
+        {"cannot add disk1", "cannot add disk10", "cannot add disk1: failed to add disk10"},
+        {"cannot start", "disk0: cannot read", "cannot start: disk0: failed to read"},
+        {"note: cannot start", "cannot read", "note: cannot start: failed to read"},
+        {"cannot start", "it cannot read", "cannot start: it cannot read"},
+        {"disk0", "cannot read", "disk0: cannot read"},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        struct error inner, outer;
+        error_refuse(&inner, "busy", EBUSY, "%s", cases[i][1]);
+        error_set(&outer, EIO, "%s: %s", cases[i][0], inner.message);
+        ck_assert_str_eq(outer.message, cases[i][2]);
+        ck_assert_int_eq(error_prefix(&inner, "%s", cases[i][0]), -EBUSY);
+        ck_assert_str_eq(inner.message, cases[i][2]);
+        ck_assert(error_is(&inner, "busy"));
+    }
+    char full[] = "cannot start: cannot read"; // there is no space for the longer wording
+    message_fit(full, sizeof(full), sizeof(full));
+    ck_assert_str_eq(full, "cannot start: cannot read");
+}
+END_TEST
+
+START_TEST(long_messages_keep_the_command)
+{
+    struct error err;
+    char command[100], text[sizeof(err.message)];
+    ck_assert_ptr_nonnull(setlocale(LC_CTYPE, "C.UTF-8"));
+    snprintf(command, sizeof(command), "ferry disk rm /%070d", 1);
+    error_set(&err, EIO, "run: %s", command);
+    for (int i = 0; i < 50; i++)
+        error_prefix(&err, "cannot read \342\202\254\342\202\254\342\202\254 %d", i);
+    for (size_t size = 16; size <= sizeof(text); size++) {
+        message_format(text, size, "%s", err.message);
+        ck_assert_uint_lt(strlen(text), size);
+        ck_assert_uint_ne(mbstowcs(NULL, text, 0), SIZE_MAX);
+        ck_assert_msg(size < 200 || (strstr(text, "cannot read") == text && strstr(text, command)),
+                      "%s", text);
+    }
+}
+END_TEST
+
+START_TEST(long_log_lines_keep_their_end)
+{
+    char line[2000] = "";
+    int ends[2];
+    ck_assert_int_eq(pipe(ends), 0);
+    log_open(ends[1], LOG_LEVEL_WARNING);
+    log_write(LOG_LEVEL_WARNING, "cannot start: cannot open '/%01500d': the reason", 1);
+    ck_assert_int_gt(read(ends[0], line, sizeof(line) - 1), 0);
+    ck_assert(strstr(line, "cannot start: failed to open") && strstr(line, "1': the reason\n"));
+}
+END_TEST
+
 START_TEST(error_sentences)
 {
     struct error err = {0};
@@ -582,6 +641,9 @@ int main(void)
     tcase_add_test(tests, state_versions);
     tcase_add_test(tests, io_thread_calls);
     tcase_add_test(tests, error_sentences);
+    tcase_add_test(tests, only_the_first_operation_says_cannot);
+    tcase_add_test(tests, long_messages_keep_the_command);
+    tcase_add_test(tests, long_log_lines_keep_their_end);
     tcase_add_loop_test(tests, long_paths_keep_the_reason, 0, 2);
     tcase_add_test(tests, log_limit_counts_by_the_minute);
     tcase_add_test(tests, log_writes_one_line);

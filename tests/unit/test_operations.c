@@ -157,8 +157,6 @@ START_TEST(test_long_failure_keeps_its_cause_and_whole_characters)
     migration_describe_failure(&migration, text, sizeof(text));
     ck_assert_ptr_eq(strstr(text, "its migration to 'b' failed: connecting"), text);
     ck_assert_ptr_nonnull(strstr(text, ": Connection refused"));
-    record_text_fit(text, 16, "the zw\xc3\xb6lf, from \xc3\xb6st");
-    ck_assert_str_eq(text, "the zw ... st");
 }
 END_TEST
 

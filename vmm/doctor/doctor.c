@@ -22,6 +22,7 @@
 #include "base/process/systemd_scope.h"
 #include "base/sandbox/sandbox.h"
 #include "base/sandbox/sandbox_namespaces.h"
+#include "base/text/message.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/kvm.h"
@@ -54,7 +55,7 @@ static void doctor_find(struct examination *e, enum doctor_verdict verdict, cons
     struct doctor_finding finding = {.verdict = verdict, .subject = subject};
     va_list args;
     va_start(args, format);
-    vsnprintf(finding.fact, sizeof(finding.fact), format, args);
+    message_vformat(finding.fact, sizeof(finding.fact), format, args);
     va_end(args);
     snprintf(finding.consequence, sizeof(finding.consequence), "%s", consequence);
     if (verdict > e->summary->worst)

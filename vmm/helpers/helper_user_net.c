@@ -28,6 +28,7 @@
 #include "base/retry.h"
 #include "base/sandbox/helper_process.h"
 #include "base/sandbox/sandbox_user.h"
+#include "base/text/message.h"
 #include "base/wait_ready.h"
 #include "devices/net/net_stream.h"
 #include "devices/net/user/user_engine.h"
@@ -128,8 +129,7 @@ static int relay_prepare(void *options, struct error *err)
     int r = helper_enter_sandbox(&sandbox, err);
     if (r) {
         struct user_request report = {.kind = USER_REQUEST_REPORT};
-        snprintf(report.text, sizeof(report.text), "%.*s", (int)sizeof(report.text) - 1,
-                 err->message);
+        message_format(report.text, sizeof(report.text), "%s", err->message);
         helper_send(HELPER_SOCKET, &report, sizeof(report), -1);
     }
     return r;

@@ -20,6 +20,7 @@
 #include "base/process/run_program.h"
 #include "base/sandbox/confined_program.h"
 #include "base/sandbox/helper_process.h"
+#include "base/text/message.h"
 #include "devices/block/block_image.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/helpers/helper.h"
@@ -273,8 +274,7 @@ static void qcow2_server_answer(const struct qcow2_server *server, uint32_t seri
                                       .code = (uint16_t)outcome->code,
                                       .serial = serial,
                                       .size = server->task->size};
-    snprintf(answer.message, sizeof(answer.message), "%.*s", (int)sizeof(answer.message) - 1,
-             outcome->message);
+    message_format(answer.message, sizeof(answer.message), "%s", outcome->message);
     helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
 }
 

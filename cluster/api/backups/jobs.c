@@ -11,6 +11,7 @@
 #include "base/files/json_file.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/message.h"
 #include "base/time_zone.h"
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/backups/backups.h"
@@ -93,7 +94,7 @@ static int backup_job_record_end(struct api_call *call, const char *subject,
         return error_set(&call->err, ENOMEM, "out of memory");
     backup.histories = histories_text;
     backup.finished = finished;
-    snprintf(backup.failure, sizeof(backup.failure), "%s", failure);
+    message_format(backup.failure, sizeof(backup.failure), "%s", failure);
     backup.job[0] = 0;
     int r = backup_job_write(call, subject, &backup);
     if (!r && backup.failure[0])

@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "cluster/api/ask_worker.h"
 #include "cluster/api/reach.h"
 #include "cluster/api/tenant_view.h"
@@ -151,9 +152,9 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
             "pass --no-trial",
             trial->host, call->err.message);
     else if (r)
-        snprintf(trial->untried, sizeof(trial->untried),
-                 "the whole start, because host '%s' can't be asked: %.250s", trial->host,
-                 call->err.message);
+        message_format(trial->untried, sizeof(trial->untried),
+                       "the whole start, because host '%s' is unavailable: %s", trial->host,
+                       call->err.message);
 }
 
 static void restart_try_on_host(struct api_call *call, const struct machine_entry *entry,

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/text/message.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/whereabouts.h"
@@ -86,8 +87,8 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     char reason[RECORD_TEXT_SIZE];
     bool again = owner->migration.stage == MIGRATION_ABORTED;
     if (migration_failed_tries(&waits->call->view, owner) >= DRAIN_TRIES_LIMIT) {
-        record_text_fit(reason, 110,
-                        owner->migration.reason[0] ? owner->migration.reason : "see the logs");
+        message_format(reason, 110, "%s",
+                       owner->migration.reason[0] ? owner->migration.reason : "see the logs");
         snprintf(text, RECORD_TEXT_SIZE,
                  "%u migrations were aborted (%.110s). To retry, run `ferry migrate` or `ferry "
                  "cluster drain`",

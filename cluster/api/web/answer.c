@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "cluster/api/web/web_internal.h"
 
 // The page may only load resources from this server. Its scripts set styles through the DOM, which
@@ -59,7 +60,7 @@ void web_answer_problem(struct web_request *request, unsigned status, const char
     char detail[sizeof(((struct error *)0)->message) + 64];
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(detail, sizeof(detail), format, arguments);
+    message_vformat(detail, sizeof(detail), format, arguments);
     va_end(arguments);
     // A client's text that was cut in the middle of a character isn't UTF-8.
     json_t *sentence = json_string(detail);

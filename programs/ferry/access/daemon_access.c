@@ -193,7 +193,7 @@ static int report_timeout(const struct error *seen, struct error *err)
 {
     struct error now = *err;
     if (seen->code && strcmp(seen->message, now.message) != 0)
-        return error_set(err, ETIMEDOUT, "%.350s (then: %.200s)", seen->message, now.message);
+        return error_set(err, ETIMEDOUT, "%s (then: %s)", seen->message, now.message);
     return error_set(err, ETIMEDOUT, "%s", now.message);
 }
 

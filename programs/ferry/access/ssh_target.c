@@ -88,7 +88,7 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
 {
     static const char own[] = "ferry: receive: ";
     const char *host = t->login.host;
-    char line[400] = "";
+    char line[sizeof(own) + sizeof(err->message) + 1] = "";
     int status = ssh_target_log_out(t);
     // This descriptor shares its file position with ssh, so the position is the end of ssh's
     // output.

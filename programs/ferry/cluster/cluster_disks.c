@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/text/output.h"
 
@@ -90,8 +91,8 @@ int cluster_disks_check_unneeded(const struct common_options *common, const char
         return 0;
     json_t *params = json_pack("{s:s, s:s}", "host", json_field_text(status, "host"), "file", path);
     if (daemon_call_for(&here, CALL_MS, "disk.list", params, &answer, &why) != 0)
-        fprintf(stderr, "warning: the cluster can't say whether its machines need '%s': %s\n", path,
-                why.message);
+        message_print("warning: the cluster can't say whether its machines need '%s': %s\n", path,
+                      why.message);
     const json_t *disk = json_array_get(json_object_get(answer, "disks"), 0);
     const json_t *user = json_array_get(json_object_get(disk, "used_by"), 0);
     if (!user)

@@ -5,6 +5,7 @@
 #include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/text/message.h"
 #include "base/text/text_list.h"
 #include "host/machines/machine_client.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -210,7 +211,7 @@ static int cluster_shutdown_without_store(const struct common_options *common,
         *err = *cause;
         return -err->code;
     }
-    fprintf(stderr, "warning: shutting the guests down without the cluster: %s\n", cause->message);
+    message_print("warning: shutting the guests down without the cluster: %s\n", cause->message);
     while (!r) {
         r = cluster_shutdown_await_guests(&round, err);
         // A store that is back must learn of the shutdown, or the machines would start here again.

@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "cluster/records/records.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_net.h"
@@ -158,7 +159,7 @@ static void vm_cancel_if_interrupted(const struct migration_watch *watch)
     interrupted = 0;
     if (daemon_call(&watch->options->common, "vm.cancel_migration",
                     json_pack("{s:s}", "name", watch->name), NULL, &why))
-        fprintf(stderr, "warning: the migration can't be cancelled: %s\n", why.message);
+        message_print("warning: the migration can't be cancelled: %s\n", why.message);
 }
 
 // Says which steps the migration has taken, and at the end its result. Neither is worth a long wait
@@ -206,12 +207,15 @@ static void vm_complete_error(const struct vm_options *o, const char *name, stru
 {
     enum { ASK_MS = 1000 };
     json_auto_t *status = NULL;
-    const char *gap = strstr(err->message, RECORD_TEXT_GAP);
+    const char *gap = strstr(err->message, MESSAGE_GAP);
     if (!gap || daemon_call_for(&o->common, ASK_MS, "vm.migration",
                                 json_pack("{s:s}", "name", name), &status, &(struct error){0}))
         return;
     const char *whole = output_text_of(status, "error");
-    if (strstr(whole, gap + strlen(RECORD_TEXT_GAP)))
+    const char *ending = gap;
+    while ((gap = strstr(ending, MESSAGE_GAP)))
+        ending = gap + strspn(gap, MESSAGE_GAP " ");
+    if (*ending && strstr(whole, ending))
         error_set(err, err->code, "its migration failed: %s", whole);
 }
 

@@ -6,6 +6,7 @@
 
 #include "base/json_fields.h"
 #include "base/retry.h"
+#include "base/text/message.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/vm.h"
@@ -83,9 +84,9 @@ int vm_clone(const struct common_options *common, json_t *params, struct error *
                               json_pack("{s:O, s:O}", "name", json_object_get(owned, "name"),
                                         "template", json_object_get(result, "template")),
                               NULL, &why))
-        fprintf(stderr,
-                "warning: the template stays until the machine is cloned again or deleted: %s\n",
-                why.message);
+        message_print(
+            "warning: the template stays until the machine is cloned again or deleted: %s\n",
+            why.message);
     for (size_t i = 0; i < json_array_size(clones) && !r; i++)
         output_name(vm_clone_name(common, json_array_get(clones, i), name),
                     starts ? "running" : "stopped", common->format);

@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/text/message.h"
 #include "cluster/api/streams/daemon_client.h"
 #include "host/diagnose/measure.h"
 #include "programs/ferry/access/daemon_access.h"
@@ -68,7 +69,7 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
     const char *state = output_text_of(machine, "state");
     const char *why = output_text_of(machine, "waits");
     why = why[0] ? why : output_text_of(machine, "reason");
-    error_set(err, EAGAIN, "%.30s%s%.190s", state, why[0] ? ": " : "", why);
+    error_set(err, EAGAIN, "%s%s%s", state, why[0] ? ": " : "", why);
     const bool lacks_host =
         strcmp(state, "lost") == 0 ||
         (strcmp(state, "pending") == 0 && strcmp(output_text_of(machine, "verdict"), "stuck") == 0);
@@ -241,7 +242,7 @@ void vm_report_protection(const struct common_options *common, const char *name,
     json_auto_t *result = NULL;
     struct error why = {0};
     if (daemon_call(common, "vm.explain", json_pack("{s:s}", "name", name), &result, &why))
-        fprintf(stderr, "warning: cannot check whether '%s' is protected: %s\n", name, why.message);
+        message_print("warning: cannot check whether '%s' is protected: %s\n", name, why.message);
     json_t *protection = json_object_get(result, "protection"); // ferryd 0.4.0 doesn't report it
     const json_t *violations = json_object_get(result, "violations");
     for (size_t i = 0; i < json_array_size(violations); i++)

@@ -1,6 +1,7 @@
 #include "programs/ferry/guest/login_check.h"
 
 #include "base/clock.h"
+#include "base/text/message.h"
 #include "base/text/printable.h"
 #include "host/guest/guest_script.h"
 #include "host/images/file_symbol.h"
@@ -176,7 +177,7 @@ int login_check_in_guest(const struct login_check *check, enum start_phase first
     if (!r && has_ssh)
         r = login_check_read_host_key(check, true, &why) ?: login_check_try(check, user, &why);
     if (r == -ENOTCONN || r == -ESHUTDOWN || r == -ENOENT) {
-        fprintf(stderr, "note: the login wasn't checked: %s\n", why.message);
+        message_print("note: the login wasn't checked: %s\n", why.message);
         return 0;
     }
     if (r == -EACCES)

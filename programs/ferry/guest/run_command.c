@@ -4,6 +4,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/message.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/machine_scope.h"
 #include "host/machines/machine_spawn.h"
@@ -218,7 +219,7 @@ static int run_await_guest(struct guest_client *client, const struct run_command
         r = run_set_up(client, command, err);
     if (!r && !guest_client_state(client).has_migrated &&
         boot_cache_fill(cache, config->name, &why) != 0)
-        fprintf(stderr, "warning: this boot isn't cached: %s\n", why.message);
+        message_print("warning: this boot isn't cached: %s\n", why.message);
     return r;
 }
 

@@ -4,6 +4,7 @@
 #include <errno.h>
 #include <stdarg.h>
 
+#include "base/text/message.h"
 #include "base/utf8.h"
 #include "programs/libvirt/rpc/flag_names.h"
 
@@ -198,7 +199,7 @@ int libvirt_fail(struct libvirt_call *call, enum libvirt_code code, const char *
     char message[sizeof(call->err->message)];
     va_list arguments;
     va_start(arguments, format);
-    vsnprintf(message, sizeof(message), format, arguments);
+    message_vformat(message, sizeof(message), format, arguments);
     va_end(arguments);
     call->code = code;
     error_set(call->err, EINVAL, "%s", message);
