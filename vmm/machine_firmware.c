@@ -10,6 +10,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/text/phrases.h"
 #include "devices/firmware/chipset.h"
 #include "devices/firmware/flash.h"
 #include "devices/generation_id.h"
@@ -80,7 +81,7 @@ int machine_firmware_create(struct machine *m, struct error *err)
     const struct chipset_config chipset = {.id = "chipset0", .pm_port = LAYOUT_PORT_PM};
     struct device *device;
     if (m->config.firmware == FIRMWARE_UEFI && m->config.memory < UEFI_MEMORY_LEAST)
-        return error_set(err, EINVAL, "UEFI firmware needs at least 128 MiB of memory");
+        return error_set(err, EINVAL, PHRASE_UEFI_MEMORY);
     int r = chipset_create(&device, &m->pci, &chipset, err);
     if (r < 0)
         return r;

@@ -7,6 +7,7 @@
 
 #include <signal.h>
 
+// Other versions of ferry write and read this text too: don't reword it.
 #define FATAL_SIGNAL_PREFIX "this process ends here: "
 
 // Installs handlers for signals that would end the process. They log the signal, the thread, the

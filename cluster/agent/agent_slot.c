@@ -9,6 +9,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/path_policy.h"
@@ -207,8 +208,8 @@ void agent_slot_add_end(struct change *change, const struct agent_slot *slot,
         migration_describe_failure(&first->value.owner.migration, state->reason,
                                    sizeof(state->reason));
     else if (slot->asked_to_end)
-        snprintf(state->reason, sizeof(state->reason), "it was %s on request",
-                 slot->report.view.end == END_CLEAN ? "shut down" : "powered off");
+        snprintf(state->reason, sizeof(state->reason), "%s",
+                 slot->report.view.end == END_CLEAN ? PHRASE_SHUT_DOWN : PHRASE_POWERED_OFF);
     if (slot->report.view.unprepared)
         state->reason[0] = 0; // the progress of a download that has been stopped
 }

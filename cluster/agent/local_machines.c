@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/process/process_spawn.h"
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "base/text/printable.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/lost_machines.h"
@@ -223,9 +224,9 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
 {
     json_auto_t *end = runtime_dir_read_exit(&machines->dir, uuid);
     const char *reason = json_string_value(json_object_get(end, "reason"));
-    static const char *const clean[][2] = {{"power-off", "the guest powered off"},
-                                           {"reboot", "the guest rebooted"},
-                                           {"exit", "the guest exited"}};
+    static const char *const clean[][2] = {{"power-off", PHRASE_GUEST_POWERED_OFF},
+                                           {"reboot", PHRASE_GUEST_REBOOTED},
+                                           {"exit", PHRASE_GUEST_EXITED}};
     const struct local_spawn *spawn = find_spawn(machines, uuid);
     report->view.epoch = (uint64_t)json_integer_value(json_object_get(end, "epoch"));
     report->view.stopped_at = (uint64_t)json_integer_value(json_object_get(end, "stopped_ns"));

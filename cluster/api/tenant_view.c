@@ -2,49 +2,61 @@
 
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/phrases.h"
 #include "base/text/text_list.h"
 #include "cluster/records/verdict.h"
 
 #define ASK_OPERATOR "ask the cluster's operator for details"
+#define CHECK_POOL   PHRASE_NO_HOST ": check the pool's name, or " ASK_OPERATOR
 
 // Returns a fixed text for a cause that tenants need to know about, or NULL. Nothing is copied from
-// `text`, so a false match can't reveal anything. tests/repo/documents.py checks the phrases.
+// `text`, so a false match can't reveal anything.
 static const char *tenant_view_summarize(const char *text)
 {
-    static const char *const summaries[][2] = {
-        {"protected against the", "not protected against the loss of its host: " ASK_OPERATOR},
-        {"restore a backup, or recreate", "its disks were on a lost host: restore a backup"},
-        {"can no longer fail over", "it can no longer fail over: " ASK_OPERATOR},
-        {"--disk-size: the image", "--disk-size is smaller than the image"},
-        {"UEFI firmware needs at least 128 MiB", "UEFI firmware needs at least 128 MiB of memory"},
-        {"lack a pool", "no host fits: check the pool's name, or " ASK_OPERATOR},
-        {"lacks a pool", "no host fits: check the pool's name, or " ASK_OPERATOR},
-        {"no host fits", "no host fits: " ASK_OPERATOR},
-        {"and isn't started again", "it failed and won't restart automatically: " ASK_OPERATOR},
-        {"after another request", "a later request replaced this one"},
-        {"freezing the file systems", "cannot freeze the file systems: check the guest agent"},
-        {"is left out, because", "part of the machine isn't in the backup: " ASK_OPERATOR},
-        {"earlier backups may lack", "earlier backups may be incomplete: " ASK_OPERATOR},
+    static const struct {
+        const char *phrase, *old_phrase, *summary; // `old_phrase` is how 0.4.0 words it
+    } causes[] = {
+        {PHRASE_PROTECTED, NULL, "not " PHRASE_PROTECTED ": " ASK_OPERATOR},
+        {PHRASE_NEEDS_BACKUP, NULL, "its disks were on a lost host: restore a backup"},
+        {PHRASE_NO_FAILOVER, NULL, PHRASE_NO_FAILOVER ": " ASK_OPERATOR},
+        {PHRASE_DISK_TOO_SMALL, "--disk-size: the image", PHRASE_DISK_TOO_SMALL},
+        {PHRASE_UEFI_MEMORY, NULL, PHRASE_UEFI_MEMORY},
+        {PHRASE_MISSING_POOL, "lack a pool", CHECK_POOL},
+        {PHRASE_MISSING_POOL, "lacks a pool", CHECK_POOL},
+        {PHRASE_NO_HOST, NULL, PHRASE_NO_HOST ": " ASK_OPERATOR},
+        {PHRASE_GIVEN_UP, "and isn't started again", PHRASE_GIVEN_UP ": " ASK_OPERATOR},
+        {PHRASE_SUPERSEDED, "after another request", PHRASE_SUPERSEDED},
+        {PHRASE_FREEZE, "freezing the file systems",
+         "cannot " PHRASE_FREEZE ": check the guest agent"},
+        {PHRASE_OMITTED, "is left out, because",
+         "part of the machine " PHRASE_OMITTED ": " ASK_OPERATOR},
+        {PHRASE_BACKUPS_INCOMPLETE, "earlier backups may lack",
+         PHRASE_BACKUPS_INCOMPLETE ": " ASK_OPERATOR},
     };
-    for (size_t i = 0; i < sizeof(summaries) / sizeof(summaries[0]); i++)
-        if (strstr(text, summaries[i][0]))
-            return summaries[i][1];
+    for (size_t i = 0; i < sizeof(causes) / sizeof(causes[0]); i++)
+        if (strstr(text, causes[i].phrase) ||
+            (causes[i].old_phrase && strstr(text, causes[i].old_phrase)))
+            return causes[i].summary;
     return NULL;
 }
 
 const char *tenant_view_text(const char *text, const char *status)
 {
     // Records don't show where a text came from, so only an exact match is safe.
-    static const char harmless[] =
-        "the guest powered off|the guest rebooted|the guest exited|crash|failed: crash|killed|"
-        "it was shut down on request|it was powered off on request|the machine was deleted|"
-        "pending|starting|running|stopping|stopped|restoring|deleting|it is about to get a host|"
-        "it is starting|it is stopping|it is being restarted|it is being deleted|"
-        "protected against the loss of its host";
+    static const char *const harmless[] = {
+        PHRASE_GUEST_POWERED_OFF, PHRASE_GUEST_REBOOTED, PHRASE_GUEST_EXITED, PHRASE_SHUT_DOWN,
+        PHRASE_POWERED_OFF,       PHRASE_DELETED,        PHRASE_PLACING,      PHRASE_STARTING,
+        PHRASE_STOPPING,          PHRASE_RESTARTING,     PHRASE_DELETING,     PHRASE_PROTECTED,
+    };
+    static const char states[] =
+        "crash|failed: crash|killed|pending|starting|running|stopping|stopped|restoring|deleting";
     static const char routine[] =
         "fine in-progress pending starting running paused stopped deleting deleted done desired";
-    if (!text[0] || text_list_has(harmless, '|', text))
+    if (!text[0] || text_list_has(states, '|', text))
         return text;
+    for (size_t i = 0; i < sizeof(harmless) / sizeof(harmless[0]); i++)
+        if (strcmp(text, harmless[i]) == 0)
+            return text;
     const char *fallback = text_list_has(routine, ' ', status) ? "" : ASK_OPERATOR;
     return tenant_view_summarize(text) ?: fallback;
 }
@@ -114,8 +126,8 @@ void tenant_view_error(const char *tenant, const char *method, struct error *err
     log_info("%s failed for tenant '%s': %s", method, tenant, err->message);
     if (error_is(err, "no-room"))
         text = "the machine would use the capacity that is reserved for a host failure";
-    else if (strstr(err->message, "no host fits"))
-        text = "no host fits the machine";
+    else if (strstr(err->message, PHRASE_NO_HOST))
+        text = PHRASE_NO_HOST " the machine";
     else if (strcmp(code, "wrong-state") == 0)
         text = "the current state of the machine or its host doesn't allow this";
     else if (strcmp(code, "not-supported") == 0)

@@ -8,6 +8,7 @@
 #include "base/array.h"
 #include "base/clock.h"
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "base/text/text_list.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/verdict.h"
@@ -63,7 +64,7 @@ static struct operation_status operations_check_start(const struct record_view *
 {
     const struct machine_record *machine = &entry->machine;
     if (entry->tombstone.mod)
-        return operations_say(OPERATION_CANCELLED, "the machine was deleted");
+        return operations_say(OPERATION_CANCELLED, PHRASE_DELETED);
     if (!runs(view, entry))
         return say_state(entry);
     if (machine->end.is_requested)
@@ -98,7 +99,7 @@ static struct operation_status operations_check_superseded(const struct machine_
     if (has_stopped && entry->owner.last_end == GUEST_STOPPED_UNASKED)
         return done();
     return operations_say(OPERATION_CANCELLED,
-                          "after another request, the machine's desired state is now %s",
+                          PHRASE_SUPERSEDED ": the machine's desired state is now %s",
                           desired_state_name(machine->desired));
 }
 
@@ -183,7 +184,7 @@ static struct operation_status operations_check_outbound(const struct record_vie
     if (!entry || !entry->machine.mod || entry->tombstone.reason[0])
         return done();
     if (entry->tombstone.mod)
-        return operations_say(OPERATION_CANCELLED, "the machine was deleted");
+        return operations_say(OPERATION_CANCELLED, PHRASE_DELETED);
     if (owner_is_transferred(&entry->owner))
         return operations_say(OPERATION_RUNNING,
                               "the machine is paused until '%s' confirms that it has taken over",
@@ -256,7 +257,7 @@ struct operation_status operation_check(const struct record_view *view,
         return operations_check_outbound(view, entry, operation);
     bool deletes = strcmp(method, "vm.delete") == 0;
     if (!entry || !entry->machine.mod)
-        return deletes ? done() : operations_say(OPERATION_CANCELLED, "the machine was deleted");
+        return deletes ? done() : operations_say(OPERATION_CANCELLED, PHRASE_DELETED);
     if (deletes)
         return operations_say_ending(entry, "deleting");
     if (strcmp(method, "vm.migrate") == 0) // without a target, the machine was to stay

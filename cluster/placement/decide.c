@@ -5,6 +5,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/phrases.h"
 #include "base/text/text_list.h"
 #include "base/units.h"
 #include "cluster/placement/placement_internal.h"
@@ -476,8 +477,9 @@ static const struct {
         {"other-host", "excluded (the machine is there already, or is bound to another host)",
          NULL},
     [PLACEMENT_LABELS] = {"labels", "lack a label", "lacks a label"},
-    [PLACEMENT_POOLS] = {"pools", "lack a pool", "lacks a pool"},
+    [PLACEMENT_POOLS] = {"pools", "are " PHRASE_MISSING_POOL, "is " PHRASE_MISSING_POOL},
     [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
+    // 0.4.0 looks for "proved to share" in a pending machine's reason.
     [PLACEMENT_STORAGE] = {"storage", "haven't proved to share the storage of the disks",
                            "hasn't proved to share the storage of the disks"},
     [PLACEMENT_PINNED] =
@@ -513,7 +515,7 @@ char *placement_summary(const struct placement_decision *d, char *out, size_t si
     if (d->host)
         snprintf(out, size, "goes to %s", d->host);
     else
-        snprintf(out, size, "no host fits: %s", d->hosts ? why : "there is none");
+        snprintf(out, size, PHRASE_NO_HOST ": %s", d->hosts ? why : "the cluster has no hosts");
     return out;
 }
 

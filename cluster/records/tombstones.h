@@ -4,7 +4,7 @@
 #include "cluster/records/view.h"
 
 // The prefix of a tombstone's reason if the machine has migrated to another cluster, and wasn't
-// deleted by a user.
+// deleted by a user. Agents compare this stored text, including those of 0.4.0: don't reword it.
 #define TOMBSTONE_DEPARTED "it has migrated to "
 
 // Which of the disks that the cluster has made for a machine are deleted with the machine.

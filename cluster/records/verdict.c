@@ -4,6 +4,7 @@
 #include <stdio.h>
 
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "base/utf8.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
@@ -89,11 +90,11 @@ static struct verdict verdict_of_disks(const struct record_view *view,
                             holder);
     return verdict_make(
         VERDICT_STUCK,
-        "only the lost host '%s' had '%s': %s, or recreate it on another host and run "
-        "`ferry set %s --host HOST`%s",
+        "only the lost host '%s' had '%s'. %s on another host and run `ferry set %s --host HOST`%s",
         holder, tie->name,
-        needs_backup ? "restore a backup"
-                     : "remove or replace it with `ferry set` (no backup is needed)",
+        needs_backup
+            ? PHRASE_NEEDS_BACKUP
+            : "Remove or replace it with `ferry set` (no backup is needed), or recreate it",
         name, may_adopt ? " or `ferry cluster adopt-storage HOST POOL`" : "");
 }
 
@@ -114,8 +115,8 @@ static struct verdict verdict_of_protection(const struct record_view *view,
         return (struct verdict){0};
     const struct tie_text text = whereabouts_explain(&where, tie);
     return verdict_make(VERDICT_STUCK,
-                        "it can no longer fail over, because %s: %s. To accept this instead, run "
-                        "`ferry set %s --host %s`",
+                        PHRASE_NO_FAILOVER ", because %s: %s. To accept this instead, run "
+                                           "`ferry set %s --host %s`",
                         text.why, text.fix, entry->machine.name, where.holder);
 }
 
@@ -163,7 +164,7 @@ static struct verdict verdict_of_unplaced(const struct record_view *view,
         return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
     if (entry->owner.failed_hosts[0])
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", entry->state.reason);
-    return verdict_make(VERDICT_IN_PROGRESS, "it is about to get a host");
+    return verdict_make(VERDICT_IN_PROGRESS, PHRASE_PLACING);
 }
 
 // The machine should run, and its host has reported `state`.
@@ -185,7 +186,7 @@ static struct verdict verdict_of_placed(const struct machine_entry *entry, const
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", cause);
     if (strcmp(state, "failed") == 0)
         return verdict_with_cause(VERDICT_IN_PROGRESS, "it has failed, and starts again", cause);
-    return verdict_with_cause(VERDICT_IN_PROGRESS, "it is starting", is_reported ? cause : "");
+    return verdict_with_cause(VERDICT_IN_PROGRESS, PHRASE_STARTING, is_reported ? cause : "");
 }
 
 static struct verdict verdict_of_process(const struct record_view *view,
@@ -210,23 +211,25 @@ static struct verdict verdict_of_process(const struct record_view *view,
         strcmp(entry->state.host, owner->host) == 0)
         return verdict_make(VERDICT_STUCK, "%s", entry->state.reason);
     if (entry->tombstone.mod)
-        return verdict_make(VERDICT_IN_PROGRESS, "it is being deleted");
+        return verdict_make(VERDICT_IN_PROGRESS, PHRASE_DELETING);
     if (host_is_cluster(owner->host) || owner->offline)
         return verdict_make(VERDICT_IN_PROGRESS, "it migrates");
     if (machine_is_given_up(entry))
-        return verdict_make(VERDICT_STUCK,
-                            "it has failed, and isn't started again (start it, or accept that "
-                            "with `ferry stop`): %s",
-                            entry->state.reason);
+        return verdict_make(
+            VERDICT_STUCK,
+            PHRASE_GIVEN_UP
+            ": %s. Retry with `ferry start`, or acknowledge the failure with `ferry stop`",
+            entry->state.reason);
     if (entry->machine.desired == DESIRED_STOPPED && owner->stage == OWNER_NONE)
         return (struct verdict){0};
     if (!is_over && entry->state.keeps_deleted_disk)
         return verdict_make(VERDICT_STUCK, "%s", entry->state.reason);
     if (entry->machine.desired == DESIRED_STOPPED)
-        return verdict_make(VERDICT_IN_PROGRESS, "it is stopping");
+        return verdict_make(VERDICT_IN_PROGRESS, PHRASE_STOPPING);
     if (!is_over && owner->stage != OWNER_NONE && entry->machine.end.is_requested)
-        return verdict_make(VERDICT_IN_PROGRESS, "it is being %s",
-                            entry->machine.end.snapshot[0] ? "restored" : "restarted");
+        return verdict_make(VERDICT_IN_PROGRESS, "%s",
+                            entry->machine.end.snapshot[0] ? "it is being restored"
+                                                           : PHRASE_RESTARTING);
     return owner->stage == OWNER_NONE || is_over ? verdict_of_unplaced(view, entry)
                                                  : verdict_of_placed(entry, state);
 }

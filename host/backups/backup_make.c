@@ -8,6 +8,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "base/text/phrases.h"
 #include "host/backups/backup.h"
 #include "host/backups/backup_hosts.h"
 #include "host/backups/backup_source.h"
@@ -111,7 +112,7 @@ static void making_omit(struct making *m, const char *what, const char *reason)
 {
     if (json_list_find(m->omitted, "what", what))
         return;
-    backup_observer_note(&m->request->observer, "%s is left out, because %s", what, reason);
+    backup_observer_note(&m->request->observer, "%s " PHRASE_OMITTED " because %s", what, reason);
     json_array_append_new(m->omitted, json_pack("{s:s, s:s}", "what", what, "reason", reason));
 }
 
@@ -247,8 +248,8 @@ static int making_copy_disks(struct making *m, struct error *err)
         is_wrong = true;
         backup_observer_note(
             &request->observer,
-            "disk%u has changes that the machine hasn't made, and earlier backups may lack them: "
-            "check the storage, and whether another program writes to the disk",
+            "disk%u was modified outside the machine, so " PHRASE_BACKUPS_INCOMPLETE
+            ". Check the storage, and make sure that no other program writes to the disk",
             m->config->disks[i].number);
         r = backup_source_distrust(&m->source, i, err);
     }

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "host/guest/guest_requests.h"
 #include "host/machines/machine_client.h"
 
@@ -102,7 +103,7 @@ int machine_freeze_begin(struct machine_freeze *freeze, struct error *err)
     if (freeze->choice != FREEZE_ON)
         return 0;
     *err = why;
-    return error_prefix(err, "freezing the file systems");
+    return error_prefix(err, "cannot " PHRASE_FREEZE);
 }
 
 static void machine_freeze_end_program(struct machine_freeze *freeze)

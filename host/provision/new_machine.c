@@ -8,6 +8,7 @@
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
+#include "base/text/phrases.h"
 #include "host/images/boot_reader.h"
 #include "host/images/catalogue.h"
 #include "host/images/image_format.h"
@@ -375,7 +376,7 @@ int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t
 {
     uint64_t least = image->size > NEW_MACHINE_DISK_SIZE ? image->size : NEW_MACHINE_DISK_SIZE;
     if (wanted && wanted < image->size)
-        return error_set(err, EINVAL, "--disk-size: the image '%s' needs at least %llu MiB",
+        return error_set(err, EINVAL, PHRASE_DISK_TOO_SMALL ": '%s' needs at least %llu MiB",
                          image->name, (unsigned long long)((image->size + 0xfffff) >> 20));
     *size = ((wanted ? wanted : least) + 511) / 512 * 512;
     return 0;

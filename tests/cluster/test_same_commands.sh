@@ -136,7 +136,7 @@ says "it can't take that disk" 1 "*another machine*" on 1 set rival --disk "$wor
 says "nor can a new local machine" 1 "*a cluster manages*" on 1 create "$guest" --disk "$work/web/disk.img,size=8M"
 says "and neither grew it" 0 1048576 stat -c %s "$work/web/disk.img"
 says "a mistyped network gets a warning" 0 "*warning: *lacks a network*" on 1 vm create typo --kernel "$guest" --memory 32M --net lna --stopped
-says "so does a mistyped pool" 0 "*warning: *lacks a pool*" on 1 set typo --remove net0 --disk dta:1M
+says "so does a mistyped pool" 0 "*warning: *missing a pool*" on 1 set typo --remove net0 --disk dta:1M
 require "the host limits file sizes" prlimit --pid "$(ferryd_pid 1)" --fsize=$((1 << 30))
 require "a disk is set to grow beyond that limit" quiet on 1 set web --disk-size 2G
 says "the machine starts with a warning" 0 "*warning: *disk0 didn't grow*" on 1 start web

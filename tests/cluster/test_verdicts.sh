@@ -48,8 +48,8 @@ kill -STOP $server
 echo "tag=1 do=list" | quiet socat - "UNIX-CONNECT:$reader/console.sock"
 quiet create once --host h1 --restart never
 signal KILL once
-check "a machine that its agent has given up is stuck" await all_say machine once stuck "isn't started again"
-says "also in the table" 0 "*once*stopped*stuck: it has failed*" on 1 vm ls
+check "a machine that its agent has given up is stuck" await all_say machine once stuck "won't restart"
+says "also in the table" 0 "*once*stopped*stuck: it failed*" on 1 vm ls
 quiet on 1 vm stop once
 check "until a stop accepts that" await last_event_is machine once fine
 

@@ -169,9 +169,9 @@ def check_messages():
             if part not in text and part not in system:
                 faults.append(f"{page.relative_to(ROOT)}: no source has the message '{part}'")
     view = (ROOT / "cluster/api/tenant_view.c").read_text()
-    for phrase in re.findall(r'^ +\{"(.*?)",', view, re.M):
-        if any(text.count(part) <= view.count(part) for part in phrase.split(", ")):
-            faults.append(f"cluster/api/tenant_view.c: no other source has the message '{phrase}'")
+    for phrase in set(re.findall(r"\bPHRASE_\w+", view)):
+        if text.count(phrase) <= view.count(phrase) + 1:  # its definition
+            faults.append(f"cluster/api/tenant_view.c: no message uses {phrase}")
     if not messages:
         faults.append("there are none")
     return report(f"{len(messages)} error messages are those of the sources")

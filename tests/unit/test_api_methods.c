@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/phrases.h"
 #include "cluster/api/tenant_view.h"
 #include "tests/unit/run_suite.h"
 
@@ -277,6 +278,27 @@ START_TEST(test_no_method_shows_host_texts_to_tenants)
 }
 END_TEST
 
+START_TEST(test_tenants_get_the_same_summary_from_both_versions)
+{
+    static const char *const cases[][2] = {
+        {PHRASE_DISK_TOO_SMALL ": canary", "--disk-size: the image 'canary'"},
+        {PHRASE_NO_HOST ": 1 is " PHRASE_MISSING_POOL, "no host fits: 1 lacks a pool"},
+        {PHRASE_GIVEN_UP ": canary", "it has failed, and isn't started again: canary"},
+        {PHRASE_SUPERSEDED ": canary", "after another request, canary"},
+        {"canary: failed to " PHRASE_FREEZE, "freezing the file systems: canary"},
+        {"canary " PHRASE_OMITTED, "canary is left out, because canary"},
+        {"canary, so " PHRASE_BACKUPS_INCOMPLETE, "canary, and earlier backups may lack them"},
+    };
+    for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
+        const char *summary = tenant_view_text(cases[i][0], "fine");
+        ck_assert_msg(summary[0] && !strstr(summary, "canary"), "%s", cases[i][0]);
+        ck_assert_str_eq(tenant_view_text(cases[i][1], "fine"), summary);
+    }
+    ck_assert_str_eq(tenant_view_text(PHRASE_STARTING, "fine"), PHRASE_STARTING);
+    ck_assert_str_eq(tenant_view_text(PHRASE_STARTING ": canary", "fine"), "");
+}
+END_TEST
+
 START_TEST(test_only_problems_refer_tenants_to_the_operator)
 {
     static const char ask[] = "ask the cluster's operator for details";
@@ -335,6 +357,7 @@ int main(void)
     tcase_add_test(tcase, test_table);
     tcase_add_test(tcase, test_methods_for_tenants);
     tcase_add_test(tcase, test_no_method_shows_host_texts_to_tenants);
+    tcase_add_test(tcase, test_tenants_get_the_same_summary_from_both_versions);
     tcase_add_test(tcase, test_only_problems_refer_tenants_to_the_operator);
     tcase_add_test(tcase, test_other_clusters_reach_only_ports_for_migrations);
     suite_add_tcase(suite, tcase);

@@ -369,7 +369,8 @@ START_TEST(test_what_cannot_be)
     ck_assert_str_eq(decide("m"), "");
     char text[100];
     placement_decide(p, "m", &d);
-    ck_assert_str_eq(placement_summary(&d, text, sizeof(text)), "no host fits: there is none");
+    ck_assert_str_eq(placement_summary(&d, text, sizeof(text)),
+                     "no host fits: the cluster has no hosts");
     // A summary that doesn't fit is cut, no more.
     char small[20];
     h = host("a");

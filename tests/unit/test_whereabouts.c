@@ -203,7 +203,7 @@ START_TEST(only_a_lost_disk_calls_for_a_backup)
     entry.machine.config_text = (char *)(_i ? DISK("own:x") : ISO("own:x"));
     hosts[0].status.fenced = hosts[0].status.declared_dead = true;
     const struct verdict verdict = verdict_of_machine(&view, &entry);
-    ck_assert_ptr_nonnull(strstr(verdict.reason, _i ? "restore a backup" : "no backup"));
+    ck_assert_ptr_nonnull(strstr(verdict.reason, _i ? "Restore a backup" : "no backup"));
 }
 END_TEST
 

@@ -8,6 +8,7 @@
 #include "base/cleanup.h"
 #include "base/json_fields.h"
 #include "base/log.h"
+#include "base/text/phrases.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/slow_result.h"
 #include "cluster/manager/restart.h"
@@ -371,14 +372,13 @@ bool survey_store_needs(const json_t *store, const char *host)
 static json_t *survey_describe_fate(const struct capacity_fate *fate,
                                     const struct whereabouts *where, const struct resource *tie)
 {
-    static const char protected[] = "protected against the loss of its host";
     if (!fate->reason[0])
-        return json_string(protected);
+        return json_string(PHRASE_PROTECTED);
     if (!tie)
-        return json_sprintf("not %s: %s", protected, fate->reason);
+        return json_sprintf("not %s: %s", PHRASE_PROTECTED, fate->reason);
     const struct tie_text text = whereabouts_explain(where, tie);
     const bool is_named = strcmp(fate->reason, text.why) == 0;
-    return json_sprintf("not %s: %s%s%s. To fix this, %s", protected, fate->reason,
+    return json_sprintf("not %s: %s%s%s. To fix this, %s", PHRASE_PROTECTED, fate->reason,
                         is_named ? "" : ", and ", is_named ? "" : text.why, text.fix);
 }
 

@@ -151,7 +151,9 @@ static int vm_explain_wait(struct operation_wait *wait, const char *message, str
     const bool is_starting = strcmp(output_text_of(machine, "desired"), "running") == 0;
     if (machine && vm_check_state(&wait->awaited, machine, err) == -EIO && is_starting)
         return -EIO;
-    if (!machine || strcmp(err->message, "running") == 0)
+    const bool has_reason =
+        output_text_of(machine, "waits")[0] || output_text_of(machine, "reason")[0];
+    if (!machine || (!has_reason && strcmp(output_text_of(machine, "state"), "running") == 0))
         error_set(err, EAGAIN, "%s", message);
     return 1;
 }

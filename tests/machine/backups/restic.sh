@@ -23,7 +23,7 @@ check "and the kernel" cmp "$GUEST" "$work/out/kernel"
 [ -z "${1:-}" ] || check "and with holes" [ "$(du -k "$work/out/disk0/disk0.raw" | cut -f 1)" -lt 2000 ]
 
 scribble "$work/disk" 600
-says "a spot check finds a change behind the machine's back" 0 "*changes that the machine hasn't made*spot check*" back_up
+says "a spot check finds a change behind the machine's back" 0 "*modified outside the machine*spot check*" back_up
 check "and the backup has that change" restic_has "$work/disk"
 check "the list has all backups" json_is 'length == 3 and .[0].time_ns < .[2].time_ns' ferry backup ls web
 first=$(jq -r '.[0].id[:8]' "$work/json") time=$(jq -r '.[1].time' "$work/json")

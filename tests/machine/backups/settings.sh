@@ -31,7 +31,7 @@ untried=$(ferry set --help-all | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[
 done)
 check "this test has each option of a description" test -z "$untried"
 
-says "a backup names what it leaves out" 0 "*share0 is left out*is complete except for share0*" ferry backup gone full --to "$repository"
+says "a backup names what it leaves out" 0 "*share0 isn't in the backup*is complete except for share0*" ferry backup gone full --to "$repository"
 ferry rm gone
 require "all are backed up" ferry backup firmware --to "$repository"
 for name in full firmware; do ferry inspect $name | comparable >"$work/$name.json"; done

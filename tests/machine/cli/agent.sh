@@ -125,10 +125,10 @@ run bare idle --agent on >/dev/null
 says "a guest without an agent" 125 "ferry: exec: 'bare': no guest agent runs in the machine (install qemu-guest-agent*)" \
     ferry exec bare true
 says "its snapshot needs none" 0 "*written" ferry snapshot bare "$work/snap3"
-says "unless it is asked for" 1 "ferry: snapshot: freezing the file systems: *no guest agent*" \
+says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *no guest agent*" \
     ferry snapshot bare "$work/snap4" --freeze on
 says "a named one needs none" 0 "first" ferry snapshot bare first
-says "unless it is asked for" 1 "ferry: snapshot: freezing the file systems: *no guest agent*" ferry snapshot bare second --freeze on
+says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *no guest agent*" ferry snapshot bare second --freeze on
 says "and then there is no such snapshot" 0 "first" sh -c 'ferry snapshot ls bare --format json | jq -r ".[].name"'
 ferry pause web >/dev/null
 says "a paused machine" 125 "*the guest agent can't answer: the machine is paused*" ferry exec web true

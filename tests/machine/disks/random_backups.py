@@ -73,7 +73,7 @@ class World(random_commands.World):
         return machine.host.spawn("ferry", *self.repository.command(machine.name))
 
     def check_maps(self, machine, result, errors):
-        if "changes that the machine hasn't made" in errors:
+        if "modified outside the machine" in errors:
             raise Wrong(f"the map of changes of {machine} is wrong\n{errors}")
         for disk_id, _ in self.own_disks(machine) & self.tracked.get(machine.identity, set()):
             if result and disk_id in reasons(result):
