@@ -96,7 +96,7 @@ PROGRAMS := $(if $(CLI_SRCS),$(B)/ferry)
 -include $(sort $(wildcard */module.mk */*/module.mk */*/*/module.mk))
 
 all: $(PROGRAMS)
-	@$(if $(WITHOUT),echo "built without: $(WITHOUT). To enable these features, run: scripts/setup features && make",:)
+	@$(if $(WITHOUT),echo "built without: $(WITHOUT). Enable these features with: scripts/setup features && make",:)
 
 $(B)/libferry.a: $(LIB_OBJS)
 	@rm -f $@
