@@ -3,6 +3,9 @@
 // A function whose failure needs an explanation takes a `struct error *` as its last argument. It
 // returns 0, or a negative errno after it has set the message. Callers use error_prefix() to add
 // what they were doing.
+//
+// Word every layer as "cannot VERB 'NAME': why. What to do", with any suggested command last. An
+// inner "cannot" becomes "failed to", and long messages lose their middle (base/text/message.h).
 #pragma once
 
 #include <errno.h>
