@@ -26,7 +26,7 @@ bool name_is_valid(const char *name);
 // Whether something new may have this name. Names that look like a UUID, or like the ID of a host,
 // token or certificate, are refused: commands take both, and would find something else.
 bool name_is_free(const char *name);
-// The rule of name_is_valid() for users, after "a name has".
+// The rule of name_is_valid() for users, after "expected ".
 #define NAME_RULE                                                                                  \
-    "1 to 40 lower-case letters, digits, '.', '_' and '-', begins with a letter or digit, and "    \
-    "doesn't look like an ID"
+    "1 to 40 lowercase letters, digits, '.', '_' or '-' (must start with a letter or digit and "   \
+    "must not look like an ID)"

@@ -88,16 +88,16 @@ int json_record_read(const struct record_field *fields, const json_t *object, vo
                      struct error *err)
 {
     if (!json_is_object(object))
-        return error_set(err, EINVAL, "an entry is not an object");
+        return error_set(err, EINVAL, "expected a JSON object");
     for (const struct record_field *field = fields; field->key; field++) {
         json_t *value = json_object_get(object, field->key);
         if (field->may_be_empty &&
             (json_is_null(value) || (json_is_string(value) && !json_string_length(value))))
             continue;
         if (!value && field->is_required)
-            return error_set(err, EINVAL, "the member '%s' is missing", field->key);
+            return error_set(err, EINVAL, "missing field '%s'", field->key);
         if (value && !record_read_value(field, value, (char *)to + field->offset))
-            return error_set(err, EINVAL, "the member '%s' has an invalid value", field->key);
+            return error_set(err, EINVAL, "invalid value for field '%s'", field->key);
     }
     return 0;
 }
@@ -118,8 +118,7 @@ int json_record_check_version(const json_t *document, unsigned version, struct e
     const json_t *found = json_object_get(document, "version");
     if (!found || record_is_number(found, version))
         return 0;
-    return error_set(err, EPROTONOSUPPORT,
-                     "it has version %lld of the format, and this ferry supports version %u",
+    return error_set(err, EPROTONOSUPPORT, "unsupported format version %lld (expected %u)",
                      json_integer_value(found), version);
 }
 

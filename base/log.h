@@ -25,7 +25,7 @@ struct log_limit {
 // Whether another line may be written at `now` (ns, monotonic), and counts it. *last returns
 // whether it is the last line of this minute. The line should mention that.
 bool log_limit_allows(struct log_limit *limit, uint64_t now, bool *last);
-#define LOG_LIMIT_NOTE(last) ((last) ? " (not logged again for a minute)" : "")
+#define LOG_LIMIT_NOTE(last) ((last) ? " (suppressing repeats for a minute)" : "")
 
 #define log_error(...)   log_write(LOG_LEVEL_ERROR, __VA_ARGS__)
 #define log_warning(...) log_write(LOG_LEVEL_WARNING, __VA_ARGS__)

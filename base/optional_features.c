@@ -22,7 +22,7 @@ int optional_feature_refuse(const char *name, const char *purpose, const char *p
                             struct error *err)
 {
     return error_set(err, ENOSYS,
-                     "this ferry was built without %s, which %s need: install the headers (Debian: "
-                     "apt-get install %s), and build ferry again",
+                     "ferry was built without %s support, which is required for %s. Install the "
+                     "headers (Debian: apt-get install %s) and rebuild ferry",
                      name, purpose, package);
 }

@@ -71,13 +71,13 @@ static void print_option(const struct subcommand *command, const struct option_s
              option->argument ? " " : "", option->argument ? option->argument : "");
     snprintf(help, sizeof(help), "%s", option->help);
     if (option->separator)
-        text_list_add(help, sizeof(help), "; ", "can be repeated");
+        text_list_add(help, sizeof(help), "; ", "repeatable");
     if (option->needs)
-        text_list_add(help, sizeof(help), "; ", "needs --%s", option->needs);
+        text_list_add(help, sizeof(help), "; ", "requires --%s", option->needs);
     const struct option_spec *excluded =
         option->excludes ? options_find_name(command, option->excludes) : NULL;
     if (option->excludes && (!excluded || excluded->help)) // users don't know of hidden options
-        text_list_add(help, sizeof(help), "; ", "not with --%s", option->excludes);
+        text_list_add(help, sizeof(help), "; ", "conflicts with --%s", option->excludes);
     if (option->implies)
         text_list_add(help, sizeof(help), "; ", "implies --%s", option->implies);
     wrapped_text_row(stdout, left, HELP_COLUMN, help);
@@ -159,8 +159,8 @@ static bool options_print_table(const struct subcommand *command, bool all)
         if (options_section(command, o) == OPTION_ANYWHERE)
             print_option(command, o);
     if (!omits) {
-        options_print_section(command, OPTION_HERE, "Not for clusters");
-        options_print_section(command, OPTION_IN_CLUSTER, "For clusters");
+        options_print_section(command, OPTION_HERE, "Standalone options");
+        options_print_section(command, OPTION_IN_CLUSTER, "Cluster options");
     }
     return omits;
 }
@@ -228,7 +228,7 @@ static int set_choice(int *value, const struct option_spec *option, const char *
         }
         text_list_add(known, sizeof(known), ", ", "%s", option->choices[i]);
     }
-    return error_set(err, EINVAL, "'%s' isn't one of: %s", text, known);
+    return error_set(err, EINVAL, "invalid value '%s': expected one of %s", text, known);
 }
 
 static int options_check_limits(const struct option_spec *option, uint64_t value, const char *text,
@@ -238,13 +238,13 @@ static int options_check_limits(const struct option_spec *option, uint64_t value
     if (value >= option->min && (!option->max || value <= option->max))
         return 0;
     if (option->kind == OPTION_DURATION)
-        return error_set(err, EINVAL, "'%s' is too %s", text,
+        return error_set(err, EINVAL, "duration '%s' is too %s", text,
                          value < option->min ? "short" : "long");
     if (option->kind != OPTION_NUMBER)
-        return error_set(err, EINVAL, "'%s' is not a size from %s to %s", text,
+        return error_set(err, EINVAL, "size '%s' is out of range (%s to %s)", text,
                          units_format_size(option->min, min, sizeof(min)),
                          units_format_size(option->max, max, sizeof(max)));
-    return error_set(err, EINVAL, "'%s' is not a number from %llu to %llu", text,
+    return error_set(err, EINVAL, "value '%s' is out of range (%llu to %llu)", text,
                      (unsigned long long)option->min, (unsigned long long)option->max);
 }
 
@@ -261,7 +261,7 @@ int options_set(void *values, const struct option_spec *option, const char *text
     case OPTION_SIZE:
     case OPTION_MEMORY:
         if ((option->kind == OPTION_SIZE ? units_parse_size : units_parse_memory)(text, value) != 0)
-            return error_set(err, EINVAL, "'%s' is not a size (examples: 512M, 4G)", text);
+            return error_set(err, EINVAL, "invalid size '%s' (examples: 512M, 4G)", text);
         return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_TIMEOUT:
         if (units_parse_number(text, INT64_MAX / NSEC_PER_SEC, value) == 0) {
@@ -271,12 +271,12 @@ int options_set(void *values, const struct option_spec *option, const char *text
         // fall through
     case OPTION_DURATION:
         if (units_parse_duration(text, value) != 0)
-            return error_set(err, EINVAL, "'%s' is not a time (examples: 500ms, 10s, 2m, 7d)",
+            return error_set(err, EINVAL, "invalid duration '%s' (examples: 500ms, 10s, 2m, 7d)",
                              text);
         return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_NUMBER:
         if (units_parse_number(text, UINT64_MAX, value) != 0)
-            return error_set(err, EINVAL, "'%s' is not a number", text);
+            return error_set(err, EINVAL, "invalid number '%s'", text);
         return options_check_limits(option, *(uint64_t *)value, text, err);
     case OPTION_CHOICE:
         return set_choice(value, option, text, err);
@@ -411,7 +411,7 @@ static int options_reject_misread(const struct subcommand *command, char **argv)
         if (find_hint(command, name, strlen(name)) && !options_find_name(command, name + 2))
             return options_report_unknown(command, word);
     } else if (options_find_name(command, word + 1)) {
-        return options_usage_error(command, "%s: write -%s, with two dashes", word, word);
+        return options_usage_error(command, "unknown option %s; did you mean -%s?", word, word);
     } else if (options_is_word(command, word + 1)) {
         return options_report_unknown(command, word);
     }
@@ -427,13 +427,13 @@ static int complain(const struct subcommand *command, char **argv, int code)
     const char *shown = is_long ? word : letter;
     int length = (int)strcspn(shown, "=");
     if (code == ':')
-        return options_usage_error(command, "option %s needs a value", shown);
+        return options_usage_error(command, "option %s requires a value", shown);
     if (is_long && optopt >= LETTER_BASE)
         return options_usage_error(command, "option %.*s takes no value", length, shown);
     // getopt reports unknown and ambiguous options alike.
     if (is_long && count_options_with(command, word + 2, (size_t)length - 2) > 1)
-        return options_usage_error(
-            command, "option %.*s is ambiguous: several options have this prefix", length, shown);
+        return options_usage_error(command, "option %.*s is ambiguous; use its full name", length,
+                                   shown);
     return options_report_unknown(command, shown);
 }
 
@@ -500,9 +500,9 @@ static int options_check_relations(const struct subcommand *command,
         option->implies ? options_find_name(command, option->implies) : NULL;
     if (needed && !given[needed - command->options] &&
         !(needed->environment && getenv(needed->environment)))
-        return options_usage_error(command, "--%s needs --%s", option->name, needed->name);
+        return options_usage_error(command, "--%s requires --%s", option->name, needed->name);
     if (option->excludes && options_is_given(command, given, option->excludes))
-        return options_usage_error(command, "--%s has no effect with --%s", option->name,
+        return options_usage_error(command, "--%s and --%s cannot be used together", option->name,
                                    option->excludes);
     if (implied)
         options_set(values, implied, "", NULL);
@@ -608,7 +608,8 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         // With docker's `-h NAME`, the help would end with 0 although the command hasn't run.
         if (code == 'h' && command->takes_command && strcmp(word, "-h") == 0 && optind < argc &&
             *argv[optind] != '-')
-            return options_usage_error(command, "-h takes no value: for a host name, use --name");
+            return options_usage_error(command,
+                                       "-h takes no value. To set the hostname, use --name");
         if (code == 'h' || code == HELP_ALL) {
             options_print_help(command, code == HELP_ALL);
             return STATUS_OK;
@@ -617,7 +618,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
             return complain(command, argv, code);
         const struct option_spec *option = find_option(command, code);
         if (!options_has(command, option))
-            return options_usage_error(command, "--%s is only for machines of this host",
+            return options_usage_error(command, "--%s isn't supported for cluster machines",
                                        option->name);
         struct error err = {0};
         const ptrdiff_t row = option - command->options;
@@ -630,7 +631,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
     }
     // In `ferry run debian -- $EMPTY`, the machine must not start without its command.
     if (first && optind == argc && word && strcmp(word, "--") == 0)
-        return options_usage_error(command, "the command after -- is missing");
+        return options_usage_error(command, "missing command after --");
     if (first)
         argv[--optind] = first;
     return OPTIONS_GO;
@@ -654,7 +655,7 @@ int options_parse_given(const struct subcommand *command, int argc, char **argv,
     unsigned count = (unsigned)(argc - optind), least, most;
     options_count_arguments(command, &least, &most);
     if (count < least)
-        return options_usage_error(command, "an argument is missing: %s%s %s", ferry(command),
+        return options_usage_error(command, "missing argument. Usage: %s%s %s", ferry(command),
                                    command->name, command->arguments);
     if (count > most)
         return options_usage_error(command, "unexpected argument '%s'", argv[optind + (int)most]);

@@ -46,10 +46,9 @@ static int report_unknown(const struct options_file *file, const char *name, uns
         }
     }
     if (nearest)
-        return options_file_report(file, number, faults,
-                                   "there is no option '%s'; did you mean '%s'?", name, nearest);
-    return options_file_report(file, number, faults,
-                               "there is no option '%s' (`%s --help` lists all)", name,
+        return options_file_report(file, number, faults, "unknown option '%s'; did you mean '%s'?",
+                                   name, nearest);
+    return options_file_report(file, number, faults, "unknown option '%s' (see `%s --help`)", name,
                                file->command->name);
 }
 
@@ -93,8 +92,8 @@ static int options_file_read_line(struct options_file *file, char *line, unsigne
     if (!*name)
         return 0;
     if (!equals)
-        return options_file_report(file, number, faults, "'%s' has no value: write NAME = VALUE",
-                                   name);
+        return options_file_report(file, number, faults,
+                                   "missing value for '%s': expected NAME = VALUE", name);
     *equals = 0;
     char *value = trim(equals + 1);
     name = trim(name);
@@ -102,18 +101,18 @@ static int options_file_read_line(struct options_file *file, char *line, unsigne
     if (!option)
         return report_unknown(file, name, number, faults);
     if (option->command_line_only)
-        return options_file_report(file, number, faults,
-                                   "'%s' is only for the command line: remove this line", name);
+        return options_file_report(
+            file, number, faults, "'%s' is only valid on the command line. Remove this line", name);
     if (!*value)
         return options_file_report(file, number, faults,
-                                   "'%s' has no value: add one, or remove this line", name);
+                                   "missing value for '%s'. Add one or remove this line", name);
     if (strchr("\"'", value[0]))
-        return options_file_report(file, number, faults,
-                                   "'%s': write the value without quotation marks", name);
+        return options_file_report(file, number, faults, "the value for '%s' must not be quoted",
+                                   name);
     for (unsigned i = 0; i < file->count && !option->repeats; i++)
         if (file->lines[i].option == option)
             return options_file_report(file, number, faults,
-                                       "'%s' is in line %u, too: keep one of them", name,
+                                       "duplicate option '%s' (already set on line %u)", name,
                                        file->lines[i].number);
     file->lines[file->count++] =
         (struct options_line){.option = option, .value = value, .number = number};
@@ -128,13 +127,13 @@ static int options_file_read_text(struct options_file *file, FILE *faults)
     size_t length;
     int r = fd < 0 ? -errno : bounded_read(fd, FILE_SIZE_LIMIT, &file->text, &length);
     if (r) {
-        fprintf(faults, "%s: the configuration file '%s' can't be read: %s\n", file->command->name,
+        fprintf(faults, "%s: cannot read configuration file '%s': %s\n", file->command->name,
                 file->path, strerror(-r));
         return r;
     }
     if (strlen(file->text) == length)
         return 0;
-    fprintf(faults, "%s: the configuration file '%s' is not a text file\n", file->command->name,
+    fprintf(faults, "%s: configuration file '%s' is not a text file\n", file->command->name,
             file->path);
     return -EINVAL;
 }
@@ -164,7 +163,7 @@ static int set_flag(bool *value, const char *text, struct error *err)
     *value = strcmp(text, "yes") == 0;
     return *value || strcmp(text, "no") == 0
                ? 0
-               : error_set(err, EINVAL, "'%s' is neither yes nor no", text);
+               : error_set(err, EINVAL, "invalid value '%s': expected yes or no", text);
 }
 
 int options_file_apply(const struct options_file *file, const bool given[OPTIONS_LIMIT],

@@ -24,7 +24,7 @@ int sleeper_open(struct sleeper *sleeper, struct error *err)
     if (!r)
         return 0;
     sleeper_close(sleeper);
-    return error_set_errno(err, -r, "preparing a thread that waits for events");
+    return error_set_errno(err, -r, "cannot set up an event thread");
 }
 
 void sleeper_close(struct sleeper *sleeper)
@@ -77,7 +77,7 @@ int sleeping_thread_start(struct sleeping_thread *thread, void *(*run)(void *opa
     r = pthread_create(&thread->id, NULL, run, opaque);
     if (r) {
         sleeper_close(&thread->sleeper);
-        return error_set_errno(err, r, "starting %s", what);
+        return error_set_errno(err, r, "cannot start %s", what);
     }
     thread->running = true;
     return 0;

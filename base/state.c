@@ -93,13 +93,13 @@ static int load_field(const struct state_section *section, void *object, struct 
     uint8_t flags = byte_reader_u8(reader);
     uint32_t count = byte_reader_u32(reader);
     if (reader->failed || type < STATE_U8 || type > STATE_BOOL)
-        return error_set(err, EPROTO, "section '%s': a field is truncated or of an unknown type",
+        return error_set(err, EPROTO, "section '%s': truncated field or unknown field type",
                          section->name);
     const struct state_field *f = find_field(section, name);
     if (!f) {
         if (!(flags & FLAG_OPTIONAL))
             return error_set(err, ENOTSUP,
-                             "section '%s' has the field '%s', which this version doesn't know",
+                             "section '%s': field '%s' isn't supported by this version",
                              section->name, name);
         byte_reader_view(reader, (size_t)count * widths[type]);
         return reader->failed ? error_set(err, EPROTO, "section '%s': field '%s' is truncated",
@@ -108,7 +108,7 @@ static int load_field(const struct state_section *section, void *object, struct 
     }
     if (f->type != type || f->count != count || seen[f - section->fields])
         return error_set(err, EPROTO,
-                         "section '%s': field '%s' has another type or size, or appears twice",
+                         "section '%s': field '%s' is duplicated or has the wrong type or size",
                          section->name, name);
     uint8_t *p = (uint8_t *)object + f->offset;
     for (uint32_t i = 0; i < count; i++)
@@ -127,15 +127,14 @@ int state_section_load(const struct state_section *section, void *object,
     uint16_t version = byte_reader_u16(reader);
     uint16_t count = byte_reader_u16(reader);
     if (reader->failed)
-        return error_set(err, EPROTO, "the state is truncated where section '%s' should begin",
+        return error_set(err, EPROTO, "the saved state is truncated before section '%s'",
                          section->name);
     if (strcmp(name, section->name) != 0)
-        return error_set(err, EPROTO, "found section '%s' where '%s' should be", name,
+        return error_set(err, EPROTO, "unexpected section '%s' (expected '%s')", name,
                          section->name);
     if (version > section->version)
-        return error_set(err, ENOTSUP,
-                         "section '%s' has version %u, but the newest supported version is %u",
-                         name, version, section->version);
+        return error_set(err, ENOTSUP, "section '%s': unsupported version %u (maximum: %u)", name,
+                         version, section->version);
     bool seen[FIELDS_LIMIT] = {false};
     for (unsigned i = 0; i < count; i++) {
         int r = load_field(section, object, reader, seen, err);
@@ -144,7 +143,7 @@ int state_section_load(const struct state_section *section, void *object,
     }
     for (const struct state_field *f = section->fields; f->name; f++)
         if (!seen[f - section->fields] && f->since <= version && !f->optional)
-            return error_set(err, EBADMSG, "section '%s' lacks the field '%s'", section->name,
+            return error_set(err, EBADMSG, "section '%s': missing field '%s'", section->name,
                              f->name);
     return 0;
 }

@@ -19,7 +19,7 @@ int time_zone_check(const char *zone, struct error *err)
         strspn(zone, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789/_+-");
     if (!zone[length] && length < TIME_ZONE_SIZE)
         return 0;
-    return error_set(err, EINVAL, "'%.70s' is not a time zone, such as Europe/Berlin", zone);
+    return error_set(err, EINVAL, "invalid time zone '%.70s' (example: Europe/Berlin)", zone);
 }
 
 int time_zone_find(const char *zone, struct error *err)
@@ -32,7 +32,7 @@ int time_zone_find(const char *zone, struct error *err)
     if (strcmp(magic, "TZif") == 0)
         return 0;
     return error_set(err, ENOENT,
-                     "this host doesn't know the time zone '%s': check the name, or install tzdata",
+                     "time zone '%s' not found on this host. Check the name or install tzdata",
                      zone);
 }
 

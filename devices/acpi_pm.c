@@ -365,6 +365,6 @@ fail_pm:
 fail:
     pthread_mutex_destroy(&p->lock);
     free(p);
-    return error_set_errno(err, -r, "ACPI registers: ports 0x%x and 0x%x", config->pm_port,
+    return error_set_errno(err, -r, "cannot register ACPI ports 0x%x and 0x%x", config->pm_port,
                            config->gpe0_port);
 }

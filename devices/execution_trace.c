@@ -49,12 +49,12 @@ int execution_trace_open(struct execution_trace **file, const char *directory,
     snprintf(path, sizeof(path), "%s/%s.trace", directory, uuid_format(uuid, text));
     auto_close int fd = open(path, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "execution trace '%s'", path);
+        return error_set_errno(err, errno, "cannot open execution trace '%s'", path);
     struct execution_trace *bytes =
         mmap(NULL, sizeof(**file), PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     int r = bytes == MAP_FAILED ? -errno : execution_trace_prepare(fd, uuid, bytes);
     if (r < 0)
-        error_set_errno(err, -r, "execution trace '%s'", path);
+        error_set_errno(err, -r, "cannot open execution trace '%s'", path);
     else if (memcmp(bytes->magic, EXECUTION_TRACE_MAGIC, sizeof(bytes->magic)) != 0)
         r = error_set(err, EBADMSG, "'%s' is not an execution trace", path);
     else

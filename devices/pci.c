@@ -418,7 +418,8 @@ int pci_bus_assign(struct pci_bus *bus, struct error *err)
                 continue;
             bar->assigned = pci_find_free_address(bus, bar->size);
             if (!bar->assigned) {
-                r = error_set(err, ENOSPC, "no space in the PCI window for %u bytes of device '%s'",
+                r = error_set(err, ENOSPC,
+                              "cannot allocate %u bytes for device '%s': the PCI window is full",
                               bar->size, function->name);
                 break;
             }
@@ -507,7 +508,7 @@ int pci_function_load(struct pci_function *function, struct byte_reader *reader,
         r = function->msix ? pci_msix_load(function, reader, err) : 0;
     } else {
         r = error_set(err, EPROTO,
-                      "the saved state of PCI device '%s' is for another kind of device",
+                      "PCI device '%s': the saved state is for a different device type",
                       function->name);
     }
     pthread_mutex_unlock(&bus->lock);
@@ -607,7 +608,7 @@ int pci_bus_init(struct pci_bus *bus, struct machine_bus *machine, struct bus *p
     bus->window_end = window_end;
     int r = pthread_mutex_init(&bus->lock, NULL);
     if (r)
-        return error_set_errno(err, r, "PCI: can't create a lock");
+        return error_set_errno(err, r, "PCI: cannot create a lock");
     const struct bus_range config_ports = {.start = CONFIG_PORTS,
                                            .size = CONFIG_PORTS_LENGTH,
                                            .handler = &config_ports_handler,
@@ -627,7 +628,7 @@ fail_ports:
     bus_remove(ports, CONFIG_PORTS);
 fail_lock:
     pthread_mutex_destroy(&bus->lock);
-    return error_set_errno(err, -r, "PCI: the config ports or the ECAM can't be registered");
+    return error_set_errno(err, -r, "cannot register the PCI config ports or ECAM");
 }
 
 void pci_bus_destroy(struct pci_bus *bus)

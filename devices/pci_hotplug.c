@@ -211,7 +211,7 @@ int pci_hotplug_create(struct pci_hotplug **hotplug, struct bus *ports,
 {
     struct pci_hotplug *h = calloc(1, sizeof(*h));
     if (!h)
-        return error_set(err, ENOMEM, "PCI hot plug: out of memory");
+        return error_set(err, ENOMEM, "PCI hotplug: out of memory");
     h->device.ops = &ops;
     snprintf(h->device.id, sizeof(h->device.id), "%s", config->id);
     h->ports = ports;
@@ -226,7 +226,7 @@ int pci_hotplug_create(struct pci_hotplug **hotplug, struct bus *ports,
     if (r < 0) {
         pthread_mutex_destroy(&h->lock);
         free(h);
-        return error_set_errno(err, -r, "PCI hot plug: port 0x%x", config->port);
+        return error_set_errno(err, -r, "cannot register PCI hotplug port 0x%x", config->port);
     }
     *hotplug = h;
     return 0;

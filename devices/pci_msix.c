@@ -48,7 +48,7 @@ static void pci_msix_drain(const struct msix_vector *vector)
     struct pollfd poller = {.fd = vector->event_fd, .events = POLLIN};
     // The eventfd may be blocking: read it only if it has a count.
     if (poll(&poller, 1, 0) == 1 && read(vector->event_fd, &count, sizeof(count)) < 0)
-        log_debug("PCI: an MSI-X vector could not be drained: %s", strerror(errno));
+        log_debug("PCI: cannot drain MSI-X vector: %s", strerror(errno));
 }
 
 static void raise_vector(const struct msix_vector *vector)
@@ -56,7 +56,7 @@ static void raise_vector(const struct msix_vector *vector)
     const uint64_t one = 1;
     // EAGAIN means that the counter is full, so the interrupt is pending anyway.
     if (write(vector->event_fd, &one, sizeof(one)) < 0 && errno != EAGAIN)
-        log_debug("PCI: an MSI-X vector could not be raised: %s", strerror(errno));
+        log_debug("PCI: cannot raise MSI-X vector: %s", strerror(errno));
 }
 
 // Passes the present state of vector `index` to the machine. `changed`: the entry was written.
@@ -76,8 +76,8 @@ static void update_vector(struct pci_function *function, unsigned index, bool ch
     // A guest can write any address, and the machine refuses those that are no interrupt. One log
     // line is enough.
     if (r < 0 && !msix->warned) {
-        log_warning("PCI device '%s': MSI-X vector %u could not be set up: %s", function->name,
-                    index, strerror(-r));
+        log_warning("PCI device '%s': cannot set up MSI-X vector %u: %s", function->name, index,
+                    strerror(-r));
         msix->warned = true;
     }
     // The old message must not be used either: the guest assumes that it is gone and could not mask
@@ -318,8 +318,7 @@ int pci_msix_load(struct pci_function *function, struct byte_reader *reader, str
     const uint8_t *pending = byte_reader_blob(reader, (msix->count + 7) / 8, &pending_size);
     if (!table || !pending || state.vectors != msix->count || table_size != limit ||
         pending_size != (msix->count + 7) / 8)
-        return error_set(err, EPROTO, "the MSI-X state of PCI device '%s' has the wrong size",
-                         function->name);
+        return error_set(err, EPROTO, "PCI device '%s': invalid MSI-X state size", function->name);
     uint16_t control = read_control(function);
     pthread_mutex_lock(&msix->lock);
     for (size_t i = 0; i < limit; i++)

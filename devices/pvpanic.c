@@ -51,7 +51,7 @@ int pvpanic_create(struct device **device, struct machine_bus *machine, struct b
     int r = bus_add(ports, &range);
     if (r < 0) {
         free(p);
-        return error_set_errno(err, -r, "panic device: port 0x%x", config->port);
+        return error_set_errno(err, -r, "cannot register pvpanic port 0x%x", config->port);
     }
     *device = &p->device;
     return 0;

@@ -481,7 +481,7 @@ static int rtc_load(struct device *device, struct byte_reader *reader, struct er
     clean_registers(rtc);
     int64_t offset = (int64_t)rtc->saved_offset;
     if (r == 0 && (offset < -limit || offset > limit))
-        r = error_set(err, EPROTO, "the state of '%s' has a clock that is off by %lld seconds",
+        r = error_set(err, EPROTO, "invalid saved state for '%s': the clock is off by %lld seconds",
                       rtc->device.id, (long long)offset);
     if (r == 0)
         rtc->offset = offset;
@@ -578,5 +578,6 @@ fail_timer:
 fail:
     pthread_mutex_destroy(&created->lock);
     free(created);
-    return error_set_errno(err, -r, "clock '%s' at port 0x%x", config->id, config->port);
+    return error_set_errno(err, -r, "cannot register clock '%s' at port 0x%x", config->id,
+                           config->port);
 }

@@ -502,7 +502,7 @@ static int devices_serial_load(struct device *device, struct byte_reader *reader
     if (serial->receiver.count > capacity(serial) || serial->transmitter.count > capacity(serial)) {
         serial->receiver.count = serial->transmitter.count = 0;
         if (r == 0)
-            r = error_set(err, EPROTO, "the state of '%s' has a FIFO that is too long",
+            r = error_set(err, EPROTO, "invalid saved state for '%s': FIFO too long",
                           serial->device.id);
     }
     serial->line_level = interrupt_source(serial) != IIR_NONE;
@@ -554,7 +554,8 @@ int serial_create(struct serial **serial, struct machine_bus *machine, struct bu
         pthread_cond_destroy(&s->idle);
         pthread_mutex_destroy(&s->lock);
         free(s);
-        return error_set_errno(err, -r, "serial port '%s' at port 0x%x", config->id, config->port);
+        return error_set_errno(err, -r, "cannot register serial port '%s' at 0x%x", config->id,
+                               config->port);
     }
     devices_serial_reset(&s->device);
     *serial = s;

@@ -218,7 +218,7 @@ int test_devices_create(struct test_devices **devices, struct machine_bus *machi
     if (r < 0) {
         pthread_mutex_destroy(&d->lock);
         free(d);
-        return error_set_errno(err, -r, "test devices: a port or address is taken");
+        return error_set_errno(err, -r, "test devices: port or address already in use");
     }
     *devices = d;
     return 0;

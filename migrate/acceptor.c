@@ -67,7 +67,7 @@ static void log_refused(struct acceptor *g, const char *reason)
 {
     bool last;
     if (log_limit_allows(&g->log, clock_monotonic_ns(), &last))
-        log_warning("receive: a connection was refused: %s%s", reason, LOG_LIMIT_NOTE(last));
+        log_warning("receive: rejected a connection: %s%s", reason, LOG_LIMIT_NOTE(last));
 }
 
 // Closes the connection. `answer` is sent to the peer; NULL if the peer is not ferry or must not
@@ -117,7 +117,7 @@ static struct pending *acceptor_find_slot(struct acceptor *g)
             worst = one;
         }
     }
-    acceptor_refuse(g, worst, "too many connections are silent", NULL);
+    acceptor_refuse(g, worst, "too many idle connections", NULL);
     return worst;
 }
 
@@ -211,20 +211,20 @@ static bool acceptor_advance(struct acceptor *g, struct pending *pending,
         return false;
     if (r < 0 || !migrate_hello_decode(hello, pending->frame + FRAME_HEADER_SIZE,
                                        pending->length - FRAME_HEADER_SIZE)) {
-        acceptor_refuse(g, pending, "the peer doesn't speak the migration protocol", NULL);
+        acceptor_refuse(g, pending, "the peer isn't using the migration protocol", NULL);
         return false;
     }
     if (hello->major != MIGRATE_VERSION_MAJOR || hello->minor < MIGRATE_MINOR_OLDEST) {
         snprintf(versions, sizeof(versions),
-                 "the source speaks version %u.%u of the migration protocol, and this target "
-                 "%u.%u: update both to the same version of ferry",
+                 "migration protocol mismatch (source: %u.%u, destination: %u.%u). Upgrade both "
+                 "hosts to the same ferry version",
                  hello->major, hello->minor, MIGRATE_VERSION_MAJOR, MIGRATE_VERSION_MINOR);
         acceptor_refuse(g, pending, versions, versions);
         return false;
     }
     if (g->params.token[0] && !same_token(g->params.token, hello->token)) {
-        acceptor_refuse(g, pending, "its token is wrong",
-                        "the token is wrong (see what `ferry receive` printed)");
+        acceptor_refuse(g, pending, "invalid token",
+                        "invalid token (use the one printed by `ferry receive`)");
         return false;
     }
     return true;
@@ -247,7 +247,7 @@ static void drop_late(struct acceptor *g)
     for (unsigned i = 0; i < CONNECTIONS_LIMIT; i++) {
         struct pending *pending = &g->pending[i];
         if (pending->channel.fd >= 0 && now - pending->since_ns > HANDSHAKE_LIMIT)
-            acceptor_refuse(g, pending, "the peer did not send HELLO in time", NULL);
+            acceptor_refuse(g, pending, "timed out waiting for HELLO", NULL);
     }
     if (g->accept_ns && now >= g->accept_ns)
         g->accept_ns = 0;

@@ -13,13 +13,13 @@ int change_control_check(struct machine *machine, struct error *err)
     const enum machine_state state = machine_state(machine);
     if (machine_is_held(machine))
         return error_refuse(err, "busy", EBUSY,
-                            "a migration, snapshot or backup of this machine is under way");
+                            "a migration, snapshot or backup of this machine is in progress");
     if (state == MACHINE_STOPPED)
-        return error_set(err, EBUSY, "the machine has stopped or migrated");
+        return error_set(err, EBUSY, "the machine stopped or migrated");
     if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
         return error_set(err, EBUSY, "the machine is %s", machine_state_name(state));
     if (machine_is_in_doubt(machine))
-        return error_set(err, EBUSY, "the machine may be running on the target of a migration");
+        return error_set(err, EBUSY, "the machine may be running on the migration destination");
     return 0;
 }
 
@@ -41,9 +41,9 @@ static int change_request_begin(struct change_request *c, const struct change_co
     if (change_control_check(c->machine, &c->err))
         return -c->err.code;
     if (disk < 0)
-        return error_set(&c->err, EINVAL, "the machine doesn't write to a disk '%s'", path);
+        return error_set(&c->err, EINVAL, "the machine has no writable disk '%s'", path);
     if (fstat(fd, &c->file) != 0 || (map_fd >= 0 && fstat(map_fd, &c->overlay) != 0))
-        return error_set_errno(&c->err, errno, "disk '%s'", path);
+        return error_set_errno(&c->err, errno, "cannot access disk '%s'", path);
     c->map = machine_changes_get(c->machine, c->disk, &c->err);
     return -c->err.code;
 }
@@ -86,7 +86,7 @@ static int change_request_write(struct change_request *c, struct control_request
     byte_writer_free(&w);
     if (!r)
         r = machine_changes_write_overlay(c->machine, c->disk, overlay);
-    return r ? error_set_errno(&c->err, -r, "writing the map of changes") : 0;
+    return r ? error_set_errno(&c->err, -r, "cannot write the change map") : 0;
 }
 
 static void change_control_since(void *opaque, struct control_request *request, json_t *params)
@@ -116,7 +116,7 @@ static int change_control_copy_range(struct machine *machine, unsigned disk, int
     if (r)
         return r;
     r = file_range_write(fd, buffer, length, 0);
-    return r ? error_set_errno(err, -r, "passing on the disk's contents") : 0;
+    return r ? error_set_errno(err, -r, "cannot send disk data") : 0;
 }
 
 // Other processes can't read a qcow2 file while its server writes to it.
@@ -133,7 +133,7 @@ static void change_control_read(void *opaque, struct control_request *request, j
     const uint64_t size = disk && disk->is_qcow2 ? machine_disk_size(machine, index) : 0;
     if (!size || (offset | length) % SECTOR || length > READ_LIMIT || offset > size ||
         length > size - offset) {
-        control_request_fail(request, "invalid-params", "that is no range of a qcow2 disk");
+        control_request_fail(request, "invalid-params", "invalid qcow2 disk range");
         return;
     }
     auto_close int fd =

@@ -46,10 +46,10 @@ static int channel_parse(const char *text, bool for_listening, enum resolve_flag
     bool tls = strncmp(text, "tls://", SCHEME_LENGTH) == 0;
     struct host_port endpoint;
     if (strlen(text) >= sizeof(address->text))
-        return error_set(err, EINVAL, "address '%.60s...': too long", text);
+        return error_set(err, EINVAL, "address '%.60s...' is too long", text);
     if (!tls && strncmp(text, "tcp://", SCHEME_LENGTH) != 0)
-        return error_set(err, EINVAL, "address '%s': write tcp://HOST:PORT or tls://HOST:PORT",
-                         text);
+        return error_set(err, EINVAL,
+                         "invalid address '%s': expected tcp://HOST:PORT or tls://HOST:PORT", text);
     // For listening, ":PORT" means all addresses, like "*:PORT".
     char all[sizeof(address->text) + 1];
     snprintf(all, sizeof(all), "%s%s", for_listening && text[SCHEME_LENGTH] == ':' ? "*" : "",
@@ -58,25 +58,26 @@ static int channel_parse(const char *text, bool for_listening, enum resolve_flag
     const char *colon = strrchr(all, ':'),
                *dash = colon && for_listening ? strchr(colon, '-') : NULL;
     if (!host_port_parse_part(all, dash ? (size_t)(dash - all) : strlen(all), false, &endpoint))
-        return error_set(
-            err, EINVAL,
-            "address '%s': write %.6sHOST:PORT, with a port from 0 to 65535 and an IPv6 "
-            "address in brackets",
-            text, text);
+        return error_set(err, EINVAL,
+                         "invalid address '%s': expected %.6sHOST:PORT (port 0 to 65535, IPv6 "
+                         "addresses in brackets)",
+                         text, text);
     uint32_t scope = 0;
     if ((flags & RESOLVE_NUMERIC) && !take_scope(endpoint.host, &scope))
-        return error_set(err, EINVAL, "address '%s': name the interface by its number", text);
+        return error_set(err, EINVAL, "invalid address '%s': expected a numeric interface index",
+                         text);
     struct resolved found;
     if (!resolve_host(endpoint.host, endpoint.port, flags, &found))
-        return error_set(err, EINVAL, "address '%s': %s", text, found.failure);
+        return error_set(err, EINVAL, "cannot resolve '%s': %s", text, found.failure);
     *address = (struct channel_address){.length = found.addresses[0].length, .tls = tls};
     memcpy(&address->address, &found.addresses[0], address->length);
     snprintf(address->text, sizeof(address->text), "%s", text);
     if (scope && address->address.ss_family == AF_INET6)
         ((struct sockaddr_in6 *)&address->address)->sin6_scope_id = scope;
     if (dash && !host_port_parse_range(colon + 1, 0, &address->first_port, &address->last_port))
-        return error_set(err, EINVAL,
-                         "address '%s': specify an ascending range of ports from 1 to 65535", text);
+        return error_set(
+            err, EINVAL,
+            "invalid address '%s': expected an ascending port range between 1 and 65535", text);
     return 0;
 }
 
@@ -143,7 +144,7 @@ int channel_listen(struct channel_address *address, struct error *err)
         channel_address_set_port(address, channel_address_port(address) + 1);
         fd = listen_once(address);
     }
-    return fd < 0 ? error_set_errno(err, -fd, "listening at '%s'", address->text) : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot listen on '%s'", address->text) : fd;
 }
 
 // ---- connections ----
@@ -222,7 +223,7 @@ int channel_connect(struct channel *channel, int connector, const struct channel
                  ? channel_connect_here(address, limit_ns, cancelled)
                  : connector_connect(connector, channel_address_port(address), limit_ns, cancelled);
     if (fd < 0)
-        return error_set_errno(err, -fd, "connecting to '%s'", address->text);
+        return error_set_errno(err, -fd, "cannot connect to '%s'", address->text);
     fcntl(fd, F_SETFL, fcntl(fd, F_GETFL) & ~O_NONBLOCK);
     channel_adopt(channel, fd);
     channel_set_limit(channel, limit_ns);
@@ -279,11 +280,10 @@ int channel_check_peer(const struct channel *channel, const char *wanted, struct
     if (channel->tls && channel_tls_subject(channel->tls, &subject) &&
         tls_subject_is(&subject, wanted))
         return 0;
-    return error_set(
-        err, EACCES,
-        "TLS: the other side's certificate is refused: it is that of '%s', and not the one that is "
-        "expected here (%s); a host that was removed from the cluster is no longer accepted",
-        subject.name, wanted);
+    return error_set(err, EACCES,
+                     "TLS: the peer's certificate was rejected: it belongs to '%s' (expected %s). "
+                     "Hosts removed from the cluster are no longer accepted",
+                     subject.name, wanted);
 }
 
 // ---- bytes ----
@@ -374,30 +374,28 @@ int channel_exchange_error(int code, const char *doing, struct error *err)
     switch (-code) {
     case EMSGSIZE:
         return error_set(err, EMSGSIZE,
-                         "%s: it sent a longer message than the protocol allows: either it "
-                         "isn't ferry, or the link damages the data",
+                         "%s: received an oversized message. Either the peer isn't ferry or data "
+                         "was corrupted in transit",
                          doing);
     case ECONNRESET:
     case EPIPE:
-        return error_set(
-            err, -code,
-            "%s: it closed the connection, or a device on the way did (%s): see the log of "
-            "ferry there",
-            doing, strerror(-code));
+        return error_set(err, -code,
+                         "%s: the peer or a network device closed the connection (%s). Check the "
+                         "ferry log on the other host",
+                         doing, strerror(-code));
     case ETIMEDOUT:
         return error_set(err, ETIMEDOUT,
-                         "%s: no data was sent or received in time: check that host and the link "
-                         "to it",
+                         "%s: the connection timed out. Check the other host and the network",
                          doing);
     case EPROTO:
-        return error_set(err, EPROTO,
-                         "%s: the peer sent invalid TLS data: either the link damages the data, or "
-                         "someone tampers with it",
-                         doing);
+        return error_set(
+            err, EPROTO,
+            "%s: received invalid TLS data, which was corrupted or tampered with in transit",
+            doing);
     case EKEYREJECTED:
         return error_set(err, EKEYREJECTED,
-                         "%s: the peer closed the TLS connection, perhaps because it refuses this "
-                         "side's certificate: see the log of ferry there",
+                         "%s: the peer closed the TLS connection and may have rejected this host's "
+                         "certificate. Check the ferry log on the other host",
                          doing);
     default:
         return error_set_errno(err, -code, "%s", doing);

@@ -12,7 +12,7 @@ enum {
     FIRST_READ_SIZE = 4096, // read at once from a client that is not authenticated yet
 };
 
-#define OTHER_SIDE " (does the other side use tls:// too?)"
+#define OTHER_SIDE " (check that both hosts use tls://)"
 
 struct channel_tls {
     gnutls_session_t session;

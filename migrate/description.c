@@ -33,17 +33,17 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
     size_t i;
     json_t *entry;
     if (!json_is_array(list) || json_array_size(list) > CPUID_ENTRIES_LIMIT)
-        return error_set(err, EPROTO, "the description of the machine has no usable CPUID");
+        return error_set(err, EPROTO, "missing or invalid CPUID data");
     table->count = 0;
     json_array_foreach (list, i, entry) {
         uint32_t numbers[CPUID_NUMBERS];
         if (!json_is_array(entry) || json_array_size(entry) != CPUID_NUMBERS)
-            return error_set(err, EPROTO, "the CPUID entry %zu is malformed", i);
+            return error_set(err, EPROTO, "malformed CPUID entry %zu", i);
         for (int n = 0; n < CPUID_NUMBERS; n++) {
             json_t *number = json_array_get(entry, (size_t)n);
             json_int_t value = json_integer_value(number);
             if (!json_is_integer(number) || value < 0 || value > UINT32_MAX)
-                return error_set(err, EPROTO, "the CPUID entry %zu is malformed", i);
+                return error_set(err, EPROTO, "malformed CPUID entry %zu", i);
             numbers[n] = (uint32_t)value;
         }
         table->entries[table->count++] = (struct kvm_cpuid_entry2){
@@ -78,7 +78,7 @@ static int processor_from_json(struct cpuid_table *table, json_t *object, struct
     if ((object && json_unpack(object, "{s:I, s?[I, I]}", "tsc_khz", &khz, "arch_capabilities",
                                &low, &high)) ||
         (uint64_t)(khz | low | high) > UINT32_MAX)
-        return error_set(err, EPROTO, "the description of the processor is malformed");
+        return error_set(err, EPROTO, "malformed CPU configuration");
     table->tsc_khz = (uint32_t)khz;
     table->knows_arch_capabilities = json_object_get(object, "arch_capabilities") != NULL;
     table->arch_capabilities = (uint64_t)high << 32 | (uint64_t)low;
@@ -159,7 +159,9 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
     auto_free char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     if (text)
         byte_writer_bytes(w, text, strlen(text));
-    return !text || w->failed ? error_set_errno(err, ENOMEM, "describing the machine") : 0;
+    return !text || w->failed
+               ? error_set_errno(err, ENOMEM, "cannot encode the machine configuration")
+               : 0;
 }
 
 // `there` is 0 if it is unknown.
@@ -169,21 +171,23 @@ static int check_memory(uint64_t wanted, uint64_t there, const char *what, const
     char sizes[2][32];
     if (wanted <= there || there == 0)
         return 0;
-    return error_set(err, ENOMEM, "the machine's %s %s, and this host has only %s%s", what,
-                     units_format_size(wanted, sizes[0], sizeof(sizes[0])),
-                     units_format_size(there, sizes[1], sizeof(sizes[1])), whose);
+    return error_set(
+        err, ENOMEM,
+        "not enough memory for the machine's %s: %s required, but this host has only %s%s", what,
+        units_format_size(wanted, sizes[0], sizeof(sizes[0])),
+        units_format_size(there, sizes[1], sizeof(sizes[1])), whose);
 }
 
 int migrate_images_check(const struct migrate_description *d, struct error *err)
 {
     return check_memory(d->image_size[0] + d->image_size[1], host_memory_figure("MemAvailable:"),
-                        "kernel and initrd need", " of memory left", err);
+                        "kernel and initrd", " available", err);
 }
 
 int migrate_ram_check(const struct migrate_description *d, struct error *err)
 {
     const uint64_t total = host_memory_figure("MemTotal:") + host_memory_figure("SwapTotal:");
-    return check_memory(d->config.memory, total, "RAM needs", " of memory", err);
+    return check_memory(d->config.memory, total, "RAM", " in total", err);
 }
 
 static int decode_sizes(struct migrate_description *d, const json_t *object, struct error *err)
@@ -192,21 +196,22 @@ static int decode_sizes(struct migrate_description *d, const json_t *object, str
     json_int_t streams = json_integer_value(json_object_get(object, "streams"));
     if (streams < 1 || streams > MIGRATE_STREAMS_LIMIT)
         return error_set(err, EPROTO,
-                         "the source wants %lld data connections (1 to %d are allowed)",
+                         "the source requested %lld data connections (expected 1 to %d)",
                          (long long)streams, MIGRATE_STREAMS_LIMIT);
     d->streams = (unsigned)streams;
     for (size_t i = 0; i < 2; i++) {
         json_int_t size = json_integer_value(json_array_get(images, i));
         // The images are loaded into the machine's RAM, so together they cannot be larger.
         if (size < 0 || (uint64_t)size > d->config.memory - d->image_size[0])
-            return error_set(err, EPROTO, "the source has an image of %lld bytes, more than RAM",
+            return error_set(err, EPROTO,
+                             "the boot image (%lld bytes) doesn't fit in the machine's RAM",
                              (long long)size);
         d->image_size[i] = (uint64_t)size;
     }
     bool has_second = d->config.initrd || firmware_needs_vga(&d->config);
     if (d->image_size[0] == 0 || (d->image_size[1] != 0) != has_second)
         return error_set(err, EPROTO,
-                         "the source can't read the machine's boot files: restart the machine");
+                         "the source can't read the machine's boot files. Restart the machine");
     return 0;
 }
 
@@ -215,7 +220,8 @@ static int description_decode(struct migrate_description *d, const json_t *objec
 {
     int rc = machine_offer_read(&d->offer, json_object_get(object, "machine"), ORIGIN_STREAM, err);
     if (rc == 0 && d->offer.has_shares)
-        rc = error_set(err, ENOTSUP, "the machine can't run here, because it has a shared folder");
+        rc = error_set(err, ENOTSUP,
+                       "the machine can't run on this host because it has a shared folder");
     if (rc == 0)
         rc = machine_lineage_from_json(&d->offer.lineage, json_object_get(object, "restored"), err);
     if (rc == 0)
@@ -247,15 +253,15 @@ int migrate_description_decode(struct migrate_description *d, const void *data, 
     json_error_t why;
     json_auto_t *object = json_loadb(data, length, JSON_REJECT_DUPLICATES, &why);
     if (!object || !json_is_object(json_object_get(object, "machine")))
-        return error_set(err, EPROTO, "the description of the machine is invalid: %s",
-                         object ? "it contains no machine" : why.text);
+        return error_set(err, EPROTO, "invalid machine configuration: %s",
+                         object ? "missing \"machine\" object" : why.text);
     int rc = machine_config_init(&d->config);
     if (rc < 0)
-        return error_set_errno(err, -rc, "reading the description of the machine");
+        return error_set_errno(err, -rc, "cannot read the machine configuration");
     rc = description_decode(d, object, err);
     if (rc < 0) {
         migrate_description_free(d);
-        error_prefix(err, "the source's description of the machine");
+        error_prefix(err, "cannot load the source's machine configuration");
     }
     return rc;
 }

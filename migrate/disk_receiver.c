@@ -48,13 +48,13 @@ void disk_receiver_destroy(struct disk_receiver *r)
 
 static int disk_receiver_refuse(struct error *err, const char *what)
 {
-    return error_set(err, EPROTO, "the stream of disks is damaged: %s", what);
+    return error_set(err, EPROTO, "corrupt disk stream: %s", what);
 }
 
 static int disk_receiver_fail(const struct disk_receiver *r, const struct arriving_disk *disk,
                               int code, struct error *err)
 {
-    return error_set_errno(err, code, "writing the copy of the machine's disk%u on this host",
+    return error_set_errno(err, code, "cannot write disk%u on the destination",
                            (unsigned)(disk - r->disks));
 }
 
@@ -136,7 +136,7 @@ static int receive_disk_position(struct unpacker *unpacker, uint8_t *contents, s
     int rc = unpacker_receive(unpacker, contents, size);
     *disk = bytes_get_u32(contents);
     *offset = bytes_get_u64(contents + 4);
-    return rc < 0 ? channel_exchange_error(rc, "receiving a disk from the source", err) : 0;
+    return rc < 0 ? channel_exchange_error(rc, "cannot receive disk data from the source", err) : 0;
 }
 
 int disk_receiver_take_data(struct disk_receiver *r, struct unpacker *unpacker, uint32_t length,
@@ -146,17 +146,17 @@ int disk_receiver_take_data(struct disk_receiver *r, struct unpacker *unpacker, 
     uint32_t index;
     uint64_t offset;
     if (length <= sizeof(header) || length - sizeof(header) > MIGRATE_DISK_DATA_LIMIT)
-        return disk_receiver_refuse(err, "a piece has an invalid length");
+        return disk_receiver_refuse(err, "invalid chunk length");
     int rc = receive_disk_position(unpacker, header, sizeof(header), &index, &offset, err);
     if (rc < 0)
         return rc;
     length -= (uint32_t)sizeof(header);
     struct arriving_disk *disk = find_disk(r, index, offset, length);
     if (!disk)
-        return disk_receiver_refuse(err, "a piece is outside the disks being copied");
+        return disk_receiver_refuse(err, "chunk is out of bounds");
     rc = unpacker_receive(unpacker, buffer, length);
     if (rc < 0)
-        return channel_exchange_error(rc, "receiving a disk from the source", err);
+        return channel_exchange_error(rc, "cannot receive disk data from the source", err);
     rc = disk_receiver_write(r, disk, buffer, length, offset);
     if (rc < 0)
         return disk_receiver_fail(r, disk, -rc, err);
@@ -177,14 +177,14 @@ int disk_receiver_take_zeroes(struct disk_receiver *r, struct unpacker *unpacker
     uint32_t index;
     uint64_t offset;
     if (length != sizeof(contents))
-        return disk_receiver_refuse(err, "a run of zeroes has an invalid length");
+        return disk_receiver_refuse(err, "invalid zero range length");
     int rc = receive_disk_position(unpacker, contents, sizeof(contents), &index, &offset, err);
     if (rc < 0)
         return rc;
     uint64_t run = bytes_get_u64(contents + MIGRATE_DISK_POSITION_SIZE);
     struct arriving_disk *disk = find_disk(r, index, offset, run);
     if (!disk || run > MIGRATE_DISK_DATA_LIMIT)
-        return disk_receiver_refuse(err, "a run of zeroes is outside the disks being copied");
+        return disk_receiver_refuse(err, "zero range is out of bounds");
     return disk_receiver_zero(r, disk, offset, run, err);
 }
 
@@ -219,7 +219,8 @@ static int compare_piece(const struct comparison *c, uint64_t start, uint64_t of
     int rc = with_old ? block_reader_read(&c->disk->old, c->buffer, length, offset)
                       : machine_disk_read(c->machine, index, c->buffer, length, offset, err);
     if (rc < 0)
-        return with_old ? error_set_errno(err, -rc, "reading the old copy of disk%u", index) : rc;
+        return with_old ? error_set_errno(err, -rc, "cannot read the old copy of disk%u", index)
+                        : rc;
     memset(c->buffer + length, 0, MIGRATE_DISK_DATA_LIMIT - length);
     int missing = 0;
     for (size_t at = 0; at < length; at += BLOCK) {
@@ -248,7 +249,7 @@ static int compare_blocks(struct comparison *c, uint64_t offset, uint64_t length
 {
     uint64_t end = offset + length;
     if (posix_memalign((void **)&c->buffer, BLOCK, MIGRATE_DISK_DATA_LIMIT))
-        return error_set_errno(err, ENOMEM, "comparing a disk with the source's");
+        return error_set_errno(err, ENOMEM, "cannot compare disks with the source");
     int rc = 0;
     for (uint64_t at = offset; at < end && rc >= 0; at += MIGRATE_DISK_DATA_LIMIT) {
         size_t piece =
@@ -271,18 +272,17 @@ int disk_receiver_compare(struct disk_receiver *r, struct machine *machine,
     uint64_t offset = byte_reader_u64(question), length = byte_reader_u64(question);
     struct arriving_disk *disk = question->failed ? NULL : find_disk(r, index, offset, length);
     if (!disk)
-        return disk_receiver_refuse(
-            err, "the source asks to compare a range outside the disks being copied");
+        return disk_receiver_refuse(err, "comparison range is out of bounds");
     if (byte_reader_left(question) == 0)
         return compare_hole(r, disk, offset, length, err);
     uint64_t blocks = (length - 1) / BLOCK + 1;
     if (offset % BLOCK || blocks > MIGRATE_COMPARE_LIMIT ||
         byte_reader_left(question) != MIGRATE_COMPARE_KEY_SIZE + blocks * MIGRATE_FINGERPRINT_SIZE)
-        return disk_receiver_refuse(err, "a comparison has an invalid length");
+        return disk_receiver_refuse(err, "invalid comparison length");
     size_t bytes = (blocks + 7) / 8;
     uint8_t *missing = byte_writer_reserve(answer, bytes);
     if (!missing)
-        return error_set_errno(err, ENOMEM, "comparing the machine's disk%u", index);
+        return error_set_errno(err, ENOMEM, "cannot compare disk%u", index);
     memset(missing, 0xff, bytes);
     struct comparison c = {
         .receiver = r,
@@ -325,7 +325,7 @@ int disk_receiver_sync(struct disk_receiver *r, struct error *err)
         if (rc < 0)
             return disk_receiver_fail(r, disk, -rc, err);
         if (!arriving_disk_exists(disk))
-            return error_set(err, ENOENT, "the copy of disk%u was removed on the target", i);
+            return error_set(err, ENOENT, "the copy of disk%u was deleted on the destination", i);
     }
     return 0;
 }

@@ -41,7 +41,7 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
     }
     if (rc < 0) {
         disk_sender_free(s);
-        return error_set_errno(err, -rc, "preparing to copy the machine's disks");
+        return error_set_errno(err, -rc, "cannot set up the disk copy");
     }
     s->machine = machine;
     s->next_lock = (pthread_mutex_t)PTHREAD_MUTEX_INITIALIZER;
@@ -136,7 +136,7 @@ static int send_run(struct disk_sender *s, const struct copy *copy, uint64_t off
             rc = send_data(packer, copy, offset + done, buffer + done, piece);
         }
     }
-    return rc < 0 ? channel_exchange_error(rc, "sending a disk to the target", err) : 0;
+    return rc < 0 ? channel_exchange_error(rc, "cannot send disk data to the destination", err) : 0;
 }
 
 // ---- rounds ----

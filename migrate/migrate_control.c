@@ -59,7 +59,7 @@ static int read_params(const json_t *object, struct migration_params *params, st
     uint64_t streams = 0, throttle = 0, downtime = 0;
     const uint64_t any = INT64_MAX;
     if (!to)
-        return error_set(err, EINVAL, "migrate.start needs \"to\": \"tcp://HOST:PORT\"");
+        return error_set(err, EINVAL, "migrate.start requires \"to\": \"tcp://HOST:PORT\"");
     if (token && strlen(token) >= sizeof(params->token))
         return error_set(err, EINVAL, "\"token\" is too long");
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
@@ -108,9 +108,10 @@ static int read_tls(struct control_request *request, const json_t *object,
     if (!tls && !params->target.tls)
         return 0;
     if (!tls || !params->target.tls)
-        return error_set(err, EINVAL,
-                         tls ? "\"tls\" is for a target at tls://"
-                             : "a target at tls:// needs \"tls\": certificate, key, ca");
+        return error_set(
+            err, EINVAL,
+            tls ? "\"tls\" requires a tls:// destination"
+                : "a tls:// destination requires \"tls\" with certificate, key and ca");
     if (name && strlen(name) >= sizeof(params->tls_name))
         return error_set(err, EINVAL, "\"tls\": \"name\" is too long");
     snprintf(params->tls_name, sizeof(params->tls_name), "%s", name ? name : "");
@@ -120,10 +121,9 @@ static int read_tls(struct control_request *request, const json_t *object,
     snprintf(params->tls_peer, sizeof(params->tls_peer), "%s", peer ? peer : "");
     // A guest that takes over this process would find the key here.
     if (json_object_get(tls, "key"))
-        return error_set(
-            err, EINVAL,
-            "\"tls\": this machine needs a \"signer\" instead of a private key: migrate the "
-            "machine with the ferry (or ferryd) of version " FERRY_VERSION);
+        return error_set(err, EINVAL,
+                         "\"tls\": this machine requires a \"signer\" instead of a private key. "
+                         "Migrate it with ferry or ferryd " FERRY_VERSION);
     static const char *const keys[] = {"certificate", "signer", "ca"};
     struct tls_source sources[3];
     int rc = 0;
@@ -150,9 +150,8 @@ static int read_connector(struct control_request *request, const json_t *object,
     if (!connector)
         return thread_filter_is_armed()
                    ? error_set(err, EINVAL,
-                               "migrate.start needs a \"connector\", because this machine can't "
-                               "connect by itself: migrate it with the ferry (or ferryd) of "
-                               "version " FERRY_VERSION)
+                               "migrate.start requires \"connector\" because this machine is "
+                               "sandboxed. Migrate it with ferry or ferryd " FERRY_VERSION)
                    : 0;
     params->connector = control_request_take_fd(request, connector, err);
     return params->connector < 0 ? error_prefix(err, "\"connector\"") : 0;
@@ -235,8 +234,8 @@ static void migrate_control_decide(void *opaque, struct control_request *request
     int rc = read_id(params, id, &err);
     if (rc == 0 && (question == ARBITER_NOTHING || decision < 0))
         rc = error_set(&err, EINVAL,
-                       "migration.decide needs \"ask\": commit, abort or outcome, and "
-                       "\"decision\": target, source or unknown");
+                       "migration.decide requires \"ask\" (commit, abort or outcome) and "
+                       "\"decision\" (target, source or unknown)");
     if (rc < 0) {
         control_request_fail_error(request, &err);
         return;
@@ -250,7 +249,7 @@ static void migrate_control_decide(void *opaque, struct control_request *request
     if (source || target)
         control_request_reply(request, json_object());
     else
-        control_request_fail(request, "no-migration", "this machine has no such migration now");
+        control_request_fail(request, "no-migration", "no such migration is in progress");
 }
 
 static void migrate_control_start(void *opaque, struct control_request *request, json_t *object)
@@ -262,20 +261,20 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     int rc = 0;
     enum machine_state state = machine_state(mc->machine);
     if (mc->busy || machine_is_held(mc->machine))
-        rc = error_set(&err, EBUSY, "a migration or snapshot of this machine is under way");
+        rc = error_set(&err, EBUSY, "a migration or snapshot of this machine is in progress");
     else if (state != MACHINE_RUNNING && state != MACHINE_PAUSED)
-        rc = error_set(&err, EBUSY, "can't migrate: the machine is %s", machine_state_name(state));
+        rc = error_set(&err, EBUSY, "cannot migrate: the machine is %s", machine_state_name(state));
     else if (machine_space_reason(mc->machine)) // the writes that wait can't migrate
         rc = error_set(&err, EBUSY,
-                       "cannot migrate while writes are waiting for disk space: free up space and "
-                       "retry, or discard them with `ferry kill` and migrate with --offline");
+                       "cannot migrate while writes are waiting for disk space. Free up space and "
+                       "retry, or discard the writes with `ferry kill` and migrate with --offline");
     else if (machine_is_in_doubt(mc->machine))
-        rc = error_set(
-            &err, EBUSY,
-            "can't migrate: the machine may be running on the target of an earlier migration");
+        rc = error_set(&err, EBUSY,
+                       "cannot migrate: the machine may be running on the destination of an "
+                       "earlier migration");
     if (rc == 0)
         rc = machine_config_check_no_shares(machine_config(mc->machine),
-                                            "the machine can't be migrated", &err);
+                                            "cannot migrate the machine", &err);
     if (rc == 0)
         rc = control_check_epoch(mc->machine, object, &err);
     if (rc == 0)
@@ -357,7 +356,7 @@ static void cancel(void *opaque, struct control_request *request, json_t *params
     struct migrate_control *mc = opaque;
     struct error err = {0};
     if (!mc->busy)
-        control_request_fail(request, "no-migration", "no migration of this machine is under way");
+        control_request_fail(request, "no-migration", "this machine isn't being migrated");
     else if (migration_source_cancel(mc->source, &err) < 0)
         control_request_fail_error(request, &err);
     else
@@ -422,11 +421,11 @@ static int read_files(struct control_request *request, const json_t *files,
 static int snapshot_check(const struct migrate_control *mc, struct error *err)
 {
     if (machine_is_held(mc->machine))
-        return error_set(err, EBUSY, "a migration or snapshot of this machine is under way");
+        return error_set(err, EBUSY, "a migration or snapshot of this machine is in progress");
     if (change_control_check(mc->machine, err) != 0)
-        return error_prefix(err, "can't take a snapshot");
-    return machine_config_check_no_shares(
-        machine_config(mc->machine), "while it's running, the machine can't have snapshots", err);
+        return error_prefix(err, "cannot take a snapshot");
+    return machine_config_check_no_shares(machine_config(mc->machine),
+                                          "cannot snapshot the machine while it's running", err);
 }
 
 static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,
@@ -490,7 +489,7 @@ int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct
 {
     struct migrate_control *mc = calloc(1, sizeof(*mc));
     if (!mc)
-        return error_set_errno(err, ENOMEM, "preparing for migrations");
+        return error_set_errno(err, ENOMEM, "cannot initialize migration support");
     mc->loop = loop;
     mc->machine = machine;
     mc->control = control;
@@ -533,6 +532,6 @@ void migrate_control_destroy(struct migrate_control *mc)
     snapshot_writer_free(mc->snapshot);
     change_control_destroy(&mc->changes);
     if (mc->snapshot_request) // no reply was sent yet
-        control_request_fail(mc->snapshot_request, "failed", "the machine ended");
+        control_request_fail(mc->snapshot_request, "failed", "the machine stopped");
     free(mc);
 }

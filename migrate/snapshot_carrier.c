@@ -13,7 +13,7 @@ enum { STALL_HOURS = 2 }; // a helper may read a whole disk between two messages
 
 static int carrier_link_error(int code, struct error *err)
 {
-    return channel_exchange_error(code, "copying the snapshots", err);
+    return channel_exchange_error(code, "cannot copy snapshots", err);
 }
 
 static int carrier_send(struct snapshot_carrier *carrier, const struct byte_writer *frame,
@@ -41,7 +41,7 @@ static int carrier_from_helper(struct snapshot_carrier *carrier, struct byte_wri
     if (n < 0 && (errno == EAGAIN || errno == ECONNRESET))
         return 0;
     if (n <= 0)
-        return error_set(err, EIO, "the process that copies the snapshots has ended");
+        return error_set(err, EIO, "the snapshot copy process exited");
     if (bytes[0] == SNAPSHOT_HELPER_ERROR)
         return error_set(err, EIO, "%.*s", (int)n - 1, (const char *)bytes + 1);
     frame->length = (size_t)n;
@@ -58,10 +58,10 @@ static int carrier_refuse_frame(const struct snapshot_carrier *carrier, uint32_t
     byte_reader_init(&r, frame->data, frame->length);
     if ((type != MIGRATE_REFUSE && type != MIGRATE_ABORT) ||
         !byte_reader_string(&r, reason, sizeof(reason)))
-        return error_set(err, EPROTO, "%s sent %s in the middle of the snapshots", carrier->peer,
-                         migrate_frame_name(type));
+        return error_set(err, EPROTO, "%s unexpectedly sent %s during the snapshot transfer",
+                         carrier->peer, migrate_frame_name(type));
     printable_make(reason, strlen(reason), false);
-    return error_set(err, ECONNREFUSED, "%s gave up: %s", carrier->peer, reason);
+    return error_set(err, ECONNREFUSED, "%s aborted the migration: %s", carrier->peer, reason);
 }
 
 static int carrier_from_peer(struct snapshot_carrier *carrier, struct byte_writer *frame,
@@ -77,7 +77,7 @@ static int carrier_from_peer(struct snapshot_carrier *carrier, struct byte_write
     if (!frame->length)
         return 0;
     if (frame->data[0] < SNAPSHOT_END)
-        return error_set(err, EPROTO, "%s sent a message that only this host may send",
+        return error_set(err, EPROTO, "%s sent a message type reserved for local use",
                          carrier->peer);
     carrier->message_ns = carrier->received_ns;
     carrier->has_received_end = frame->data[0] == SNAPSHOT_END;
@@ -85,9 +85,9 @@ static int carrier_from_peer(struct snapshot_carrier *carrier, struct byte_write
         if (errno == EPIPE || errno == ECONNRESET) // its last message has the reason
             return 0;
         if (errno != EAGAIN)
-            return error_set_errno(err, errno, "copying the snapshots");
+            return error_set_errno(err, errno, "cannot copy snapshots");
         if (poll(&(struct pollfd){.fd = carrier->helper, .events = POLLOUT}, 1, SILENCE_MS) == 0)
-            return error_set(err, ETIMEDOUT, "the storage of the snapshots doesn't answer");
+            return error_set(err, ETIMEDOUT, "the snapshot storage isn't responding");
     }
     return 0;
 }
@@ -102,8 +102,7 @@ static int carrier_step(struct snapshot_carrier *carrier, struct byte_writer *fr
     bool is_buffered = !carrier->has_received_end && channel_has_input(carrier->channel);
     poll(fds, 2, is_buffered ? 0 : KEEPALIVE_MS);
     if (clock_monotonic_ns() - carrier->message_ns > STALL_HOURS * 3600 * NSEC_PER_SEC)
-        return error_set(err, ETIMEDOUT, "copying the snapshots has made no progress for %d hours",
-                         STALL_HOURS);
+        return error_set(err, ETIMEDOUT, "the snapshot transfer stalled for %d hours", STALL_HOURS);
     int rc = 0;
     if (is_buffered || fds[0].revents)
         rc = carrier_from_peer(carrier, frame, err);

@@ -43,12 +43,12 @@ int source_interruption(struct migration_source *s, struct error *err)
     bool cancelled = s->cancelled, timed_out = s->timed_out, frozen = s->phase >= PHASE_FROZEN;
     pthread_mutex_unlock(&s->lock);
     if (timed_out && frozen)
-        return error_set(err, ETIMEDOUT, "the target took too long at the switch");
+        return error_set(err, ETIMEDOUT, "the destination timed out during switchover");
     if (timed_out)
         return source_explain_failure(s, true, err);
     if (cancelled && atomic_load(&s->abandoned))
         return error_set(err, ECANCELED,
-                         "the machine has ended during the migration (`ferry why` says how)");
+                         "the machine stopped during the migration (see `ferry why`)");
     return cancelled ? error_set(err, ECANCELED, "cancelled") : 0;
 }
 
@@ -187,10 +187,11 @@ static void settle_on_main(void *opaque)
         machine_unfreeze(s->machine, false);
     } else if (s->frozen) {
         if (s->disks_released && machine_disks_acquire(s->machine, &err) < 0) {
-            log_error("migration failed, and the machine stays paused: %s", err.message);
-            error_prefix(&s->err,
-                         "the machine stays paused because it can't lock its disks again (%s)",
-                         err.message);
+            log_error("migration failed and the machine remains paused: %s", err.message);
+            error_prefix(
+                &s->err,
+                "the machine remains paused because its disk locks couldn't be reacquired (%s)",
+                err.message);
             is_in_doubt = true;
             machine_set_doubt(s->machine, true);
             machine_unfreeze(s->machine, false);
@@ -327,7 +328,7 @@ int migration_source_start(struct migration_source **source, struct machine *mac
     if (!s) {
         struct migration_params unused = *params;
         migration_params_free(&unused);
-        return error_set_errno(err, ENOMEM, "starting the migration");
+        return error_set_errno(err, ENOMEM, "cannot start the migration");
     }
     s->machine = machine;
     s->loop = loop;
@@ -370,7 +371,7 @@ int migration_source_start(struct migration_source **source, struct machine *mac
         s->finished = NULL;
         s->watchdog = NULL;
         migration_source_free(s);
-        return error_set_errno(err, -rc, "starting the migration");
+        return error_set_errno(err, -rc, "cannot start the migration");
     }
     s->finished->data = s;
     s->watchdog->data = s;
@@ -382,7 +383,7 @@ int migration_source_start(struct migration_source **source, struct machine *mac
     if (rc < 0) {
         machine_hold(machine, false);
         migration_source_free(s);
-        return error_set_errno(err, -rc, "starting the migration's thread");
+        return error_set_errno(err, -rc, "cannot start the migration thread");
     }
     s->thread_started = true;
     *source = s;
@@ -402,8 +403,7 @@ int migration_source_cancel(struct migration_source *s, struct error *err)
         }
     }
     pthread_mutex_unlock(&s->lock);
-    return late ? error_set(err, EBUSY, "the migration is past the point where it can be cancelled")
-                : 0;
+    return late ? error_set(err, EBUSY, "it's too late to cancel the migration") : 0;
 }
 
 void migration_source_abandon(struct migration_source *s)

@@ -31,9 +31,11 @@ int source_commands_link(struct migration_source *s, struct error *err)
     if (r == 0)
         loop_call(s->main, source_commands_link_on_main, &call);
     else
-        log_warning("migration: commands in the guest will lose their clients");
+        log_warning("migration: clients attached to guest commands will be disconnected");
     source_close_link(s);
-    return r && s->params.moves_command ? error_set_errno(err, -r, "cannot move the command") : 0;
+    return r && s->params.moves_command
+               ? error_set_errno(err, -r, "cannot migrate the running command")
+               : 0;
 }
 
 void source_commands_settle(struct migration_source *s)

@@ -55,14 +55,14 @@ static int check_target(struct migration_source *s, struct error *err)
     struct byte_writer frame = {0};
     // With an arbiter, only the target's lease limits its time.
     if (!s->arbiter.present && clock_boottime_ns() - s->loaded_ns > COMMIT_WINDOW)
-        return error_set(err, ETIMEDOUT, "writing back the disks took longer than %" PRIu64 " s",
+        return error_set(err, ETIMEDOUT, "flushing the disks took longer than %" PRIu64 " s",
                          COMMIT_WINDOW / NSEC_PER_SEC);
     if (!channel_has_input(&s->control))
         return 0;
     int rc = source_expect(s, MIGRATE_ABORT, &frame,
                            err); // any frame is a failure, and this one has a reason
     byte_writer_free(&frame);
-    return rc < 0 ? rc : error_set(err, EPROTO, "the target gave up before COMMIT");
+    return rc < 0 ? rc : error_set(err, EPROTO, "the destination aborted before COMMIT");
 }
 
 // The outcome is unknown, so the machine stays paused. The message is set before the phase, because
@@ -120,7 +120,7 @@ static int ask_to_abort(struct migration_source *s, struct error *err)
     }
     error_prefix(
         err,
-        "the machine stays paused: the cluster has not answered whether it belongs to '%s' now",
+        "the machine remains paused because the cluster hasn't confirmed whether it moved to '%s'",
         s->params.target.text);
     return stay_in_doubt(s);
 }
@@ -134,7 +134,7 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
         rc = check_target(s, err);
     if (rc < 0)
         return rc; // the arbiter was not asked yet
-    log_info("migration: asking the arbiter");
+    log_info("migration: waiting for the arbiter");
     const uint64_t give_up = clock_monotonic_ns() + UNHEARD_LIMIT;
     uint64_t wait_ns = 0;
     while (may_go_on_asking(s)) {
@@ -142,9 +142,9 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
         if (decision == ARBITER_TARGET)
             return 0;
         if (decision == ARBITER_SOURCE)
-            error_set(err, ECANCELED, "the cluster has cancelled the migration");
+            error_set(err, ECANCELED, "the cluster canceled the migration");
         else if (!s->was_heard && clock_monotonic_ns() >= give_up)
-            error_set(err, ENOTCONN, "ferryd on the source's host wasn't running at the switch");
+            error_set(err, ENOTCONN, "ferryd wasn't running on the source during switchover");
         else if (source_interruption(s, err) == 0 && check_target(s, err) == 0)
             continue;
         // Only this question makes the arbiter give the machine to the target.
@@ -152,7 +152,7 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
     }
     error_set(
         err, EOWNERDEAD,
-        "the machine stays paused: the cluster has not answered whether it belongs to '%s' now",
+        "the machine remains paused because the cluster hasn't confirmed whether it moved to '%s'",
         s->params.target.text);
     return stay_in_doubt(s);
 }
@@ -162,11 +162,10 @@ static int ask_to_commit(struct migration_source *s, struct error *err)
 static int fail_assigned_to_target(struct migration_source *s, const char *reason,
                                    struct error *err)
 {
-    error_set(
-        err, EOWNERDEAD,
-        "the machine was assigned to '%s', which could not start it (%s): it stays paused here "
-        "until the cluster reinstates it",
-        s->params.target.text, reason);
+    error_set(err, EOWNERDEAD,
+              "the machine was assigned to '%s' but failed to start there (%s). It remains paused "
+              "on the source until the cluster reinstates it",
+              s->params.target.text, reason);
     return stay_in_doubt(s);
 }
 
@@ -199,13 +198,15 @@ int source_commit(struct migration_source *s, struct error *err)
     if (rc == 0 && s->arbiter.present)
         return fail_assigned_to_target(s, reason, err);
     if (rc == 0)
-        return error_set(err, ECONNREFUSED, "the target could not start the machine: %s", reason);
+        return error_set(err, ECONNREFUSED, "the machine failed to start on the destination: %s",
+                         reason);
     if (rc < 0) {
-        error_set(err, EOWNERDEAD,
-                  "the link was lost at the switch and '%s' doesn't answer: the machine stays "
-                  "paused here, since it may be running there. Check `ferry ps -a` there, and use "
-                  "`ferry resume --force` only if the machine didn't arrive",
-                  s->params.target.text);
+        error_set(
+            err, EOWNERDEAD,
+            "the connection dropped during switchover and '%s' isn't responding. The machine may "
+            "be running there, so it remains paused on the source. Check `ferry ps -a` on the "
+            "destination, and run `ferry resume --force` only if the machine didn't arrive",
+            s->params.target.text);
         return stay_in_doubt(s);
     }
     return 0;

@@ -26,7 +26,7 @@ static int source_exchange_error(struct migration_source *s, int code, const cha
 {
     char doing[80];
     int rc = source_interruption(s, err);
-    snprintf(doing, sizeof(doing), "%s the target", what);
+    snprintf(doing, sizeof(doing), "%s the destination", what);
     return rc < 0 ? rc : channel_exchange_error(code, doing, err);
 }
 
@@ -34,7 +34,7 @@ int source_send(struct migration_source *s, uint32_t type, const struct byte_wri
                 struct error *err)
 {
     int rc = channel_send_frame(&s->control, type, w);
-    return rc < 0 ? source_exchange_error(s, rc, "communicating with", err) : 0;
+    return rc < 0 ? source_exchange_error(s, rc, "cannot communicate with", err) : 0;
 }
 
 // Reads the reason of a REFUSE, ABORT or NOT_STARTED.
@@ -62,8 +62,8 @@ static int send_image(struct migration_source *s, unsigned which, int fd, uint64
         n = size - done < piece ? size - done : piece;
         const ssize_t got = n ? pread(fd, buffer, piece, (off_t)done) : 0;
         if (got < (ssize_t)n) {
-            rc = error_set_errno(err, got < 0 ? errno : EIO, "reading the machine's %s again",
-                                 which < 2 ? "boot files" : "ISO or base image");
+            rc = error_set_errno(err, got < 0 ? errno : EIO, "cannot reread the machine's %s",
+                                 which < 2 ? "boot files" : "ISO or backing file");
             break;
         }
         byte_writer_reset(&w);
@@ -85,13 +85,13 @@ static int source_serve_fetch(struct migration_source *s, unsigned which, struct
     const int fd = is_offered ? machine_image_fd(s->machine, which) : -1;
     const off_t size = lseek(fd, 0, SEEK_END);
     if (size < 0)
-        return error_set(err, EPROTO, "the target is missing a file that can't be copied");
+        return error_set(err, EPROTO, "the destination is missing a file that can't be copied");
     s->fetched_disks |= bit;
     const struct disk_config *disk = &machine_config(s->machine)->disks[which - 2];
     struct stat st;
     if (fstat(fd, &st) == 0 && st.st_nlink == 0)
-        log_warning("migration: '%s' was replaced or deleted, but the target receives the old "
-                    "version, because the guest is still using it",
+        log_warning("migration: '%s' was replaced or deleted; sending the old version, which the "
+                    "guest is still using",
                     disk->base ?: disk->path);
     const int rc = send_image(s, which, fd, (uint64_t)size, err);
     channel_set_limit(&s->control, SILENCE_LIMIT + s->snapshot_rate.bytes * NS_PER_BYTE);
@@ -114,16 +114,16 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
             return -err->code;
     } while (is_fetch || (rc == 0 && type == MIGRATE_PONG && is_copying));
     if (rc < 0)
-        return source_exchange_error(s, rc, "waiting for", err);
+        return source_exchange_error(s, rc, "cannot read from", err);
     if (type == wanted)
         return 0;
     char reason[MIGRATE_TEXT_LIMIT];
     if (type == MIGRATE_REFUSE || type == MIGRATE_ABORT || type == MIGRATE_NOT_STARTED) {
         source_read_reason(frame, reason, sizeof(reason));
-        return error_set(err, ECONNREFUSED, "the target refused: %s", reason);
+        return error_set(err, ECONNREFUSED, "the destination rejected the migration: %s", reason);
     }
-    return error_set(err, EPROTO, "the target sent %s where %s was expected",
-                     migrate_frame_name(type), migrate_frame_name(wanted));
+    return error_set(err, EPROTO, "the destination sent %s (expected %s)", migrate_frame_name(type),
+                     migrate_frame_name(wanted));
 }
 
 static int source_connect_secure(struct migration_source *s, struct channel *channel,
@@ -136,7 +136,7 @@ static int source_connect_secure(struct migration_source *s, struct channel *cha
         rc = channel_check_peer(channel, s->params.tls_peer, err);
     channel_set_deadline(channel, 0);
     channel_set_limit(channel, limit_ns);
-    return rc < 0 ? error_prefix(err, "connecting to '%s'", s->params.target.text) : 0;
+    return rc < 0 ? error_prefix(err, "cannot connect to '%s'", s->params.target.text) : 0;
 }
 
 int source_open(struct migration_source *s, struct channel *channel, enum migrate_role role,
@@ -149,7 +149,8 @@ int source_open(struct migration_source *s, struct channel *channel, enum migrat
     if (rc == -ECANCELED)
         return source_interruption(s, err);
     if (rc == -EPIPE && s->arbiter.present) // the connector is a thread of ferryd
-        return error_set(err, EPIPE, "ferryd on the source's host ended while the migration began");
+        return error_set(err, EPIPE,
+                         "ferryd exited on the source while the migration was starting");
     if (rc < 0)
         return rc;
     pthread_mutex_lock(&s->lock); // a cancel must either find the channel or be noticed here
@@ -172,7 +173,7 @@ int source_open(struct migration_source *s, struct channel *channel, enum migrat
     migrate_hello_encode(&hello, &w);
     rc = channel_send_frame(channel, MIGRATE_HELLO, &w);
     byte_writer_free(&w);
-    return rc < 0 ? channel_exchange_error(rc, "communicating with the target", err) : 0;
+    return rc < 0 ? channel_exchange_error(rc, "cannot communicate with the destination", err) : 0;
 }
 
 struct description_call {
@@ -227,11 +228,11 @@ static int send_description(struct migration_source *s, struct error *err)
     struct description_call call = {.source = s, .description = d, .err = err};
     struct byte_writer w = {0};
     if (!d)
-        return error_set_errno(err, ENOMEM, "describing the machine");
+        return error_set_errno(err, ENOMEM, "cannot encode the machine configuration");
     loop_call(s->main, describe_on_main, &call);
     int rc = call.result;
     if (rc < 0 && !err->code)
-        error_set_errno(err, -rc, "describing the machine");
+        error_set_errno(err, -rc, "cannot encode the machine configuration");
     auto_close int kernel = open_boot_file(s, 0, &d->image_size[0]);
     auto_close int initrd = open_boot_file(s, 1, &d->image_size[1]);
     d->command = s->params.command;
@@ -256,7 +257,7 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
     byte_reader_init(&r, ready->data, ready->length);
     uint16_t port = byte_reader_u16(&r);
     if (r.failed)
-        return error_set(err, EPROTO, "the target's READY is truncated");
+        return error_set(err, EPROTO, "truncated READY frame from the destination");
     const bool has_second_port = !(s->target_features & MIGRATE_FEATURE_ONE_PORT) &&
                                  port != channel_address_port(&s->params.target);
     if (has_second_port)
@@ -267,12 +268,13 @@ static int connect_data(struct migration_source *s, const struct byte_writer *re
             return rc;
         if (rc < 0 && i > 0)
             return error_prefix(err,
-                                "only %u of %u connections for data could be opened (if a firewall "
-                                "limits their number, leave --streams out)",
+                                "opened only %u of %u data connections (omit --streams if a "
+                                "firewall limits connections)",
                                 i, s->params.streams);
         if (rc < 0 && has_second_port)
             return error_prefix(
-                err, "the target wants the data at port %u, which must be open under that number",
+                err,
+                "cannot reach data port %u on the destination (it must be open and not remapped)",
                 port);
         if (rc < 0)
             return rc;
@@ -304,7 +306,7 @@ struct channel *source_add_stream(void *source, unsigned index)
         channel_set_limit(channel, SILENCE_LIMIT);
         return channel;
     }
-    log_info("migration: another connection can't be opened: the data uses %u", index);
+    log_info("migration: cannot open another data connection; continuing with %u", index);
     channel_shutdown(channel);
     return NULL;
 }
@@ -314,7 +316,7 @@ static int source_send_snapshots(struct migration_source *s, const struct byte_w
 {
     struct snapshot_carrier carrier = {.channel = &s->control,
                                        .helper = s->params.snapshots,
-                                       .peer = "the target",
+                                       .peer = "the destination",
                                        .rate = &s->snapshot_rate};
     if (!carrier.helper || ready->length < 3 || !ready->data[2])
         return 0;
@@ -330,15 +332,15 @@ int source_prepare(struct migration_source *s, struct error *err)
     source_set_phase(s, PHASE_CONNECTING);
     int rc = source_open(s, &s->control, MIGRATE_ROLE_CONTROL, 0, SILENCE_LIMIT, err);
     if (rc == -ECONNREFUSED && s->arbiter.present)
-        rc = error_set(
-            err, ECONNREFUSED,
-            "nothing listens at %s: the receiver has ended, or a firewall blocks its port",
-            s->params.target.text);
+        rc = error_set(err, ECONNREFUSED,
+                       "connection to %s refused. Either the receiver exited or a firewall is "
+                       "blocking the port",
+                       s->params.target.text);
     else if (rc == -ECONNREFUSED)
         rc = error_set(
             err, ECONNREFUSED,
-            "nothing listens at %s: start `ferry receive` there. Without --keep that command "
-            "receives one machine, and ends when a migration fails or is cancelled",
+            "nothing is listening on %s. Run `ferry receive` on the destination. Without --keep, "
+            "it accepts only one migration, even if that one fails or is canceled",
             s->params.target.text);
     if (rc == 0) {
         rc = source_expect(s, MIGRATE_WELCOME, &frame, err);
@@ -346,16 +348,18 @@ int source_prepare(struct migration_source *s, struct error *err)
         // certificate.
         if (s->params.tls && (rc == -EKEYREJECTED || rc == -ECONNRESET || rc == -EPIPE))
             rc = error_set(err, -rc,
-                           "TLS: the target closed the connection: does it accept this host's "
-                           "certificate? (its log says why)");
+                           "TLS: the destination closed the connection and may have rejected this "
+                           "host's certificate. Check its log");
     }
     if (rc == 0) {
         // The target has already checked the major version.
         const unsigned minor = frame.length < 4 ? 0 : bytes_get_u16(frame.data + 2);
         source_set_phase(s, PHASE_PREPARING);
         if (minor < MIGRATE_MINOR_OLDEST)
-            rc = error_set(err, EPROTONOSUPPORT, "the target uses protocol version 1.%u: update it",
-                           minor);
+            rc = error_set(
+                err, EPROTONOSUPPORT,
+                "the destination uses outdated protocol version 1.%u. Upgrade ferry on that host",
+                minor);
     }
     if (rc == 0) {
         rc = send_description(s, err);

@@ -60,7 +60,7 @@ static int describe_blocks(struct comparison *c, uint64_t end, struct error *err
         for (size_t done = 0; done < length; done += BLOCK) {
             uint8_t *out = byte_writer_reserve(&c->frame, MIGRATE_FINGERPRINT_SIZE);
             if (!out)
-                return error_set_errno(err, ENOMEM, "comparing a disk with the target's");
+                return error_set_errno(err, ENOMEM, "cannot compare disks with the destination");
             disk_fingerprint(c->key, c->buffer + done, out);
         }
     }
@@ -93,7 +93,7 @@ static int take_answer(struct comparison *c, struct error *err)
     uint64_t blocks = (end - at + BLOCK - 1) / BLOCK;
     atomic_fetch_sub(&c->source->uncompared, end - at);
     if (rc == 0 && c->frame.length != (is_hole ? 0 : (blocks + 7) / 8))
-        rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
+        rc = error_set(err, EPROTO, "invalid disk comparison response from the destination");
     for (uint64_t i = 0; rc == 0 && i < c->frame.length * 8 && i < blocks; i++)
         if (c->frame.data[i / 8] >> i % 8 & 1)
             block_changes_mark(c->changes, at + i * BLOCK, BLOCK);
@@ -104,7 +104,7 @@ static int compare_disk(struct comparison *c, struct error *err)
 {
     int rc = -random_bytes(c->key, sizeof(c->key));
     if (rc || posix_memalign((void **)&c->buffer, BLOCK, DISK_SENDER_BUFFER))
-        return error_set_errno(err, rc ? rc : ENOMEM, "comparing a disk with the target's");
+        return error_set_errno(err, rc ? rc : ENOMEM, "cannot compare disks with the destination");
     while (rc == 0 && (c->at < c->size || c->answers < c->questions)) {
         if (c->at < c->size && c->questions - c->answers < AHEAD)
             rc = ask_for_piece(c, err);

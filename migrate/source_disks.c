@@ -86,7 +86,8 @@ static int compare_probes(struct migration_source *s, unsigned count, struct err
                 s->similar_disks |= 1u << i & s->offered_disks;
         }
         if (!fits || r.failed)
-            rc = error_set(err, EPROTO, "the target's answer doesn't match the machine's disks");
+            rc = error_set(err, EPROTO,
+                           "the destination's response doesn't match the machine's disks");
     }
     byte_writer_free(&frame);
     return rc;
@@ -112,15 +113,14 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
     struct byte_reader r;
     byte_reader_init(&r, frame.data, frame.length);
     if (rc == 0 && byte_reader_u32(&r) != call->count)
-        rc = error_set(err, EPROTO, "the target's comparison doesn't match the request");
+        rc = error_set(err, EPROTO, "invalid disk comparison response from the destination");
     for (unsigned i = 0; rc == 0 && i < call->count; i++)
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
-            rc = error_set(err, EXDEV, "disk '%s' has different contents on the target: %s",
+            rc = error_set(err, EXDEV, "disk '%s' has different contents on the destination. %s",
                            machine_config(s->machine)->disks[call->index].path,
-                           s->arbiter.present
-                               ? "copy it there, restart the machine if the file was replaced, or "
-                                 "detach it (ferry set --remove)"
-                               : "make it the same on both hosts, or pass --disks copy");
+                           s->arbiter.present ? "Copy it there, detach it (ferry set --remove), or "
+                                                "restart the machine if the file was replaced"
+                                              : "Sync the two copies or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
 }
@@ -155,18 +155,18 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
     }
     if (!call->is_regular && disk->is_qcow2) // two servers would read it at the same time
         return error_set(err, ENOTSUP,
-                         "the qcow2 disk '%s' is on a block device, which hosts can't share: let "
-                         "the target get a copy (ferry migrate --disks copy)",
+                         "qcow2 disk '%s' is on a block device and can't be shared between hosts. "
+                         "To copy it, use `ferry migrate --disks copy`",
                          disk->path);
     if (!call->is_regular)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,
-                     "disk '%s' is a different file on the target, or its mount doesn't share "
-                     "locks (NFS: nolock, local_lock): %s",
+                     "disk '%s' is a different file on the destination, or is mounted without "
+                     "shared locking (NFS: nolock, local_lock). %s",
                      disk->path,
                      s->arbiter.present
-                         ? "only disks in a local pool are copied"
-                         : "use shared storage, or allow a copy (ferry receive --new-disks)");
+                         ? "Only disks in a local pool are copied"
+                         : "Use shared storage, or allow copying with `ferry receive --new-disks`");
 }
 
 int source_check_disks(struct migration_source *s, struct error *err)

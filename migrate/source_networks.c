@@ -104,7 +104,7 @@ void source_networks_list(struct migration_source *s)
 
 static void source_networks_give_up(struct migration_source *s, unsigned index, const char *reason)
 {
-    log_warning("migration: connections through net%u will break: %s", s->user_nics[index], reason);
+    log_warning("migration: connections on net%u will be dropped: %s", s->user_nics[index], reason);
     atomic_fetch_or(&s->broken_nics, 1u << index);
 }
 
@@ -116,7 +116,7 @@ void source_networks_link(struct migration_source *s)
         if (clock_monotonic_ns() > deadline || source_networks_connect(s, s->user_nics[i]) != 0 ||
             source_networks_await(s, s->user_nics[i], deadline) != 0)
             source_networks_give_up(
-                s, i, "the card's network doesn't run on both hosts, or its relay doesn't answer");
+                s, i, "the network isn't running on both hosts, or its relay isn't responding");
     }
 }
 
@@ -127,7 +127,7 @@ void source_networks_settle(struct migration_source *s)
         const struct user_request request = {
             .kind = departs ? USER_REQUEST_DEPART : USER_REQUEST_CANCEL, .nic = s->user_nics[i]};
         if (machine_forwarding_request(s->machine, &request, -1) != 0 && departs)
-            source_networks_give_up(s, i, "the card's helper process has ended");
+            source_networks_give_up(s, i, "the NIC's helper process exited");
     }
 }
 

@@ -81,9 +81,9 @@ int source_check_latency(struct migration_source *s, struct error *err)
     if (!source_is_too_far(s) || will_force || source_is_paused(s))
         return 0;
     return error_set(err, ERANGE,
-                     "a round trip to the target takes %" PRIu64 " ms, so the guest would pause "
-                     "for at least %" PRIu64 " ms, but the limit is %" PRIu64
-                     " ms (allow more with --downtime)",
+                     "the round-trip time to the destination is %" PRIu64
+                     " ms, so downtime would be at least %" PRIu64 " ms (limit: %" PRIu64
+                     " ms). Increase --downtime",
                      s->round_trip_ns / NSEC_PER_MSEC,
                      (source_latency(s) + CONVERGENCE_FIXED_COST) / NSEC_PER_MSEC + 1,
                      s->params.downtime_limit_ns / NSEC_PER_MSEC);
@@ -119,7 +119,7 @@ static int start_log(struct migration_source *s, struct error *err)
     struct guest_memory *memory = machine_memory(s->machine);
     int rc = page_bitmap_init(&s->pages, memory);
     if (rc < 0)
-        return error_set_errno(err, -rc, "preparing to send RAM");
+        return error_set_errno(err, -rc, "cannot set up the RAM transfer");
     page_bitmap_fill(&s->pages, memory);
     rc = dirty_log_start(&s->log, machine_kvm(s->machine), memory, DIRTY_LOG_GRADUAL, err);
     if (rc < 0)
@@ -173,7 +173,7 @@ int source_wait_round_done(struct migration_source *s, struct error *err)
     struct byte_writer frame = {0};
     int rc = source_expect(s, MIGRATE_ROUND_DONE, &frame, err);
     if (rc == 0 && (frame.length != 4 || bytes_get_u32(frame.data) != s->round))
-        rc = error_set(err, EPROTO, "the target confirmed the wrong round");
+        rc = error_set(err, EPROTO, "the destination acknowledged the wrong round");
     byte_writer_free(&frame);
     return rc;
 }
@@ -250,7 +250,7 @@ static int source_measure_round_and_storage(struct migration_source *s,
 static void source_limit_disks(void *opaque)
 {
     struct migration_source *s = opaque;
-    log_info("migration: the guest may change %" PRIu64 " KiB of its disks a second",
+    log_info("migration: limiting guest disk changes to %" PRIu64 " KiB/s",
              s->convergence.disk_limit >> 10);
     disk_sender_limit(s->disk_sender, s->convergence.disk_limit);
 }
@@ -271,14 +271,14 @@ static void source_apply(struct migration_source *s, const struct convergence *n
              s->round, sample->sent, sample->round_ns / NSEC_PER_USEC, sample->remaining,
              next->expected_downtime_ns / NSEC_PER_USEC, sample->cpu_share, next->throttle);
     if (next->grown_downtime_ns != before.grown_downtime_ns)
-        log_info("migration: the rounds don't shrink, so the guest may pause for %" PRIu64 " ms",
+        log_info("migration: not converging; raising the downtime limit to %" PRIu64 " ms",
                  next->grown_downtime_ns / NSEC_PER_MSEC);
     if (next->throttle != before.throttle)
         machine_throttle(s->machine, next->throttle);
     if (next->disk_limit != before.disk_limit)
         loop_call(s->main, source_limit_disks, s);
     if (next->storage_limit != before.storage_limit) {
-        log_info("migration: the storage is slow, so the guest may write %" PRIu64 " KiB a second",
+        log_info("migration: storage is slow; limiting guest writes to %" PRIu64 " KiB/s",
                  next->storage_limit >> 10);
         write_back_limit(s->write_back, next->storage_limit);
     }
@@ -320,28 +320,27 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
     const struct convergence *c = &s->convergence;
     const uint64_t least = source_latency(s) + CONVERGENCE_FIXED_COST;
     if (c->is_storage_slower && c->is_stuck)
-        return error_set(err, ETIMEDOUT,
-                         "%sthe guest writes faster than its storage: a switch would take %" PRIu64
-                         " ms (allow more with --downtime)",
-                         timed_out ? "the timeout expired, and " : "",
-                         c->expected_downtime_ns / NSEC_PER_MSEC);
+        return error_set(
+            err, ETIMEDOUT,
+            "%sstorage can't keep up with the guest's writes, so switchover would take %" PRIu64
+            " ms. Increase --downtime",
+            timed_out ? "timed out: " : "", c->expected_downtime_ns / NSEC_PER_MSEC);
     if (timed_out && atomic_load(&s->awaits_storage))
         return error_set(err, ETIMEDOUT,
-                         "the timeout expired before the storage had taken what the guest has "
-                         "written (allow more with --timeout)");
+                         "timed out flushing the guest's writes to storage. Increase --timeout");
     if (timed_out && !c->is_stuck)
         return error_set(err, ETIMEDOUT,
-                         "the timeout expired before the machine was copied (allow more with "
-                         "--timeout, or switch then with --on-timeout force)");
+                         "timed out copying the machine. Increase --timeout, or use --on-timeout "
+                         "force to switch over anyway");
     if (least > c->downtime_limit_ns && c->expected_downtime_ns / 2 < least)
         return error_set(err, ETIMEDOUT,
-                         "no switch is shorter than %" PRIu64 " ms (allow more with --downtime)",
+                         "switchover would take at least %" PRIu64 " ms. Increase --downtime",
                          least / NSEC_PER_MSEC + 1);
     return error_set(err, ETIMEDOUT,
-                     "%sthe guest writes faster than %s: a switch would take %" PRIu64
-                     " ms (allow more with %s--downtime%s)",
-                     timed_out ? "the timeout expired, and " : "",
-                     s->params.bandwidth ? "--bandwidth allows" : "the link carries",
+                     "%sthe guest is writing data faster than %s, so switchover would take %" PRIu64
+                     " ms. Increase %s--downtime%s",
+                     timed_out ? "timed out: " : "",
+                     s->params.bandwidth ? "--bandwidth allows" : "the network can transfer it",
                      c->expected_downtime_ns / NSEC_PER_MSEC,
                      c->throttle_limit < CONVERGENCE_STRONG_THROTTLE ? "--throttle or " : "",
                      timed_out ? ", or use --on-timeout force" : "");

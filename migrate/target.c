@@ -69,7 +69,7 @@ void migration_target_refuse(struct migration_target *t, const struct error *why
 
 int target_source_error(int code, struct error *err)
 {
-    return channel_exchange_error(code, "communicating with the source", err);
+    return channel_exchange_error(code, "cannot communicate with the source", err);
 }
 
 static int target_take_abort(struct migration_target *t, const struct byte_writer *frame,
@@ -80,7 +80,7 @@ static int target_take_abort(struct migration_target *t, const struct byte_write
     byte_reader_init(&r, frame->data, frame->length);
     byte_reader_string(&r, reason, sizeof(reason));
     t->source_notified = true;
-    return error_set(err, ECANCELED, "the source gave up: %s", reason);
+    return error_set(err, ECANCELED, "the source aborted the migration: %s", reason);
 }
 
 struct machine_config *migration_target_config(struct migration_target *t)
@@ -119,7 +119,7 @@ static void *acceptor_main(void *opaque)
         if (!fits)
             channel_close(&one.channel);
         else if (write(t->accepted_fd, &more, sizeof(more)) < 0)
-            log_error("receive: passing a connection on: %s", strerror(errno));
+            log_error("receive: cannot hand off a connection: %s", strerror(errno));
     }
     return NULL;
 }
@@ -130,7 +130,7 @@ static void stop_acceptor(struct migration_target *t)
     if (!t->acceptor_started)
         return;
     if (write(t->acceptor_stop_fd, &stop, sizeof(stop)) < 0)
-        log_error("receive: ending a thread: %s", strerror(errno));
+        log_error("receive: cannot stop the acceptor thread: %s", strerror(errno));
     pthread_join(t->acceptor_thread, NULL);
     t->acceptor_started = false;
 }
@@ -163,7 +163,7 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
     } else if (hello.role == MIGRATE_ROLE_QUERY && t->undecided) {
         // The source will ask again. It has an arbiter, which assigned the machine to this side:
         // otherwise the source would not ask.
-        target_send_text(&fresh, MIGRATE_REFUSE, "the migration is not decided yet");
+        target_send_text(&fresh, MIGRATE_REFUSE, "the migration outcome is still pending");
         t->asked = true;
         channel_close(&fresh);
     } else if (hello.role == MIGRATE_ROLE_QUERY) {
@@ -176,7 +176,7 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
         else
             target_send_text(&fresh, MIGRATE_NOT_STARTED,
                              t->err.message[0] ? t->err.message
-                                               : "the link was lost before COMMIT arrived");
+                                               : "the connection dropped before COMMIT");
         t->answered_ns = clock_monotonic_ns();
         channel_close(&fresh);
     } else if (hello.role == MIGRATE_ROLE_DATA && ours && !t->loaded) {
@@ -186,7 +186,7 @@ static void take_accepted(struct migration_target *t, const struct accepted *acc
         target_networks_link(t, &fresh, &hello);
     } else {
         if (hello.role == MIGRATE_ROLE_CONTROL)
-            target_send_text(&fresh, MIGRATE_REFUSE, "another machine is being received here");
+            target_send_text(&fresh, MIGRATE_REFUSE, "another incoming migration is in progress");
         channel_close(&fresh);
     }
 }
@@ -263,7 +263,7 @@ static int answer_early(struct migration_target *t, struct error *err)
     else if (rc == 0 && type == MIGRATE_ABORT)
         rc = target_take_abort(t, &frame, err);
     else
-        rc = error_set(err, EPROTO, "the source gave up before its data connections were made");
+        rc = error_set(err, EPROTO, "the source aborted before opening its data connections");
     byte_writer_free(&frame);
     return rc;
 }
@@ -274,7 +274,7 @@ static int accept_data(struct migration_target *t, struct error *err)
     while (!all_connected(t)) {
         int rc = wait_sockets(t);
         if (rc < 0)
-            return error_set(err, ECANCELED, "the process is ending");
+            return error_set(err, ECANCELED, "the process is exiting");
         if (rc > 0) {
             rc = answer_early(t, err);
             if (rc < 0)
@@ -282,7 +282,8 @@ static int accept_data(struct migration_target *t, struct error *err)
             give_up = clock_monotonic_ns() + SILENCE_LIMIT;
         }
         if (clock_monotonic_ns() > give_up)
-            return error_set(err, ETIMEDOUT, "the source opened no data connections");
+            return error_set(err, ETIMEDOUT,
+                             "timed out waiting for data connections from the source");
     }
     return 0;
 }
@@ -353,7 +354,7 @@ static int check_receiver(struct migration_target *t, struct liveness *seen, str
     if (bytes != seen->bytes || !seen->since_ns)
         *seen = (struct liveness){bytes, now};
     if (rc == 0 && now - seen->since_ns > SILENCE_LIMIT)
-        rc = error_set(err, ETIMEDOUT, "the source has been silent for %" PRIu64 " s",
+        rc = error_set(err, ETIMEDOUT, "no data received from the source for %" PRIu64 " s",
                        SILENCE_LIMIT / NSEC_PER_SEC);
     return rc;
 }
@@ -373,9 +374,10 @@ static int wait_last_round(struct migration_target *t, uint32_t round, struct er
             return 0;
         // The round before may be confirmed on the wire, and not yet here.
         if (round - confirmed > 2)
-            return error_set(err, EPROTO, "the machine's state came before the end of its RAM");
+            return error_set(err, EPROTO,
+                             "received the machine state before the RAM transfer finished");
         if (atomic_load(&t->ending))
-            return error_set(err, ECANCELED, "the process is ending");
+            return error_set(err, ECANCELED, "the process is exiting");
         int rc = check_receiver(t, &seen, err);
         if (rc < 0)
             return rc;
@@ -389,12 +391,12 @@ static int wait_control(struct migration_target *t, struct error *err)
     for (;;) {
         int rc = wait_sockets(t);
         if (rc < 0)
-            return error_set(err, ECANCELED, "the process is ending");
+            return error_set(err, ECANCELED, "the process is exiting");
         // This comes before control: an answer that was given is final, whatever arrives later.
         if (t->outcome == OUTCOME_NOT_STARTED)
-            return error_set(
-                err, ECONNRESET,
-                "the source lost the link, and knows that the machine is not started here");
+            return error_set(err, ECONNRESET,
+                             "the source lost its connection and was notified that the machine "
+                             "didn't start here");
         if (rc > 0)
             return 0;
         rc = check_receiver(t, &seen, err);
@@ -451,8 +453,8 @@ static int expect(struct migration_target *t, uint32_t wanted, size_t limit,
     if (type == wanted)
         return 0;
     if (type != MIGRATE_ABORT)
-        return error_set(err, EPROTO, "the source sent %s where %s was expected",
-                         migrate_frame_name(type), migrate_frame_name(wanted));
+        return error_set(err, EPROTO, "the source sent %s (expected %s)", migrate_frame_name(type),
+                         migrate_frame_name(wanted));
     return target_take_abort(t, frame, err);
 }
 
@@ -493,8 +495,8 @@ static void start_on_main(void *opaque)
     struct migration_target *t = call->target;
     // With an arbiter no other host can start the machine, and the lease sets the time limit.
     if (!t->arbiter.present && clock_boottime_ns() > t->start_by_ns)
-        call->result = error_set(call->err, ETIMEDOUT,
-                                 "the machine could not be started in time after COMMIT");
+        call->result =
+            error_set(call->err, ETIMEDOUT, "timed out starting the machine after COMMIT");
     else {
         if (t->listener.starting && !t->arbiter.present)
             call->result = t->listener.starting(t->listener.opaque, call->err);
@@ -559,7 +561,7 @@ static int read_decision(struct migration_target *t, struct error *err)
     if (type == MIGRATE_COMMIT)
         return 1;
     t->source_notified = type == MIGRATE_ABORT;
-    return error_set(err, ECANCELED, "the source gave up after LOADED");
+    return error_set(err, ECANCELED, "the source aborted after LOADED");
 }
 
 // Returns what is known of the decision: 1 for this side, 0 for nothing yet, or an error if it is
@@ -568,16 +570,17 @@ static int poll_decision(struct migration_target *t, struct error *err)
 {
     int rc = wait_sockets(t);
     if (rc < 0)
-        return error_set(err, ECANCELED, "the process is ending");
+        return error_set(err, ECANCELED, "the process is exiting");
     if (rc > 0)
         rc = read_decision(t, err);
     if (rc != 0)
         return rc;
     enum arbiter_decision decision = arbiter_await(&t->arbiter, 0);
     if (decision == ARBITER_SOURCE)
-        return error_set(err, ECANCELED, "the cluster has cancelled the migration");
+        return error_set(err, ECANCELED, "the cluster canceled the migration");
     if (!machine_lease_holds(t->machine))
-        return error_set(err, ETIMEDOUT, "the lease expired before the migration was decided");
+        return error_set(err, ETIMEDOUT,
+                         "the lease expired while the migration outcome was pending");
     return decision == ARBITER_TARGET;
 }
 
@@ -634,7 +637,7 @@ static int target_receive(struct migration_target *t, bool *running, struct erro
     if (rc == 0)
         rc = expect(t, MIGRATE_STATE, MIGRATE_STATE_LIMIT, &frame, err);
     if (rc == 0 && frame.length < 5)
-        rc = error_set(err, EPROTO, "the machine's state is truncated");
+        rc = error_set(err, EPROTO, "the machine state is truncated");
     if (rc == 0)
         rc = wait_last_round(t, bytes_get_u32(frame.data), err);
     if (rc == 0) {
@@ -807,7 +810,7 @@ int migration_target_start(struct migration_target *t, struct machine *machine, 
     if (rc == 0)
         rc = -pthread_create(&t->thread, NULL, target_main, t);
     t->thread_started = rc == 0;
-    return rc < 0 ? error_set_errno(err, -rc, "starting the migration's thread") : 0;
+    return rc < 0 ? error_set_errno(err, -rc, "cannot start the migration thread") : 0;
 }
 
 void migration_target_stop(struct migration_target *t)

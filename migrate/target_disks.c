@@ -36,7 +36,7 @@ static void check_probes(void *opaque)
     if (byte_reader_u32(&call->question) != count ||
         byte_reader_left(&call->question) < count * sizeof(uint64_t)) {
         call->result =
-            error_set(call->err, EPROTO, "the source asks for disks that it didn't describe");
+            error_set(call->err, EPROTO, "the source requested disks that it didn't declare");
         return;
     }
     byte_writer_u32(&call->answer, count);
@@ -60,16 +60,14 @@ static void sum_ranges(void *opaque)
         fits = ranges[i].length <= DISK_RANGE_LENGTH && ranges[i].offset % SECTOR == 0 &&
                ranges[i].length % SECTOR == 0;
         if (fits && (ranges[i].offset > size || ranges[i].length > size - ranges[i].offset)) {
-            call->result =
-                error_set(call->err, EXDEV,
-                          "disk '%s' on this host is a different disk, smaller than the source's",
-                          machine_config(m)->disks[index].path);
+            call->result = error_set(call->err, EXDEV,
+                                     "disk '%s' is a different, smaller disk on the destination",
+                                     machine_config(m)->disks[index].path);
             return;
         }
     }
     if (!fits || call->question.failed) {
-        call->result =
-            error_set(call->err, EPROTO, "the source asks for an invalid range of a disk");
+        call->result = error_set(call->err, EPROTO, "the source requested an invalid disk range");
         return;
     }
     call->result = machine_disk_checksums(m, index, ranges, count, sums, call->err);
@@ -116,7 +114,7 @@ void migration_target_use_old_disk(struct migration_target *t, unsigned index,
     struct error err = {0};
     const char *path = t->description.config.disks[index].path;
     if (block_reader_open(&t->disks.disks[index].old, files, path, &err) < 0)
-        log_warning("all of disk '%s' will be sent: %s", path, err.message);
+        log_warning("disk '%s' will be copied in full: %s", path, err.message);
 }
 
 static void target_take_changes_on_main(void *opaque)
@@ -129,7 +127,7 @@ static void target_take_changes_on_main(void *opaque)
     if (!map || index >= MACHINE_DISKS_LIMIT ||
         !machine_changes_receive(call->target->machine, index, map, length, is_last,
                                  target_new_disks(call->target) & 1u << index))
-        call->result = error_set(call->err, EPROTO, "the source sent an invalid map of changes");
+        call->result = error_set(call->err, EPROTO, "the source sent an invalid change map");
 }
 
 int target_answer_of_disks(struct migration_target *t, uint32_t type,
@@ -170,7 +168,7 @@ int target_receive_snapshots(struct migration_target *t, struct error *err)
     struct snapshot_carrier carrier = {
         .channel = &t->control, .helper = t->snapshots, .peer = "the source"};
     if (!t->snapshots || t->has_received_snapshots)
-        return error_set(err, EPROTO, "the source sent snapshots that this host didn't ask for");
+        return error_set(err, EPROTO, "the source sent unexpected snapshots");
     t->has_received_snapshots = true;
     return snapshot_carrier_run(&carrier, err);
 }

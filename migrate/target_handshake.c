@@ -26,7 +26,7 @@ static int make_images(struct migration_target *t, struct error *err)
         t->image_fds[i] = memfd_create(i == 0 ? "kernel" : "initrd", MFD_CLOEXEC);
         if (t->image_fds[i] < 0 ||
             ftruncate(t->image_fds[i], (off_t)t->description.image_size[i]) < 0)
-            return error_set_errno(err, errno, "allocating memory for the machine's images");
+            return error_set_errno(err, errno, "cannot allocate memory for the boot images");
     }
     return 0;
 }
@@ -44,7 +44,7 @@ static int take_image(struct migration_target *t, struct byte_writer *frame, uns
     if (rc < 0)
         return target_source_error(rc, err);
     if (type != MIGRATE_IMAGE)
-        return error_set(err, EPROTO, "the source sent %s where IMAGE was expected",
+        return error_set(err, EPROTO, "the source sent %s (expected IMAGE)",
                          migrate_frame_name(type));
     struct byte_reader r;
     byte_reader_init(&r, frame->data, frame->length);
@@ -55,12 +55,12 @@ static int take_image(struct migration_target *t, struct byte_writer *frame, uns
                                      : t->description.disks[which - 2].size + PARTIAL_SECTOR;
     const bool is_next = which < 2 ? length && offset == *done : offset >= *done;
     if (r.failed || sent != which || !is_next || offset > limit || length > limit - offset)
-        return error_set(err, EPROTO, "the source sent an invalid piece of an image");
+        return error_set(err, EPROTO, "the source sent an invalid image chunk");
     if (fd >= 0)
         rc = free_space_check(fd, length)
                  ?: file_range_write(fd, byte_reader_view(&r, length), length, offset);
     *done = offset + length;
-    return rc < 0 ? error_set_errno(err, -rc, "keeping the machine's images") : (int)length;
+    return rc < 0 ? error_set_errno(err, -rc, "cannot store the machine's images") : (int)length;
 }
 
 bool migration_target_can_fetch(const struct migration_target *t, unsigned index)
@@ -94,7 +94,7 @@ static int receive_description(struct migration_target *t, struct error *err)
     if (rc < 0)
         rc = target_source_error(rc, err);
     else if (type != MIGRATE_DESCRIBE)
-        rc = error_set(err, EPROTO, "the source sent %s where DESCRIBE was expected",
+        rc = error_set(err, EPROTO, "the source sent %s (expected DESCRIBE)",
                        migrate_frame_name(type));
     else
         rc = migrate_description_decode(&t->description, frame.data, frame.length, err);
@@ -135,7 +135,7 @@ static struct migration_target *new_target(const struct migration_target_params 
 // machine now.
 void migration_answer_unauthenticated(struct channel *channel)
 {
-    target_send_text(channel, MIGRATE_REFUSE, "this target knows nothing of the migration");
+    target_send_text(channel, MIGRATE_REFUSE, "migration not found on the destination");
     channel_close(channel);
 }
 
@@ -172,7 +172,7 @@ int migration_target_take(struct migration_target **target, const struct channel
     if (!t) {
         struct channel lost = *control;
         channel_close(&lost);
-        return error_set_errno(err, ENOMEM, "receiving a machine");
+        return error_set_errno(err, ENOMEM, "cannot receive the machine");
     }
     t->control = *control;
     t->hello = *hello;
@@ -185,7 +185,7 @@ int migration_target_take(struct migration_target **target, const struct channel
         t->has_second_port = true;
         t->acceptor = t->owns_listen_fd ? acceptor_create(t->listen_fd, &t->params) : NULL;
         if (t->owns_listen_fd && !t->acceptor)
-            error_set_errno(err, ENOMEM, "receiving a machine");
+            error_set_errno(err, ENOMEM, "cannot receive the machine");
         rc = t->acceptor ? 0 : -err->code;
     }
     return end_taking(target, t, rc, err);
@@ -199,7 +199,7 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         t->acceptor = acceptor_create(listen_fd, params);
     if (!t || !t->acceptor) {
         migration_target_free(t);
-        return error_set_errno(err, ENOMEM, "receiving a machine");
+        return error_set_errno(err, ENOMEM, "cannot receive the machine");
     }
     t->listen_fd = listen_fd;
     int stop_fd = params->stop_fd ? params->stop_fd : -1;
@@ -214,7 +214,7 @@ int migration_target_accept(struct migration_target **target, int listen_fd,
         channel_close(&t->control);
     }
     migration_target_free(t);
-    return error_set(err, ETIMEDOUT, "no source connected in time");
+    return error_set(err, ETIMEDOUT, "timed out waiting for the source to connect");
 }
 
 struct migrate_description *migration_target_description(struct migration_target *t)

@@ -41,7 +41,7 @@ int write_back_create(struct write_back **write_back, struct machine *machine, u
     const struct machine_config *config = machine_config(machine);
     struct write_back *w = calloc(1, sizeof(*w));
     if (!w)
-        return error_set_errno(err, ENOMEM, "preparing to flush the machine's disks");
+        return error_set_errno(err, ENOMEM, "cannot set up disk flushing");
     w->machine = machine;
     pthread_mutex_init(&w->lock, NULL);
     pthread_cond_init(&w->finished, NULL);
@@ -52,7 +52,7 @@ int write_back_create(struct write_back **write_back, struct machine *machine, u
             continue;
         if (block_changes_init(&w->disks[w->count].changes, machine_disk_size(machine, i)) != 0) {
             write_back_free(w);
-            return error_set_errno(err, ENOMEM, "preparing to flush the machine's disks");
+            return error_set_errno(err, ENOMEM, "cannot set up disk flushing");
         }
         w->disks[w->count++].index = i;
     }
@@ -141,7 +141,7 @@ int write_back_begin(struct write_back *w, struct error *err)
     w->has_begun = w->is_busy = true;
     const int code = pthread_create(&w->thread, NULL, write_back_main, w);
     w->has_thread = code == 0;
-    return code ? error_set_errno(err, code, "starting a thread to flush the machine's disks") : 0;
+    return code ? error_set_errno(err, code, "cannot start the disk flush thread") : 0;
 }
 
 int write_back_wait(struct write_back *w, uint64_t ns, struct error *err)

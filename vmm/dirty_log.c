@@ -92,14 +92,14 @@ int dirty_log_start(struct dirty_log *log, const struct kvm *kvm, struct guest_m
     *log = (struct dirty_log){.kvm = kvm, .memory = memory};
     int r = page_bitmap_init(&log->scratch, memory);
     if (r < 0)
-        return error_set_errno(err, -r, "starting the dirty log");
+        return error_set_errno(err, -r, "cannot enable dirty page logging");
     log->manual = enable_manual(kvm, beginning == DIRTY_LOG_GRADUAL);
     guest_memory_log_start(memory);
     for (unsigned i = 0; i < memory->count; i++) {
         r = set_logging(log, i, true);
         if (r < 0) {
             dirty_log_stop(log);
-            return error_set_errno(err, -r, "starting KVM's dirty log");
+            return error_set_errno(err, -r, "cannot enable KVM dirty page logging");
         }
     }
     return 0;
@@ -124,7 +124,7 @@ int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct err
         struct kvm_dirty_log get = {.slot = i, .dirty_bitmap = words};
         int r = kvm_vm_ioctl(log->kvm, KVM_GET_DIRTY_LOG, &get);
         if (r < 0)
-            return error_set_errno(err, -r, "reading KVM's dirty log");
+            return error_set_errno(err, -r, "cannot read the KVM dirty log");
         for (uint64_t w = 0; w < log->scratch.word_count[i]; w++)
             bitmap->words[i][w] |= words[w];
         guest_memory_log_take(log->memory, i, bitmap->words[i]);
@@ -162,7 +162,7 @@ int dirty_log_take(struct dirty_log *log, struct page_bitmap *bitmap, struct err
     for (unsigned i = 0; i < log->memory->count; i++) {
         r = dirty_log_clear(log, bitmap, i, 0, log->memory->regions[i].size / GUEST_PAGE_SIZE);
         if (r < 0)
-            return error_set_errno(err, -r, "clearing KVM's dirty log");
+            return error_set_errno(err, -r, "cannot clear the KVM dirty log");
     }
     return 0;
 }

@@ -31,7 +31,8 @@ static const char *take_id(const char *text, const char *kind, unsigned *number,
     if (strncmp(text, kind, prefix) == 0 && isdigit((unsigned char)text[prefix]))
         n = strtoul(text + prefix, &end, 10);
     if (!end || *end != '=' || n > INT_MAX) {
-        error_set(err, EINVAL, "'%s': specify the machine's device, as in %s0=...", text, kind);
+        error_set(err, EINVAL, "missing device ID in '%s': expected a value such as %s0=...", text,
+                  kind);
         return NULL;
     }
     *number = (unsigned)n;
@@ -107,7 +108,7 @@ int grants_add_directory(void *to, const char *text, struct error *err)
     struct grants *grants = to;
     struct stat st;
     if (grants->directory_count == GRANTS_ALLOWED_LIMIT)
-        return error_set(err, EINVAL, "more than %d directories", GRANTS_ALLOWED_LIMIT);
+        return error_set(err, EINVAL, "too many directories (maximum: %d)", GRANTS_ALLOWED_LIMIT);
     if (stat(text, &st) != 0)
         return error_set_errno(err, errno, "'%s'", text);
     if (!S_ISDIR(st.st_mode))
@@ -136,10 +137,10 @@ int grants_add_net_pattern(void *to, const char *text, struct error *err)
         (!*text || strspn(text, "abcdefghijklmnopqrstuvwxyz0123456789-*?[]") != strlen(text)))
         return error_set(
             err, EINVAL,
-            "'%s' is neither user nor tap=PATTERN nor macvtap=PATTERN nor the name of a network",
+            "invalid network '%s': expected user, tap=PATTERN, macvtap=PATTERN or a network name",
             text);
     if (grants->net_count == GRANTS_ALLOWED_LIMIT)
-        return error_set(err, EINVAL, "more than %d patterns", GRANTS_ALLOWED_LIMIT);
+        return error_set(err, EINVAL, "too many patterns (maximum: %d)", GRANTS_ALLOWED_LIMIT);
     grants->nets[grants->net_count++] = text;
     return 0;
 }
@@ -336,8 +337,8 @@ static int grants_apply_format(const struct grants *grants, const struct disk_co
 {
     if (granted && granted->is_qcow2 != is_qcow2)
         return error_set(err, EINVAL,
-                         "the machine's disk%u is a %s disk, and '%s' isn't: if that is the same "
-                         "file, add ,format=%s",
+                         "format mismatch: disk%u is %s, but '%s' isn't. If they're the same file, "
+                         "add ,format=%s",
                          disk->number, is_qcow2 ? "qcow2" : "raw", granted->path,
                          is_qcow2 ? "qcow2" : "raw");
     if (!is_qcow2)
@@ -365,7 +366,7 @@ static int apply_disk(const struct grants *grants, const struct offered_disk *of
     }
     if (granted && granted->read_only && !disk->read_only)
         return error_set(err, EACCES,
-                         "the machine writes to disk%u, which is read-only here ('%s')",
+                         "the machine needs write access to disk%u, but '%s' is read-only here",
                          disk->number, granted->path);
     if (granted)
         grants_take_disk_options(granted, disk);
@@ -444,11 +445,11 @@ static int apply_net(const struct grants *grants, const struct offered_nic *offe
     // An option that only changes a NIC's ports must not let the guest reach more than before.
     if (granted && !grants->config && granted->kind == NET_USER && !granted->allow &&
         offered->allow.unchecked && *offered->allow.unchecked)
-        return error_set(err, EACCES,
-                         "the machine's net%u has allow rules, and --net net%u=user has none. Name "
-                         "them there, as in ,allow=none, or lift them with "
-                         ",allow=internet,allow=private",
-                         net->number, net->number);
+        return error_set(
+            err, EACCES,
+            "net%u has allow rules, but --net net%u=user doesn't specify any. Add rules such as "
+            ",allow=none, or lift the restrictions with ,allow=internet,allow=private",
+            net->number, net->number);
     if (!granted && offered->kind == NET_SOCKET &&
         is_allowed(grants, offered->interface.unchecked, true, path))
         granted = &allowed;
@@ -469,8 +470,8 @@ static int apply_vsock(const struct grants *grants, struct claim socket, struct 
     char path[PATH_MAX], id[40];
     const struct vsock_config *granted = &grants->devices.vsock;
     if (granted->socket && granted->cid != vsock->cid)
-        return error_set(err, EACCES, "the machine's vsock device has the address %u, and not %u",
-                         vsock->cid, granted->cid);
+        return error_set(err, EACCES, "vsock CID mismatch: the machine uses %u, not %u", vsock->cid,
+                         granted->cid);
     if (granted->socket)
         return set_path(&vsock->socket, granted->socket, err);
     if (is_allowed(grants, socket.unchecked, true, path))
@@ -500,14 +501,13 @@ static int grants_apply_machine(const struct machine_config *granted, struct mac
                                 struct error *err)
 {
     if (config->memory != granted->memory || config->cpus != granted->cpus)
-        return error_set(
-            err, EACCES,
-            "the machine has %u CPUs and %llu MiB of memory; its description here says "
-            "%u and %llu MiB",
-            config->cpus, (unsigned long long)config->memory >> 20, granted->cpus,
-            (unsigned long long)granted->memory >> 20);
+        return error_set(err, EACCES,
+                         "the machine has %u vCPUs and %llu MiB of memory, but the local "
+                         "configuration specifies %u vCPUs and %llu MiB",
+                         config->cpus, (unsigned long long)config->memory >> 20, granted->cpus,
+                         (unsigned long long)granted->memory >> 20);
     if (!granted->kernel && !config->firmware)
-        return error_set(err, EINVAL, "the machine's description here names no kernel");
+        return error_set(err, EINVAL, "the machine's local configuration doesn't specify a kernel");
     int r = machine_config_set_text(&config->kernel, granted->kernel, err);
     return r ? r : machine_config_set_text(&config->initrd, granted->initrd, err);
 }
@@ -565,11 +565,11 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
         return r;
     if (missing.text[0] || missing.cut)
         return error_set(err, EACCES,
-                         "%s names files or networks of this host that no option allows. If the "
-                         "machine may use them, add to `ferry %s`:%s%s",
+                         "%s refers to host files or networks that you haven't allowed. To grant "
+                         "access, add these options to `ferry %s`:%s%s",
                          origin, command, missing.text, missing.cut ? " ..." : "");
     if (!config->kernel && !config->firmware)
-        return error_set(err, EINVAL, "%s names neither a kernel nor firmware", origin);
+        return error_set(err, EINVAL, "%s doesn't specify a kernel or firmware", origin);
     // Two devices may now use the same file.
     return machine_config_check(config, err);
 }

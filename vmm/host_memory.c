@@ -32,7 +32,8 @@ int host_memory_parse_margin(const char *text, int64_t *margin, struct error *er
     else if (units_parse_memory(text, &bytes) == 0 && bytes <= INT64_MAX / 2)
         *margin = (int64_t)bytes;
     else
-        return error_set(err, EINVAL, "'%s' is neither a size, such as 512M, nor off", text);
+        return error_set(err, EINVAL, "invalid margin '%s': expected a size such as 512M, or off",
+                         text);
     return 0;
 }
 
@@ -146,7 +147,7 @@ static bool host_memory_measure_group(const struct host_memory_group *group,
     // Above memory.high, the kernel stalls all processes of the group.
     const int64_t limit = host_memory_read_limit(group->limit_fd);
     const int64_t high = host_memory_read_limit(group->high_fd);
-    pool->name = "the machine's control group";
+    pool->name = "the machine's cgroup";
     pool->size = MIN(limit, high);
     if (pool->size > INT64_MAX / 2 || !host_memory_read(group->usage_fd, text))
         return false;
@@ -201,13 +202,13 @@ static struct memory_pool host_memory_find_tightest(const struct host_memory *ho
 static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
 {
     char available[32], size[32], margin[32];
-    return error_set(
-        err, ENOMEM,
-        "%s is short of memory: %s of %s are available, and ferry leaves a margin of "
-        "%s. Free some memory, or change the margin (--ram-margin, or " HOST_MEMORY_MARGIN ")",
-        pool->name, units_format_size((uint64_t)pool->available, available, sizeof(available)),
-        units_format_size((uint64_t)pool->size, size, sizeof(size)),
-        units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));
+    return error_set(err, ENOMEM,
+                     "%s is low on memory (%s of %s available, safety margin %s). Free up memory, "
+                     "or adjust the margin with --ram-margin or " HOST_MEMORY_MARGIN "",
+                     pool->name,
+                     units_format_size((uint64_t)pool->available, available, sizeof(available)),
+                     units_format_size((uint64_t)pool->size, size, sizeof(size)),
+                     units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));
 }
 
 int host_memory_check(const struct host_tuning *tuning, uint64_t bytes, const char *who_needs,
@@ -272,7 +273,8 @@ int host_memory_fill(struct host_memory *host, uint8_t *hva, size_t length, stru
             return r;
         // EFAULT: a write would get SIGBUS, because a node or a control group lacks huge pages.
         if (madvise(hva, step, MADV_POPULATE_WRITE) != 0 && errno != EINVAL && errno != EINTR)
-            return error_set_errno(err, errno == EFAULT ? ENOMEM : errno, "allocating guest RAM");
+            return error_set_errno(err, errno == EFAULT ? ENOMEM : errno,
+                                   "cannot allocate guest RAM");
     }
     return 0;
 }

@@ -15,8 +15,8 @@
 // A size, or "off". It reaches a machine's process through the environment.
 #define HOST_MEMORY_MARGIN "FERRY_RAM_MARGIN"
 #define HOST_MEMORY_MARGIN_HELP                                                                    \
-    "memory of this host that incoming, restored and preallocated machines leave available "       \
-    "(1/32, from 64M to 1G)"
+    "Host memory to keep available when receiving, restoring or preallocating a machine "          \
+    "(default: 1/32 of RAM, between 64M and 1G)"
 
 enum { HOST_MEMORY_GROUPS = 12 };
 

@@ -88,8 +88,8 @@ static void machine_end_by_guest(struct machine *m, enum machine_stop_reason rea
     machine_space_forget(m);
     m->state = MACHINE_PAUSED;
     m->guest_has_stopped = true;
-    log_warning("the guest has ended (%s), but the machine stays paused: it has the only copy of "
-                "'%s', of which a file was deleted or replaced",
+    log_warning("the guest stopped (%s); keeping the machine paused because it holds the only copy "
+                "of '%s' (a disk file was deleted or replaced)",
                 machine_stop_reason_name(reason), deleted->path);
     machine_changes_paused(m);
     machine_emit(m, MACHINE_EVENT_PAUSED);
@@ -122,7 +122,7 @@ int machine_renew_generation(struct machine *m, struct error *err)
         return 0; // made by a version without generation IDs
     int rc = generation_id_write(&m->ram.memory, m->layout->generation_id, NULL);
     if (rc < 0)
-        return error_set_errno(err, -rc, "giving the machine a new generation ID");
+        return error_set_errno(err, -rc, "cannot assign a new generation ID");
     acpi_pm_raise_gpe(m->acpi_pm, GENERATION_ID_GPE);
     return 0;
 }
@@ -171,7 +171,7 @@ static int vmm_machine_reset(struct machine *m, const char *why, struct error *e
     machine_console_reset(m);
     int rc = reset_halted(m, err);
     if (rc < 0) {
-        error_prefix(err, "resetting the machine");
+        error_prefix(err, "cannot reset the machine");
         log_error("%s", err->message);
         m->state = MACHINE_PAUSED;
         machine_end(m, MACHINE_STOP_FAILED);
@@ -224,8 +224,8 @@ static void serve_panic(struct machine *m, unsigned events)
     // A guest that continues can report a panic thousands of times a second. Neither the log nor
     // the listeners need each report.
     if (log_limit_allows(&m->panic_log_limit, clock_monotonic_ns(), &last)) {
-        log_warning("the guest's kernel reports that %s%s",
-                    events & PVPANIC_PANICKED ? "it has panicked" : "it starts its crash kernel",
+        log_warning("the guest kernel %s%s",
+                    events & PVPANIC_PANICKED ? "panicked" : "is starting its crash kernel",
                     LOG_LIMIT_NOTE(last));
         machine_emit(m, MACHINE_EVENT_GUEST_CRASHED);
     }
@@ -344,7 +344,7 @@ static int create_wake_up(struct machine *m, struct error *err)
     if (rc < 0) {
         free(m->wake_up);
         m->wake_up = NULL;
-        return error_set_errno(err, -rc, "preparing the machine's event loop");
+        return error_set_errno(err, -rc, "cannot set up the event loop");
     }
     m->wake_up->data = m;
     return 0;
@@ -444,7 +444,7 @@ static int vmm_machine_create(struct machine **machine, const struct machine_con
 {
     struct machine *m = calloc(1, sizeof(*m));
     if (!m)
-        return error_set_errno(err, ENOMEM, "creating the machine");
+        return error_set_errno(err, ENOMEM, "cannot create the machine");
     m->loop = loop;
     m->hub = hub;
     m->listener = *listener;
@@ -536,8 +536,9 @@ void machine_destroy(struct machine *m)
 static int machine_refuse(const struct machine *m, const char *what, struct error *err)
 {
     if (m->space)
-        return error_set(err, EBUSY, "can't %s: %s", what, machine_space_reason(m));
-    return error_set(err, EBUSY, "can't %s: the machine is %s", what, machine_state_name(m->state));
+        return error_set(err, EBUSY, "cannot %s: %s", what, machine_space_reason(m));
+    return error_set(err, EBUSY, "cannot %s: the machine is %s", what,
+                     machine_state_name(m->state));
 }
 
 // ---- for migrations and snapshots ----
@@ -573,7 +574,7 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
             // A vCPU may have requested the machine's end just before it parked. Handle that
             // request first.
             serve_requests(m);
-            return error_set(err, ECANCELED, "the guest ended or reset itself");
+            return error_set(err, ECANCELED, "the guest shut down or rebooted");
         }
     }
     int rc = machine_disks_settle(m, err);
@@ -609,7 +610,7 @@ static int start_vcpus(struct machine *m, struct error *err)
     if (m->state != MACHINE_CREATED)
         return machine_refuse(m, "start", err);
     if (!lease_holds(&m->lease))
-        return error_set(err, ETIMEDOUT, "can't start: the machine's lease has run out");
+        return error_set(err, ETIMEDOUT, "cannot start: the machine's lease expired");
     int rc = vcpus_start(&m->vcpus, err);
     return rc < 0 ? rc : cpu_control_started(&m->cpu, err);
 }
@@ -707,7 +708,7 @@ int machine_pause(struct machine *m, struct error *err)
     if (m->frozen) // the migration or snapshot may resume the machine soon
         return error_set(
             err, EBUSY,
-            "can't pause: a migration or snapshot has stopped the machine for a moment");
+            "cannot pause: the machine is temporarily frozen for a migration or snapshot");
     machine_space_forget(m); // a user's pause lasts until the user ends it
     if (m->state == MACHINE_PAUSED)
         return 0;
@@ -739,22 +740,22 @@ int machine_resume(struct machine *m, bool force, struct error *err)
     serve_requests(m);
     if (m->state == MACHINE_LEASE_LOST)
         return error_set(err, EBUSY,
-                         "can't resume: the machine's lease is lost, it may run on another host; "
-                         "only the cluster can reinstate it");
+                         "cannot resume: the machine lost its lease and may be running on another "
+                         "host. Only the cluster can reinstate it");
     if (m->frozen)
         return error_set(
             err, EBUSY,
-            "can't resume: a migration or snapshot has stopped the machine for a moment");
+            "cannot resume: the machine is temporarily frozen for a migration or snapshot");
     if (m->guest_has_stopped)
         return error_set(err, EBUSY,
-                         "can't resume: the guest has ended, and the machine only keeps a deleted "
-                         "disk: `ferry stop` saves it");
+                         "cannot resume: the guest has stopped, and the machine is only paused to "
+                         "preserve a deleted disk. Use `ferry stop` to save the disk");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,
-                             "can't resume: the machine may be running on the target of a "
-                             "migration. Check `ferry ps -a` there, and use `ferry resume --force` "
-                             "only if the machine didn't arrive");
+                             "cannot resume: the machine may be running on the migration "
+                             "destination. Check `ferry ps -a` on that host, and use `ferry resume "
+                             "--force` only if the machine didn't arrive");
         int rc = machine_disks_acquire(m, err);
         if (rc < 0)
             return rc;
@@ -782,7 +783,7 @@ int machine_reset(struct machine *m, struct error *err)
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return machine_refuse(m, "reset", err);
     if (m->holds)
-        return error_set(err, EBUSY, "can't reset: a migration or snapshot is under way");
+        return error_set(err, EBUSY, "cannot reset: a migration or snapshot is in progress");
     if (m->state == MACHINE_RUNNING) {
         machine_halt(m);
         // A vCPU may have requested the machine's end just before it parked. Handle that request
@@ -809,7 +810,7 @@ void machine_kill(struct machine *m)
 {
     const struct disk_config *deleted = machine_disks_find_deleted(m);
     if (deleted && m->state != MACHINE_STOPPED)
-        log_warning("the machine gives up '%s', of which a file was deleted or replaced",
+        log_warning("discarding disk '%s': one of its files was deleted or replaced",
                     deleted->path);
     machine_end(m, MACHINE_STOP_KILLED);
     if (m->listener.killed)

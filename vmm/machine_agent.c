@@ -46,10 +46,9 @@ int machine_agent_connect(struct machine *m, int fd, bool thaw, struct error *er
 {
     if (!m->agent)
         return error_set(err, ENOTSUP,
-                         "the machine has no port for a guest agent: it has to be started with "
-                         "--agent on");
+                         "the machine has no guest agent port. Start it with --agent on");
     if (m->state != MACHINE_RUNNING)
-        return error_set(err, ECANCELED, "the guest agent can't answer: the machine is %s",
+        return error_set(err, ECANCELED, "the guest agent is unavailable: the machine is %s",
                          machine_state_name(m->state));
     // The client that froze the file systems may have gone just now. The thaw comes before the next
     // client, which would find them frozen.
@@ -57,12 +56,12 @@ int machine_agent_connect(struct machine *m, int fd, bool thaw, struct error *er
     int r = thaw_first ? -EBUSY : virtio_serial_connect(m->agent, fd);
     if (r == -ENOTCONN)
         return error_set(err, ENOTCONN,
-                         "no guest agent runs in the machine (install qemu-guest-agent there, or "
-                         "wait until the guest has started)");
+                         "the guest agent isn't running. Wait for the guest to boot, or install "
+                         "qemu-guest-agent in it");
     if (r == -EBUSY)
-        return error_set(err, EBUSY, "another client uses the guest agent");
+        return error_set(err, EBUSY, "the guest agent is in use by another client");
     if (r < 0)
-        return error_set_errno(err, -r, "connecting to the guest agent");
+        return error_set_errno(err, -r, "cannot connect to the guest agent");
     if (thaw)
         virtio_serial_set_note(m->agent, virtio_serial_note(m->agent) | NOTE_THAW);
     return 0;

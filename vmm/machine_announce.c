@@ -55,7 +55,7 @@ void machine_announce(struct machine *m)
     struct machine_announcer *announcer = calloc(1, sizeof(*announcer));
     if (!announcer || uv_timer_init(m->loop, &announcer->timer) != 0) {
         log_warning(
-            "the machine's new location was announced to the network only once: out of memory");
+            "cannot repeat the network announcement of the machine's new location: out of memory");
         free(announcer);
         return;
     }

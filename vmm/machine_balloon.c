@@ -35,7 +35,7 @@ int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
     uint64_t size = m->config.memory;
     if (!m->balloon)
         return error_set(err, ENOTSUP,
-                         "the machine has no balloon: it has to be started with --balloon");
+                         "the machine has no balloon device. Start it with --balloon");
     if (bytes > size)
         return error_set(err, EINVAL, "the machine has only %s of RAM",
                          units_format_size(size, text, sizeof(text)));

@@ -37,9 +37,9 @@ static int boot_check_image(struct image *image, const char *what, struct error 
 {
     struct stat st;
     if (fstat(image->fd, &st) < 0)
-        return error_set_errno(err, errno, "%s '%s'", what, image->path);
+        return error_set_errno(err, errno, "cannot access %s '%s'", what, image->path);
     if (!S_ISREG(st.st_mode) || st.st_size <= 0)
-        return error_set(err, ENOEXEC, "%s '%s': not a file, or empty", what, image->path);
+        return error_set(err, ENOEXEC, "%s '%s' is empty or not a regular file", what, image->path);
     image->size = (size_t)st.st_size;
     return 0;
 }
@@ -51,11 +51,10 @@ static int image_read(struct image *image, const char *what, struct error *err)
         mmap(NULL, image->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (image->bytes == MAP_FAILED) {
         image->bytes = NULL;
-        return error_set_errno(err, errno, "%s '%s': not enough memory to read it", what,
-                               image->path);
+        return error_set_errno(err, errno, "cannot read %s '%s'", what, image->path);
     }
     int r = file_range_read_all(image->fd, image->bytes, image->size, image->offset);
-    return r ? error_set_errno(err, -r, "reading %s '%s'", what, image->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read %s '%s'", what, image->path) : 0;
 }
 
 static struct kvm_segment flat_segment(uint16_t selector, uint8_t type, bool code, bool long_mode)
@@ -101,7 +100,7 @@ static int set_entry(const struct vcpu *v, const struct boot_entry *entry, struc
         .rflags = 2,
     };
     if (ioctl(v->fd, KVM_SET_SREGS, &sregs) < 0 || ioctl(v->fd, KVM_SET_REGS, &regs) < 0)
-        return error_set_errno(err, errno, "setting the registers of the first vCPU");
+        return error_set_errno(err, errno, "cannot set the boot vCPU's registers");
     return 0;
 }
 
@@ -123,7 +122,7 @@ static int machine_boot_load(struct machine *m, const struct boot_images *images
         return r;
     r = generation_id_write(&m->ram.memory, m->layout->generation_id, NULL);
     if (r < 0)
-        return error_set_errno(err, -r, "creating the machine's generation ID");
+        return error_set_errno(err, -r, "cannot create a generation ID");
     struct boot_entry entry;
     r = boot_image_load(images, &m->ram.memory, rsdp, &entry, err);
     if (r < 0)
@@ -164,7 +163,7 @@ static int boot_kernel(struct machine *m, struct error *err)
         return r;
     r = boot_image_check_sizes(kernel.size, initrd.size, guest_memory_size(&m->ram.memory), err);
     if (r < 0)
-        return error_prefix(err, "kernel '%s'", kernel.path);
+        return error_prefix(err, "cannot load kernel '%s'", kernel.path);
     return machine_boot_read_and_load(m, kernel, initrd, m->config.append, err);
 }
 
@@ -177,7 +176,7 @@ static int read_boot_files(int fd, struct boot_files *files, struct error *err)
     struct image header = {.path = "", .fd = fd, .size = BOOT_FILES_HEADER_SIZE};
     int r = boot_check_image(&file, what, err);
     if (r == 0 && file.size < header.size)
-        r = error_set(err, EINVAL, "it is truncated");
+        r = error_set(err, EINVAL, "the file is truncated");
     if (r == 0)
         r = image_read(&header, what, err);
     if (r == 0)
@@ -189,7 +188,7 @@ static int read_boot_files(int fd, struct boot_files *files, struct error *err)
 // Starts the kernel that the image's boot loader would start. Firmware's tables are there, too.
 static int boot_from_files(struct machine *m, int fd, struct error *err)
 {
-    static const char name[] = "of the image";
+    static const char name[] = "(from image)";
     const struct smbios_config smbios = machine_firmware_smbios(m);
     struct boot_files files = {0};
     int r = read_boot_files(fd, &files, err);
@@ -216,7 +215,6 @@ int machine_boot(struct machine *m, struct error *err)
     m->files.boot_files_fd = -1;
     if (r == 0)
         return 0;
-    log_warning("starting by firmware, because the image's boot files can't be used: %s",
-                why.message);
+    log_warning("cannot use the image's boot files, falling back to firmware: %s", why.message);
     return machine_firmware_boot(m, err);
 }

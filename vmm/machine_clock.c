@@ -87,7 +87,7 @@ int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, st
     struct kvm_clock_data data = {0};
     int r = kvm_vm_ioctl(vcpus->kvm, KVM_GET_CLOCK, &data);
     if (r < 0)
-        return error_set_errno(err, -r, "reading kvmclock");
+        return error_set_errno(err, -r, "cannot read kvmclock");
     machine_clock_scale(&data, vcpus);
     clock->kvmclock_ns = data.clock;
     clock->has_realtime = data.flags & KVM_CLOCK_REALTIME;
@@ -98,7 +98,7 @@ int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, st
     for (unsigned i = 0; i < vcpus->count; i++) {
         r = msr_read(vcpus->list[i].fd, MSR_IA32_TSC, &clock->tsc[i]);
         if (r < 0)
-            return error_set_errno(err, -r, "reading the TSC of vCPU %u", i);
+            return error_set_errno(err, -r, "cannot read the TSC on vCPU %u", i);
         if (tsc_offset_attribute(vcpus->list[i].fd, KVM_GET_DEVICE_ATTR, &clock->tsc_offset[i]) < 0)
             clock->has_offsets = false;
     }
@@ -117,12 +117,11 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
             ioctl(vcpus->list[i].fd, KVM_SET_TSC_KHZ, khz) == 0)
             continue;
         if (!tsc_frequencies_match(khz, present))
-            return error_set(
-                err, ENOTSUP,
-                "the guest's TSC runs at %u kHz, this host's at %u kHz, and this "
-                "processor can't scale it: start the machine here, or with ,tsc-khz=%u "
-                "in its CPU model on a host that can",
-                khz, present, present);
+            return error_set(err, ENOTSUP,
+                             "TSC frequency mismatch (guest: %u kHz, host: %u kHz), and this CPU "
+                             "doesn't support TSC scaling. Boot the machine here, or add "
+                             ",tsc-khz=%u to its CPU model and boot it on a host with TSC scaling",
+                             khz, present, present);
     }
     return 0;
 }
@@ -163,7 +162,7 @@ static void put_values(const struct machine_clock *clock, uint64_t passed_ns,
     for (unsigned i = 0; i < vcpus->count; i++) {
         uint64_t value = clock->tsc[i] + cycles_in(passed_ns, clock->tsc_khz);
         if (msr_write(vcpus->list[i].fd, MSR_IA32_TSC, value) < 0)
-            log_warning("vCPU %u: KVM refused to set the TSC", i);
+            log_warning("cannot set the TSC on vCPU %u", i);
     }
 }
 
@@ -196,7 +195,7 @@ int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcp
     if (r == 0)
         r = kvm_vm_ioctl(vcpus->kvm, KVM_GET_CLOCK, &now);
     if (r < 0)
-        return error_set_errno(err, -r, "setting kvmclock");
+        return error_set_errno(err, -r, "cannot set kvmclock");
     if (now.clock < clock->kvmclock_ns)
         return error_set(err, EIO, "kvmclock would go backwards by %llu ns",
                          (unsigned long long)(clock->kvmclock_ns - now.clock));
@@ -206,7 +205,7 @@ int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcp
     for (unsigned i = 0; i < vcpus->count; i++) {
         uint64_t tsc;
         if (msr_read(vcpus->list[i].fd, MSR_IA32_TSC, &tsc) == 0 && tsc < clock->tsc[i])
-            log_warning("vCPU %u: this KVM doesn't keep the TSC: it goes back by %llu cycles", i,
+            log_warning("vCPU %u: KVM didn't preserve the TSC, which jumped back %llu cycles", i,
                         (unsigned long long)(clock->tsc[i] - tsc));
     }
     return 0;

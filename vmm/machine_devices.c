@@ -42,7 +42,7 @@ static void machine_devices_pin_thread(void *cpus)
 {
     int rc = sched_attributes_set_affinity(gettid(), cpus);
     if (rc < 0)
-        log_warning("--io-affinity: setting the CPUs of an I/O thread: %s", strerror(-rc));
+        log_warning("cannot apply --io-affinity to an I/O thread: %s", strerror(-rc));
 }
 
 static int new_io_thread(struct machine *m, const char *name, struct io_thread **thread,
@@ -50,7 +50,7 @@ static int new_io_thread(struct machine *m, const char *name, struct io_thread *
 {
     int rc = io_thread_start(thread, name);
     if (rc < 0)
-        return error_set_errno(err, -rc, "starting the I/O thread '%s'", name);
+        return error_set_errno(err, -rc, "cannot start I/O thread '%s'", name);
     m->io_threads[m->io_thread_count++] = *thread;
     if (m->config.tuning.has_io_affinity)
         io_thread_call(*thread, machine_devices_pin_thread, &m->config.tuning.io_affinity);
@@ -443,11 +443,11 @@ int machine_devices_create(struct machine *m, struct error *err)
         .ops = &machine_bus_ops, .machine = m, .memory = &m->ram.memory, .lease = &m->lease};
     int rc = bus_init(&m->ports);
     if (rc < 0)
-        return error_set_errno(err, -rc, "creating the port bus");
+        return error_set_errno(err, -rc, "cannot create the I/O port bus");
     rc = bus_init(&m->mmio);
     if (rc < 0) {
         bus_destroy(&m->ports);
-        return error_set_errno(err, -rc, "creating the MMIO bus");
+        return error_set_errno(err, -rc, "cannot create the MMIO bus");
     }
     rc = pci_bus_init(&m->pci, &m->bus, &m->ports, &m->mmio, LAYOUT_PCI_ECAM, m->layout->pci_window,
                       m->layout->pci_window_end, err);
@@ -459,7 +459,7 @@ int machine_devices_create(struct machine *m, struct error *err)
     machine_devices_append(m,
                            &m->pci.device); // the host bridge is created first and destroyed last
     rc = block_rings_create(&m->rings);
-    rc = rc < 0 ? error_set_errno(err, -rc, "creating the disks") : create_all(m, err);
+    rc = rc < 0 ? error_set_errno(err, -rc, "cannot create the disks") : create_all(m, err);
     if (rc < 0) {
         machine_devices_destroy(m);
         return rc;

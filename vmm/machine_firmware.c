@@ -38,16 +38,17 @@ static int map_code(struct machine *m, struct error *err)
         return error_set(err, EINVAL, "the machine's firmware is missing");
     if (!S_ISREG(st.st_mode) || st.st_size < CODE_SIZE_LEAST ||
         st.st_size > (off_t)LAYOUT_FIRMWARE_LIMIT || st.st_size % GUEST_PAGE_SIZE)
-        return error_set(err, EINVAL, "firmware of %lld bytes: 128 KiB to 8 MiB are supported",
+        return error_set(err, EINVAL,
+                         "unsupported firmware size (%lld bytes): expected 128 KiB to 8 MiB",
                          (long long)st.st_size);
     size_t size = (size_t)st.st_size;
     void *bytes = mmap(NULL, size, PROT_READ, MAP_PRIVATE, m->files.kernel_fd, 0);
     if (bytes == MAP_FAILED)
-        return error_set_errno(err, errno, "mapping the firmware");
+        return error_set_errno(err, errno, "cannot map the firmware");
     m->firmware.code = bytes;
     m->firmware.code_size = size;
     int r = m->bus.ops->memory_map(m, LAYOUT_FIRMWARE_END - size, bytes, size, true);
-    return r < 0 ? error_set_errno(err, -r, "loading the firmware") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot load the firmware") : 0;
 }
 
 // UEFI's code and variables fill a power of two. A machine from another host gets the contents with
@@ -212,7 +213,7 @@ static int add_settings(struct machine *m, struct error *err)
     if (r == 0 && m->config.screen)
         r = add_screen(m);
     if (r < 0)
-        return error_set_errno(err, -r, "passing settings to the firmware");
+        return error_set_errno(err, -r, "cannot pass settings to the firmware");
 
     uint32_t apic_ids[MACHINE_CPUS_LIMIT];
     for (unsigned i = 0; i < m->config.cpus; i++)
@@ -249,5 +250,5 @@ int machine_firmware_boot(struct machine *m, struct error *err)
     r = generation_id_write(&m->ram.memory, m->layout->generation_id, NULL);
     if (r == 0 && m->config.firmware == FIRMWARE_BIOS)
         r = copy_bios(m);
-    return r < 0 ? error_set_errno(err, -r, "starting the firmware") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot start the firmware") : 0;
 }

@@ -86,7 +86,7 @@ int machine_guest_create(struct device **device, const struct virtio_environment
     if (!guest || r) {
         guest_hub_finish(hub);
         free(guest);
-        return error_set_errno(err, -r, "creating the port of ferry-guest");
+        return error_set_errno(err, -r, "cannot create the ferry-guest port");
     }
     guest->hub = hub;
     m->guest = guest;

@@ -39,13 +39,13 @@ int machine_devices_may_change(const struct machine *m, struct error *err)
 {
     if (machine_is_held(m))
         return error_set(err, EBUSY,
-                         "devices can't be changed while a migration or snapshot is under way");
+                         "cannot change devices while a migration or snapshot is in progress");
     if (machine_is_in_doubt(m))
         return error_set(
             err, EBUSY,
-            "devices can't be changed: the machine may be running on the target of a migration");
+            "cannot change devices: the machine may be running on the migration destination");
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
-        return error_set(err, EBUSY, "devices can't be changed: the machine is %s",
+        return error_set(err, EBUSY, "cannot change devices: the machine is %s",
                          machine_state_name(m->state));
     return 0;
 }
@@ -69,10 +69,11 @@ static struct device *find_removable(struct machine *m, const char *id, struct e
 {
     struct device *d = machine_devices_find(m, id);
     if (!d)
-        error_set(err, ENODEV, "there is no device '%s' (`ferry info` lists the devices)", id);
+        error_set(err, ENODEV, "device '%s' not found. Use `ferry info` to list devices", id);
     else if (hotplug_find_disk(m, id) < 0 && find_net(m, id) < 0)
         error_set(err, ENOTSUP,
-                  "'%s' is not a disk or a network: other devices can't be added or removed", id);
+                  "device '%s' isn't hot-pluggable: only disks and NICs can be added or removed",
+                  id);
     else
         return d;
     return NULL;
@@ -101,7 +102,7 @@ static int claim_disk(struct machine *m, unsigned index, int epoch_fd, struct er
     if (epoch_fd < 0)
         return 0;
     if (!machine_lease_holds(m))
-        return error_set(err, ETIMEDOUT, "the machine's lease is lost");
+        return error_set(err, ETIMEDOUT, "the machine lost its lease");
     uint64_t epoch = machine_lease_epoch(m);
     return disk_epoch_claim(epoch_fd, m->config.disks[index].path, &m->config.uuid, epoch, epoch,
                             true, err);
@@ -151,9 +152,9 @@ int machine_add_disk(struct machine *m, json_t *disk, struct block_files *files,
     // Without the epoch file, the second barrier against two writers would be missing.
     if (machine_is_managed(m) && !added->read_only && epoch_fd < 0) {
         machine_config_remove_disk(&m->config, index);
-        return error_set(err, EPERM,
-                         "a cluster manages this machine, so a writable disk must be in its "
-                         "record: use `ferry vm set`");
+        return error_set(
+            err, EPERM,
+            "this machine is managed by a cluster. To add a writable disk, use `ferry vm set`");
     }
     snprintf(id, MACHINE_ID_SIZE, "disk%u", added->number);
     if (!added->slot)
@@ -177,13 +178,12 @@ static int add_net_files(struct machine *m, unsigned index, const int *fds, unsi
 {
     const struct net_config *net = &m->config.nets[index];
     if (fd_count != net->queues)
-        return error_set(err, EINVAL,
-                         "a network with %u queue pairs needs as many descriptors, not %u",
+        return error_set(err, EINVAL, "expected %u file descriptors (one per queue pair), got %u",
                          net->queues, fd_count);
     for (unsigned i = 0; i < fd_count; i++) {
         m->files.net_fds[index][i] = dup(fds[i]);
         if (m->files.net_fds[index][i] < 0)
-            return error_set_errno(err, errno, "network %u", net->number);
+            return error_set_errno(err, errno, "cannot set up net%u", net->number);
     }
     return 0;
 }
@@ -204,7 +204,7 @@ int machine_add_net(struct machine *m, json_t *net, const int *fds, unsigned fd_
     if (!m->config.nets[index].slot)
         machine_slots_assign(&m->config);
     if (m->config.nets[index].kind == NET_NONE)
-        rc = error_set(err, EINVAL, "the network 'none' can't be added");
+        rc = error_set(err, EINVAL, "'none' is not a valid network for a new NIC");
     else
         rc = machine_config_check(&m->config, err);
     if (rc == 0)
@@ -338,7 +338,7 @@ int machine_ping_disk(struct machine *m, const char *id, uint64_t *answers, stru
 {
     const int index = hotplug_find_disk(m, id);
     if (index < 0 || !m->disks[index] || !block_nbd_is_address(m->config.disks[index].path))
-        return error_set(err, ENODEV, "there is no disk '%s' of an NBD server", id);
+        return error_set(err, ENODEV, "NBD disk '%s' not found", id);
     *answers = block_nbd_ping(m->disks[index]);
     return 0;
 }
@@ -357,13 +357,13 @@ int machine_check_disk_growth(const struct disk_config *disk, bool is_file, uint
     if (!is_file || disk->read_only)
         return error_set(
             err, ENOTSUP,
-            "disk '%s' is %s: grow it outside ferry, then use size=auto if the machine is running",
-            disk->path, disk->read_only ? "read-only" : "not a file");
+            "disk '%s' is %s. Grow it outside ferry, then use size=auto if the machine is running",
+            disk->path, disk->read_only ? "read-only" : "not a regular file");
     if (size < current)
-        return error_set(err, EINVAL, "disk '%s' is already %s, and can only be made larger",
+        return error_set(err, EINVAL, "disk '%s' is already %s, and shrinking isn't supported",
                          disk->path, units_format_size(current, text, sizeof(text)));
     if (size != current && size % sector)
-        return error_set(err, EINVAL, "the disk's size must be a multiple of %u bytes", sector);
+        return error_set(err, EINVAL, "the disk size must be a multiple of %u bytes", sector);
     return 0;
 }
 
@@ -375,7 +375,7 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
         return rc;
     int index = hotplug_find_disk(m, id);
     if (index < 0)
-        return error_set(err, ENODEV, "there is no disk '%s'", id);
+        return error_set(err, ENODEV, "disk '%s' not found", id);
     const struct disk_config *disk = &m->config.disks[index];
     int fd = m->lock_fds[index];
     if (fstat(fd, &st) < 0)
@@ -394,7 +394,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     if (*size) {
         // A new mark would hide the fact that data is missing.
         if ((uint64_t)st.st_size < m->disks[index]->size && map.has_mark)
-            return error_set(err, ESTALE, "another program truncated the overlay '%s'", disk->path);
+            return error_set(err, ESTALE, "overlay '%s' was truncated by another program",
+                             disk->path);
         rc = machine_check_disk_growth(disk, S_ISREG(st.st_mode), (uint64_t)st.st_size, *size, err);
         if (!rc)
             rc = block_map_check_size(&map, disk->path, *size, err);
@@ -407,9 +408,8 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
         else
             rc = hotplug_grow_file(fd, (uint64_t)st.st_size, *size);
         if (rc < 0)
-            return disk->is_qcow2
-                       ? rc
-                       : error_set_errno(err, -rc, "disk '%s' can't be made larger", disk->path);
+            return disk->is_qcow2 ? rc
+                                  : error_set_errno(err, -rc, "cannot grow disk '%s'", disk->path);
     }
     machine_changes_void(m, (unsigned)index, CHANGES_RESIZED);
     rc = virtio_blk_refresh_size(machine_devices_find(m, id), err);
@@ -444,7 +444,7 @@ int machine_set_limits(struct machine *m, const char *id, const json_t *limits, 
         return rc;
     int disk = hotplug_find_disk(m, id), net = find_net(m, id);
     if (disk < 0 && net < 0)
-        return error_set(err, ENODEV, "there is no disk or network '%s'", id);
+        return error_set(err, ENODEV, "disk or NIC '%s' not found", id);
     struct rate_limits *have =
         disk >= 0 ? &m->config.disks[disk].limits : &m->config.nets[net].limits;
     struct rate_limits wanted = *have;
@@ -454,7 +454,7 @@ int machine_set_limits(struct machine *m, const char *id, const json_t *limits, 
         return rc;
     rc = disk >= 0 ? virtio_blk_set_limits(d, &wanted) : virtio_net_set_limits(d, &wanted);
     if (rc < 0)
-        return error_set_errno(err, -rc, "setting the limits of '%s'", id);
+        return error_set_errno(err, -rc, "cannot set limits on '%s'", id);
     *have = wanted;
     *now = machine_limits_to_json(have);
     hotplug_tell(m, "device-changed", id);
@@ -467,7 +467,7 @@ int machine_set_link(struct machine *m, const char *id, bool up, struct error *e
     if (rc < 0)
         return rc;
     if (find_net(m, id) < 0)
-        return error_set(err, ENODEV, "there is no network '%s'", id);
+        return error_set(err, ENODEV, "NIC '%s' not found", id);
     struct device *d = machine_devices_find(m, id);
     const bool was_up = virtio_net_link_is_up(d);
     virtio_net_set_link(d, up); // a link that is down for a renewal then stays down

@@ -38,8 +38,7 @@ int machine_lease_boot_id(char *out, size_t size)
 static void machine_lease_lose(struct machine *m)
 {
     struct machine_lease *l = m->managed;
-    log_error("the lease with epoch %" PRIu64 " has expired: the machine is stopped",
-              l->params.epoch);
+    log_error("lease expired (epoch %" PRIu64 "); halting the machine", l->params.epoch);
     if (m->state == MACHINE_CREATED) { // it has not run yet: no memory to keep
         machine_end(m, MACHINE_STOP_LEASE_LOST);
         return;
@@ -71,7 +70,7 @@ static void machine_lease_on_timer(uv_poll_t *timer, int status, int events)
     (void)status;
     (void)events;
     if (read(l->timer_fd, &expirations, sizeof(expirations)) < 0 && errno != EAGAIN)
-        log_error("the lease's timer: %s", strerror(errno));
+        log_error("cannot read the lease timer: %s", strerror(errno));
     machine_lease_check(l->machine);
 }
 
@@ -124,14 +123,14 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
 {
     char text[UUID_TEXT_SIZE];
     if (!uuid_equal(&params->uuid, &m->config.uuid))
-        return error_set(err, EINVAL, "the lease belongs to another machine: this machine is %s",
+        return error_set(err, EINVAL, "the lease belongs to another machine (this one is %s)",
                          uuid_format(&m->config.uuid, text));
     atomic_store(&m->lease.deadline_ns, params->deadline_ns);
     if (!lease_holds(&m->lease))
-        return error_set(err, ETIMEDOUT, "the lease has run out before the machine's start");
+        return error_set(err, ETIMEDOUT, "the lease expired before the machine started");
     struct machine_lease *l = calloc(1, sizeof(*l));
     if (!l)
-        return error_set_errno(err, ENOMEM, "preparing for the lease");
+        return error_set_errno(err, ENOMEM, "cannot set up the lease");
     l->machine = m;
     l->params = *params;
     l->timer_fd = timerfd_create(CLOCK_BOOTTIME, TFD_CLOEXEC | TFD_NONBLOCK);
@@ -140,7 +139,7 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
         if (l->timer_fd >= 0)
             close(l->timer_fd);
         free(l);
-        return error_set_errno(err, -r, "preparing a timer for the lease");
+        return error_set_errno(err, -r, "cannot set up the lease timer");
     }
     pthread_mutex_init(&l->lock, NULL);
     l->timer.data = l;
@@ -195,10 +194,10 @@ int machine_lease_check_epoch(const struct machine *m, bool given, uint64_t epoc
     if (!m->managed || (given && epoch == m->managed->params.epoch))
         return 0;
     if (!given)
-        return error_set(err, EPERM,
-                         "this machine is managed by a cluster, which decides where it runs: only "
-                         "a caller that names its epoch can do that");
-    return error_set(err, EPERM, "the machine has the epoch %" PRIu64 ", not %" PRIu64,
+        return error_set(
+            err, EPERM,
+            "this machine is managed by a cluster, so this operation requires its lease epoch");
+    return error_set(err, EPERM, "epoch mismatch: expected %" PRIu64 ", got %" PRIu64,
                      m->managed->params.epoch, epoch);
 }
 
@@ -206,12 +205,12 @@ static int machine_lease_check_name(const struct machine *m, const struct machin
                                     struct error *err)
 {
     if (!m->managed)
-        return error_set(err, ENOTSUP, "this machine has no lease: no cluster manages it");
+        return error_set(err, ENOTSUP,
+                         "this machine has no lease because it isn't managed by a cluster");
     if (!uuid_equal(&name->uuid, &m->config.uuid))
-        return error_set(err, EXDEV,
-                         "another machine's lease: its uuid doesn't match this machine's");
+        return error_set(err, EXDEV, "the lease belongs to another machine (UUID mismatch)");
     if (strcmp(name->boot_id, m->managed->params.boot_id) != 0)
-        return error_set(err, EREMCHG, "a lease of another boot: its deadline means nothing here");
+        return error_set(err, EREMCHG, "the lease deadline is invalid here (boot ID mismatch)");
     return 0;
 }
 
@@ -220,7 +219,7 @@ static int machine_lease_extend_locked(struct machine *m, uint64_t epoch, uint64
 {
     struct machine_lease *l = m->managed;
     if (epoch != l->params.epoch)
-        return error_set(err, ESTALE, "the machine has the epoch %" PRIu64 ", not %" PRIu64,
+        return error_set(err, ESTALE, "epoch mismatch: expected %" PRIu64 ", got %" PRIu64,
                          l->params.epoch, epoch);
     const bool holds = lease_holds(&m->lease);
     if (holds && deadline_ns <= lease_deadline(&m->lease))
@@ -229,7 +228,7 @@ static int machine_lease_extend_locked(struct machine *m, uint64_t epoch, uint64
         vcpus_set_deadline(&m->vcpus, deadline_ns);
     if (lease_renew(&m->lease, deadline_ns, clock_boottime_ns()) < 0)
         return error_set(err, ETIMEDOUT,
-                         "the lease had run out already; only a larger epoch reinstates it");
+                         "the lease already expired; reinstating it requires a higher epoch");
     machine_lease_arm(l, deadline_ns);
     return 0;
 }
@@ -279,12 +278,13 @@ int machine_lease_change(struct machine *m, const struct machine_lease_name *nam
     if (r < 0)
         return r;
     if (!machine_lease_can_lift(m, &last) || m->state == MACHINE_CREATED)
-        return error_set(err, EBUSY, "the machine hasn't started yet, or has never had a deadline");
+        return error_set(err, EBUSY,
+                         "the machine hasn't started yet, or its lease never had a deadline");
     if (revision < last || (lifts && revision == last))
-        return error_set(err, EBUSY, "the call is outdated: the lease has the revision %" PRIu64,
+        return error_set(err, EBUSY, "stale request: the lease is already at revision %" PRIu64,
                          last);
     if (clock_boottime_ns() >= deadline_ns)
-        return error_set(err, EINVAL, "the new deadline has passed");
+        return error_set(err, EINVAL, "the new deadline is in the past");
     r = machine_lease_renew(m, name, deadline_ns, err);
     if (r < 0)
         return r;
@@ -300,15 +300,16 @@ static int check_reinstatement(const struct machine *m, const struct machine_lea
                                uint64_t deadline_ns, struct error *err)
 {
     if (name->epoch <= m->managed->params.epoch)
-        return error_set(err, ESTALE, "only an epoch above %" PRIu64 " reinstates the lease",
+        return error_set(err, ESTALE,
+                         "reinstating the lease requires an epoch greater than %" PRIu64 "",
                          m->managed->params.epoch);
     if (m->frozen)
-        return error_set(err, EBUSY, "a migration or snapshot of the machine has not ended yet");
+        return error_set(err, EBUSY, "a migration or snapshot is still in progress");
     if (m->state != MACHINE_LEASE_LOST && !m->in_doubt)
-        return error_set(err, EBUSY, "the machine is %s and has its lease",
+        return error_set(err, EBUSY, "the machine is %s and still holds its lease",
                          machine_state_name(m->state));
     if (clock_boottime_ns() >= deadline_ns)
-        return error_set(err, ETIMEDOUT, "the new deadline has passed as well");
+        return error_set(err, ETIMEDOUT, "the new deadline is in the past");
     return 0;
 }
 
@@ -344,13 +345,13 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     if (r < 0) {
         machine_disks_unlock(m);
         machine_lease_check(m);
-        return error_set(err, ETIMEDOUT, "the new deadline has passed as well");
+        return error_set(err, ETIMEDOUT, "the new deadline is in the past");
     }
     m->state = MACHINE_PAUSED;
     m->in_doubt = false;
     begin_tenure(m);
     vcpus_finish_exits(&m->vcpus);
-    log_info("reinstated with epoch %" PRIu64, name->epoch);
+    log_info("lease reinstated with epoch %" PRIu64, name->epoch);
     if (run)
         machine_resume_paused(m);
     machine_emit(m, MACHINE_EVENT_REINSTATED);

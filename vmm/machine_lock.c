@@ -59,10 +59,10 @@ static int report_holder(const struct name *name, struct error *err)
     struct ucred holder;
     char who[80] = "another process";
     if (machine_lock_find_holder(name, &holder))
-        snprintf(who, sizeof(who), "process %d of user %u", (int)holder.pid, (unsigned)holder.uid);
+        snprintf(who, sizeof(who), "process %d (UID %u)", (int)holder.pid, (unsigned)holder.uid);
     return error_set(err, EEXIST,
-                     "%s already runs this machine, or has taken its name ('@%s', see `ss -xlp`): "
-                     "that process must end first",
+                     "%s is already running this machine or holding its lock ('@%s' in `ss -xlp`). "
+                     "Stop that process first",
                      who, name->address.sun_path + 1);
 }
 
@@ -72,16 +72,16 @@ int machine_lock_take(const char *host, const struct uuid *uuid, struct error *e
     struct retry retry = retry_begin(BUSY_MS, 20);
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0), r = 0;
     if (fd < 0)
-        return error_set_errno(err, errno, "locking the machine");
+        return error_set_errno(err, errno, "cannot lock the machine");
     while (!r && bind(fd, (const struct sockaddr *)&name.address, name.length) != 0) {
         if (errno != EADDRINUSE)
-            r = error_set_errno(err, errno, "locking the machine");
+            r = error_set_errno(err, errno, "cannot lock the machine");
         else if (!retry_pause(&retry))
             r = report_holder(&name, err);
     }
     // Only a listening socket tells others whose it is.
     if (!r && listen(fd, QUEUE) != 0)
-        r = error_set_errno(err, errno, "locking the machine");
+        r = error_set_errno(err, errno, "cannot lock the machine");
     if (r)
         close(fd);
     return r ? r : fd;

@@ -43,7 +43,7 @@ void machine_memory_serve(struct machine *m)
     const int r = m->ram_loader ? ram_loader_apply(m->ram_loader, halted_ns) : 0;
     machine_unfreeze(m, was_running && r == 0);
     if (r) {
-        log_error("a part of the guest's RAM is lost: mremap(): %s", strerror(-r));
+        log_error("lost part of guest RAM: mremap() failed: %s", strerror(-r));
         machine_fail(m);
     }
 }

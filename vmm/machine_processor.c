@@ -12,7 +12,7 @@ static struct cpuid_table *machine_processor_of_host(const struct machine *m, st
 {
     struct cpuid_table *supported = calloc(1, sizeof(*supported));
     int r = supported ? cpuid_get_supported(m->kvm.fd, supported, err)
-                      : error_set_errno(err, ENOMEM, "asking KVM for its CPUID");
+                      : error_set_errno(err, ENOMEM, "cannot get the supported CPUID from KVM");
     if (r) {
         free(supported);
         return NULL;
@@ -40,8 +40,8 @@ static int machine_processor_build(struct machine *m, struct error *err)
     if (!supported || cpu_model_parse(m->config.cpu_model, &model, err))
         return -err->code;
     if (model.level <= CPU_V4 && !model.signature)
-        log_info("a plain x86-64 level has neither AES nor the protections of the guest's kernel: "
-                 "`ferry cpu-model` prints a model with both");
+        log_info("plain x86-64 levels don't include AES or guest kernel protections. Run `ferry "
+                 "cpu-model` for a model that has both");
     cpuid_widen_model(supported, machine_processor_ram_end(m), &model);
     return cpuid_build(supported, &model, m->config.cpus, m->kvm.abilities.tsc_deadline, m->cpuid,
                        err);
@@ -51,7 +51,7 @@ int machine_processor_choose(struct machine *m, const struct cpuid_table *given,
 {
     m->cpuid = calloc(1, sizeof(*m->cpuid));
     if (!m->cpuid)
-        return error_set_errno(err, ENOMEM, "building the CPUID table");
+        return error_set_errno(err, ENOMEM, "cannot build the CPUID table");
     if (given)
         *m->cpuid = *given;
     if (m->incoming) {
@@ -73,7 +73,7 @@ int machine_processor_set_frequency(struct machine *m, struct error *err)
         // KVM has computed the offsets of the TSCs for the host's frequency.
         for (unsigned i = 0; i < m->vcpus.count && !r && !m->incoming; i++)
             if (msr_write(m->vcpus.list[i].fd, MSR_IA32_TSC, 0))
-                r = error_set(err, EIO, "KVM refuses to set the TSC of vCPU %u", i);
+                r = error_set(err, EIO, "cannot set the TSC on vCPU %u", i);
     }
     m->cpuid->tsc_khz = kvm_get_tsc_khz(m->vcpus.list[0].fd);
     return r;

@@ -32,7 +32,7 @@ static void machine_renewal_on_timer(uv_timer_t *timer)
         return;
     machine_renewal_end(m);
     machine_renewal_stop(m);
-    log_info("the links are up again");
+    log_info("network links are back up");
 }
 
 void machine_renew_addresses(struct machine *m)
@@ -41,9 +41,9 @@ void machine_renew_addresses(struct machine *m)
     for (struct device *d = m->devices; d; d = d->next) {
         if (strcmp(d->ops->kind, "virtio-net") != 0 || !virtio_net_begin_renewal(d))
             continue;
-        log_info("%s has other addresses here: its link is down for %d s, so that the guest asks "
-                 "DHCP again",
-                 d->id, DOWN_SECONDS);
+        log_info(
+            "addresses changed for %s; taking the link down for %d s to trigger a DHCP renewal",
+            d->id, DOWN_SECONDS);
         any = true;
     }
     if (!any)

@@ -99,7 +99,7 @@ int machine_state_save(struct machine *m, struct byte_writer *w, struct error *e
     byte_writer_u64(w, m->button.left_ns);
     end_part(w, start);
     byte_writer_string(w, "");
-    return w->failed ? error_set_errno(err, ENOMEM, "saving the machine's state") : 0;
+    return w->failed ? error_set_errno(err, ENOMEM, "cannot save the machine state") : 0;
 }
 
 // ---- loading ----
@@ -121,7 +121,7 @@ struct progress {
 static int load_once(bool *have, const char *name, struct error *err)
 {
     if (*have)
-        return error_set(err, EPROTO, "the part '%s' appears twice", name);
+        return error_set(err, EPROTO, "duplicate state section '%s'", name);
     *have = true;
     return 0;
 }
@@ -204,12 +204,11 @@ static int load_part(struct progress *p, const char *name, bool optional,
         if (r == -ENOENT) {
             if (optional)
                 return 0;
-            return error_set(err, ENOTSUP, "the state has the part '%s', which this machine lacks",
-                             name);
+            return error_set(err, ENOTSUP, "unexpected state section '%s' for this machine", name);
         }
     }
     if (r == 0 && byte_reader_left(reader) != 0)
-        return error_set(err, EPROTO, "the part '%s' has %zu bytes too many", name,
+        return error_set(err, EPROTO, "state section '%s' has %zu trailing bytes", name,
                          byte_reader_left(reader));
     return r;
 }
@@ -219,14 +218,14 @@ static int load_parts(struct progress *p, struct byte_reader *reader, struct err
     for (;;) {
         char name[NAME_SIZE];
         if (!byte_reader_string(reader, name, sizeof(name)))
-            return error_set(err, EPROTO, "the machine's state is truncated");
+            return error_set(err, EPROTO, "the machine state is truncated");
         if (!name[0])
             return 0;
         bool optional = byte_reader_u8(reader) & FLAG_OPTIONAL;
         size_t length;
         const uint8_t *bytes = byte_reader_blob(reader, PART_LIMIT, &length);
         if (reader->failed)
-            return error_set(err, EPROTO, "the part '%s' is truncated or too long", name);
+            return error_set(err, EPROTO, "state section '%s' is truncated or too long", name);
         struct byte_reader part;
         byte_reader_init(&part, bytes, length);
         int r = load_part(p, name, optional, &part, err);
@@ -240,12 +239,12 @@ static int check_complete(const struct progress *p, struct error *err)
     unsigned index = 0;
     for (const struct device *d = p->machine->devices; d; d = d->next, index++)
         if (d->ops->load && (index >= DEVICES_LIMIT || !p->have_device[index]))
-            return error_set(err, EPROTO, "the state lacks the part '%s'", d->id);
+            return error_set(err, EPROTO, "missing state section '%s'", d->id);
     for (unsigned i = 0; i < p->machine->vcpus.count; i++)
         if (!p->have_vcpu[i])
-            return error_set(err, EPROTO, "the state lacks the part 'vcpu%u'", i);
+            return error_set(err, EPROTO, "missing state section 'vcpu%u'", i);
     if (!p->have_clock || !p->have_irqchip)
-        return error_set(err, EPROTO, "the state lacks the part '%s'",
+        return error_set(err, EPROTO, "missing state section '%s'",
                          p->have_clock ? "irqchip" : "clock");
     return 0;
 }
@@ -282,7 +281,7 @@ int machine_state_load(struct machine *m, struct byte_reader *reader, const stru
     if (p)
         p->vcpus = calloc(m->vcpus.count, sizeof(p->vcpus[0]));
     if (!p || !p->vcpus)
-        return error_set_errno(err, ENOMEM, "loading the machine's state");
+        return error_set_errno(err, ENOMEM, "cannot load the machine state");
     p->machine = m;
     p->is_migration = gap->kind == MACHINE_GAP_MEASURED;
     int r = load_parts(p, reader, err);

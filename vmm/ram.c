@@ -22,7 +22,7 @@ void *ram_map_region(uint64_t size, struct error *err)
     uint8_t *mapping =
         mmap(NULL, padded, PROT_NONE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
     if (mapping == MAP_FAILED) {
-        error_set_errno(err, errno, "reserving addresses for guest RAM");
+        error_set_errno(err, errno, "cannot reserve address space for guest RAM");
         return NULL;
     }
     uint8_t *start = (uint8_t *)(((uintptr_t)mapping + HUGE_PAGE_SIZE - 1) & ~(HUGE_PAGE_SIZE - 1));
@@ -34,7 +34,7 @@ void *ram_map_region(uint64_t size, struct error *err)
     if (mmap(start, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0) ==
         MAP_FAILED) {
         char text[32];
-        error_set_errno(err, errno, "mapping %s of guest RAM (choose less with --memory)",
+        error_set_errno(err, errno, "cannot map %s of guest RAM (try a smaller --memory)",
                         units_format_size(size, text, sizeof(text)));
         munmap(start, size);
         return NULL;
@@ -50,7 +50,7 @@ static void *ram_map_huge_pages(uint64_t size, struct error *err)
     if (start == MAP_FAILED) {
         error_set_errno(
             err, errno,
-            "--hugepages: mapping guest RAM (sysctl vm.nr_hugepages reserves huge pages)");
+            "cannot map guest RAM with --hugepages (reserve pages with sysctl vm.nr_hugepages)");
         return NULL;
     }
     madvise(start, size, MADV_DONTDUMP);
@@ -62,7 +62,8 @@ static void *ram_map_huge_pages(uint64_t size, struct error *err)
 static int ram_preallocate(struct guest_memory *memory, struct host_memory *host, struct error *err)
 {
     if (madvise(memory->regions[0].hva, 0, MADV_POPULATE_WRITE) != 0)
-        return error_set_errno(err, errno, "preallocating guest RAM, which needs Linux 5.14");
+        return error_set_errno(err, errno,
+                               "cannot preallocate guest RAM (requires Linux 5.14 or later)");
     for (unsigned i = 0; i < memory->count; i++)
         if (host_memory_fill(host, memory->regions[i].hva, memory->regions[i].size, err) != 0)
             return error_prefix(err, "--prealloc");
@@ -80,11 +81,11 @@ static int add_region(struct ram *ram, const struct kvm *kvm, uint64_t gpa, uint
     int r = guest_memory_add(&ram->memory, gpa, hva, size);
     if (r < 0) {
         munmap(hva, size);
-        return error_set_errno(err, -r, "adding guest RAM at 0x%llx", (unsigned long long)gpa);
+        return error_set_errno(err, -r, "cannot add guest RAM at 0x%llx", (unsigned long long)gpa);
     }
     r = kvm_set_slot(kvm, slot, 0, gpa, hva, size);
     if (r < 0)
-        return error_set_errno(err, -r, "giving KVM the guest RAM at 0x%llx",
+        return error_set_errno(err, -r, "cannot register guest RAM at 0x%llx with KVM",
                                (unsigned long long)gpa);
     return 0;
 }

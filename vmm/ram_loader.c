@@ -94,7 +94,7 @@ static int ram_loader_read_step(struct ram_loader *l, struct error *err)
         int r =
             file_range_read_all(region->file_fd, fresh + at, run * GUEST_PAGE_SIZE, offset + at);
         if (r)
-            return error_set_errno(err, -r, "reading the snapshot");
+            return error_set_errno(err, -r, "cannot read the snapshot");
     }
     return 0;
 }
@@ -112,7 +112,7 @@ static int ram_loader_submit_step(struct ram_loader *l, struct error *err)
     }
     const int r = l->is_ready ? -ECANCELED : l->result;
     pthread_mutex_unlock(&l->lock);
-    return r ? error_set_errno(err, -r, "replacing the snapshot's mapping") : 0;
+    return r ? error_set_errno(err, -r, "cannot replace the snapshot mapping") : 0;
 }
 
 static int ram_loader_load_region(struct ram_loader *l, struct error *err)
@@ -154,9 +154,9 @@ static void *ram_loader_main(void *opaque)
     const int r = ram_loader_load(l, &err);
     host_memory_close(l->host);
     if (r == 0)
-        log_info("the snapshot's memory is loaded");
+        log_info("finished loading snapshot memory");
     else if (r != -ECANCELED)
-        log_warning("some RAM stays mapped from the snapshot's file, without huge pages: %s",
+        log_warning("some RAM remains mapped from the snapshot file and won't use huge pages: %s",
                     err.message);
     return NULL;
 }

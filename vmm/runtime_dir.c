@@ -81,16 +81,16 @@ static int runtime_dir_check_owner(int fd, const char *path, struct error *err)
 {
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "runtime directory '%s'", path);
+        return error_set_errno(err, errno, "cannot access runtime directory '%s'", path);
     if (st.st_uid != geteuid())
         return error_set(err, EPERM,
-                         "runtime directory '%s' belongs to user %u: choose another with "
+                         "runtime directory '%s' is owned by user %u. Choose another with "
                          "--runtime-dir or FERRY_RUNTIME_DIR",
                          path, (unsigned)st.st_uid);
     if (st.st_mode & 022)
         return error_set(err, EPERM,
-                         "runtime directory '%s' can be written to by others: chmod 0700 it, or "
-                         "choose another with --runtime-dir",
+                         "runtime directory '%s' is writable by other users. Set its mode to 0700, "
+                         "or choose another with --runtime-dir",
                          path);
     return 0;
 }
@@ -100,23 +100,21 @@ int runtime_dir_open(struct runtime_dir *dir, const char *path, struct error *er
     char wanted[PATH_MAX];
     int n = path ? snprintf(wanted, sizeof(wanted), "%s", path) : 0;
     if (n < 0 || n >= PATH_MAX || (!path && runtime_dir_default_path(wanted, sizeof(wanted)) != 0))
-        return error_set(err, ENAMETOOLONG, "the runtime directory's path is too long");
+        return error_set(err, ENAMETOOLONG, "the runtime directory path is too long");
     if (!*wanted)
-        return error_set(err, EINVAL, "the runtime directory's path is empty");
+        return error_set(err, EINVAL, "the runtime directory path is empty");
     if (mkdir(wanted, 0700) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "creating the runtime directory '%s'", wanted);
+        return error_set_errno(err, errno, "cannot create runtime directory '%s'", wanted);
     int fd = open(wanted, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0 && (errno == ELOOP || errno == ENOTDIR))
         return error_set(err, ENOTDIR,
-                         "runtime directory '%s' is not a directory of its own "
-                         "(symbolic links are not followed)",
-                         wanted);
+                         "runtime directory '%s' is a symbolic link or not a directory", wanted);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening the runtime directory '%s'", wanted);
+        return error_set_errno(err, errno, "cannot open runtime directory '%s'", wanted);
     int r = runtime_dir_check_owner(fd, wanted, err);
     // The path is absolute, because a machine may change its working directory.
     if (!r && !realpath(wanted, dir->path))
-        r = error_set_errno(err, errno, "runtime directory '%s'", wanted);
+        r = error_set_errno(err, errno, "cannot access runtime directory '%s'", wanted);
     if (r) {
         close(fd);
         return r;
@@ -141,18 +139,18 @@ int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err)
     struct stat st;
     if (fd < 0 && errno == ELOOP)
         return error_set(err, ELOOP,
-                         "the shared run queue '%s/" RUN_QUEUE_FILE "' is a symbolic link: remove "
-                         "it, and ferry makes a new one",
+                         "shared run queue '%s/" RUN_QUEUE_FILE
+                         "' is a symbolic link. Remove it so that ferry can recreate it",
                          dir->path);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening the shared run queue '%s/" RUN_QUEUE_FILE "'",
+        return error_set_errno(err, errno, "cannot open shared run queue '%s/" RUN_QUEUE_FILE "'",
                                dir->path);
     // Checked here and not by the machine, which may run as another user.
     if (fstat(fd, &st) != 0 || st.st_uid != geteuid()) {
         close(fd);
         return error_set(err, EPERM,
-                         "the shared run queue '%s/" RUN_QUEUE_FILE "' belongs to another user: "
-                         "remove it, and ferry makes a new one",
+                         "shared run queue '%s/" RUN_QUEUE_FILE
+                         "' is owned by another user. Remove it so that ferry can recreate it",
                          dir->path);
     }
     return fd;
@@ -190,7 +188,7 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
     int fd = openat(dir->fd, ".lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC,
                     RUNTIME_SHARED_FILE_MODE);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening '%s/.lock'", dir->path);
+        return error_set_errno(err, errno, "cannot open '%s/.lock'", dir->path);
     struct retry retry = retry_begin(LIST_LOCK_WAIT_SECONDS * 1000ull, 2);
     int r;
     while ((r = lock_try(fd)) == -EAGAIN && retry_pause(&retry))
@@ -198,9 +196,8 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
     if (!r)
         return fd;
     close(fd);
-    return error_set_errno(err, -r, "locking '%s/.lock'%s", dir->path,
-                           r == -EAGAIN ? " (a ferry process that holds it seems to be stopped)"
-                                        : "");
+    return error_set_errno(err, -r, "cannot lock '%s/.lock'%s", dir->path,
+                           r == -EAGAIN ? " (held by a ferry process that may be suspended)" : "");
 }
 
 // ---- a machine's directory ----
@@ -328,10 +325,10 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
 {
     bool made = mkdirat(dir->fd, name, 0700) == 0;
     if (!made && errno != EEXIST)
-        return error_set_errno(err, errno, "making '%s/%s'", dir->path, name);
+        return error_set_errno(err, errno, "cannot create '%s/%s'", dir->path, name);
     int fd = open_machine_dir(dir, name);
     if (fd < 0)
-        return error_set_errno(err, -fd, "opening '%s/%s'", dir->path, name);
+        return error_set_errno(err, -fd, "cannot open '%s/%s'", dir->path, name);
     int lock_fd = openat(fd, "lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     int r = lock_fd < 0 ? -errno : lock_try(lock_fd);
     if (r) {
@@ -342,10 +339,10 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
             runtime_dir_remove_machine(dir, name);
         if (r == -EAGAIN)
             return error_set(err, EEXIST,
-                             "a machine named '%s' is running: choose another name, or stop and "
-                             "remove that machine first (ferry stop %s)",
+                             "a machine named '%s' is already running. Choose another name, or "
+                             "stop and remove that machine. To stop it, run: ferry stop %s",
                              name, name);
-        return error_set_errno(err, -r, "locking '%s/%s/lock'", dir->path, name);
+        return error_set_errno(err, -r, "cannot lock '%s/%s/lock'", dir->path, name);
     }
     // The last run may have had a user of its own. This one may be the caller's, without the
     // capability to write to another user's directory.
@@ -389,8 +386,8 @@ static int check_socket_path(const struct runtime_dir *dir, const char *name, st
     if (length < LOCAL_SOCKET_PATH_LIMIT)
         return 0;
     return error_set(err, ENAMETOOLONG,
-                     "'%s/%s/control.sock' would have %zu bytes, and a socket's path has at most "
-                     "%d: choose a shorter runtime directory or name",
+                     "socket path '%s/%s/control.sock' is too long (%zu bytes, maximum: %d). Use a "
+                     "shorter runtime directory or machine name",
                      dir->path, name, length, LOCAL_SOCKET_PATH_LIMIT - 1);
 }
 
@@ -406,7 +403,7 @@ static int runtime_dir_check_hidden(const struct runtime_dir *dir, const char *n
         return 0;
     return error_set(
         err, EBUSY,
-        "'%s' has lost its lock, but its process %d still runs: end it first (ferry kill %s)", name,
+        "'%s' lost its lock but is still running as process %d. Kill it first: ferry kill %s", name,
         (int)pid, name);
 }
 
@@ -415,7 +412,7 @@ int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
 {
     char generated[NAME_LIMIT + 1];
     if (*name && !name_is_valid(name))
-        return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+        return error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE, name);
     if (runtime_dir_check_hidden(dir, name, err) != 0)
         return -EBUSY;
     int lock = list_lock(dir, err);
@@ -425,7 +422,7 @@ int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
     if (!*name) {
         r = generate_name(dir, generated, sizeof(generated));
         if (r)
-            error_set_errno(err, -r, "finding a name for the machine");
+            error_set_errno(err, -r, "cannot generate a machine name");
         name = generated;
     }
     if (!r)
@@ -435,7 +432,7 @@ int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
     if (!r && runtime_dir_path(dir, name, NULL, machine->path) != 0) {
         close(machine->fd);
         close(machine->lock_fd);
-        r = error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+        r = error_set(err, ENAMETOOLONG, "path too long for machine '%s'", name);
     }
     close(lock);
     return r;
@@ -453,7 +450,7 @@ int runtime_machine_open(const struct runtime_machine *machine, const char *file
                          struct error *err)
 {
     int fd = openat(machine->fd, file, flags | O_NOFOLLOW | O_CLOEXEC, 0600);
-    return fd >= 0 ? fd : error_set_errno(err, errno, "opening '%s/%s'", machine->path, file);
+    return fd >= 0 ? fd : error_set_errno(err, errno, "cannot open '%s/%s'", machine->path, file);
 }
 
 int runtime_machine_give(const struct runtime_machine *machine, uid_t user, struct error *err)
@@ -463,8 +460,8 @@ int runtime_machine_give(const struct runtime_machine *machine, uid_t user, stru
         if (fchownat(machine->fd, machine_files[i], user, user, AT_SYMLINK_NOFOLLOW) != 0 &&
             errno != ENOENT)
             r = -1;
-    return r ? error_set_errno(err, errno, "changing the owner of '%s' to user %u", machine->path,
-                               (unsigned)user)
+    return r ? error_set_errno(err, errno, "cannot change the owner of '%s' to user %u",
+                               machine->path, (unsigned)user)
              : 0;
 }
 
@@ -511,7 +508,7 @@ int runtime_machine_write_exit(const struct runtime_machine *machine, const json
         r = -errno;
     if (!r && renameat(machine->fd, "exit.json.new", machine->fd, "exit.json") != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing '%s/exit.json'", machine->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/exit.json'", machine->path) : 0;
 }
 
 int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct error *err)
@@ -520,7 +517,7 @@ int runtime_machine_withdraw_exit(const struct runtime_machine *machine, struct 
     if ((renameat(machine->fd, "exit.json", machine->fd, "exit.json.new") != 0 &&
          errno != ENOENT) ||
         fsync(machine->fd) != 0)
-        return error_set_errno(err, errno, "removing '%s/exit.json'", machine->path);
+        return error_set_errno(err, errno, "cannot remove '%s/exit.json'", machine->path);
     return 0;
 }
 
@@ -585,8 +582,8 @@ int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, 
     while (lock_fd >= 0 && lock_is_of_receiver(lock_fd)) {
         if (!retry_pause(&retry))
             return error_set(err, EBUSY,
-                             "another migration is still bringing a machine named '%s' to this "
-                             "host: wait for its end, or cancel it on its source",
+                             "a machine named '%s' is already migrating to this host. Wait for "
+                             "that migration to finish, or cancel it on the source",
                              name);
     }
     return 0;
@@ -646,7 +643,7 @@ int runtime_dir_list(const struct runtime_dir *dir,
     struct dirent **entries;
     int count = scandirat(dir->fd, ".", &entries, is_candidate, alphasort), r = 0;
     if (count < 0)
-        return error_set_errno(err, errno, "reading '%s'", dir->path);
+        return error_set_errno(err, errno, "cannot read '%s'", dir->path);
     for (int i = 0; i < count; i++) {
         int alive = r ? -ENOENT : runtime_dir_is_alive(dir, entries[i]->d_name);
         if (alive != -ENOENT) // otherwise it is no machine, or was removed in the meantime
@@ -766,10 +763,9 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
     if (word)
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
     else
-        snprintf(
-            out, RUNTIME_DEATH_SIZE,
-            "died without a message: it was killed (by kill -9, or by the kernel when memory ran "
-            "out: see dmesg), or its host went down");
+        snprintf(out, RUNTIME_DEATH_SIZE,
+                 "died without a message: either it was killed (by kill -9 or the OOM killer; "
+                 "check dmesg) or the host went down");
     return log_fd >= 0;
 }
 
@@ -801,7 +797,7 @@ int runtime_dir_rename(const struct runtime_dir *dir, const char *from, const ch
     if (code == ENOTEMPTY || code == EEXIST)
         runtime_dir_remove_files(fd, MACHINE_FILES);
     else if (code && code != ENOENT)
-        return error_set_errno(err, code, "renaming '%s/%s'", dir->path, from);
+        return error_set_errno(err, code, "cannot rename '%s/%s'", dir->path, from);
     runtime_dir_remove_machine(dir, from);
     return 0;
 }
@@ -815,13 +811,13 @@ int runtime_dir_remove(const struct runtime_dir *dir, const char *name, struct e
         return lock;
     int r = 0, fd = open_machine_dir(dir, name), lock_fd = open_lock(dir, name);
     if (fd < 0 || (lock_fd < 0 && lock_fd != -ENOENT))
-        r = error_set(err, ENOENT, "there is no machine named '%s'", name);
+        r = error_set(err, ENOENT, "machine '%s' not found", name);
     else if (lock_fd >= 0 && lock_is_held(lock_fd))
-        r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+        r = error_set(err, EBUSY, "'%s' is running. Stop it first: ferry stop %s", name, name);
     if (!r) {
         runtime_dir_remove_files(fd, MACHINE_FILES);
         if (runtime_dir_remove_machine(dir, name) != 0)
-            r = error_set_errno(err, errno, "removing '%s/%s'", dir->path, name);
+            r = error_set_errno(err, errno, "cannot remove '%s/%s'", dir->path, name);
     }
     if (lock_fd >= 0)
         close(lock_fd);

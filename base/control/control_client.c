@@ -126,17 +126,17 @@ static int control_client_describe(const struct control_client *client, int code
 {
     switch (-code) {
     case ETIMEDOUT:
-        return error_set(err, ETIMEDOUT, "%s doesn't answer", client->peer);
+        return error_set(err, ETIMEDOUT, "%s isn't responding", client->peer);
     case ECONNRESET:
     case EPIPE:
         return client->stream ? error_set(err, ECONNRESET, "%s closed the connection", client->peer)
-                              : error_set(err, ECONNRESET, "%s's process has ended", client->peer);
+                              : error_set(err, ECONNRESET, "%s process exited", client->peer);
     case EPROTO:
         if (client->stream && tls_stream_fault(client->stream)[0])
             return error_set(err, EPROTO, "TLS: %s", tls_stream_fault(client->stream));
-        return error_set(err, EPROTO, "the answer doesn't follow the control protocol");
+        return error_set(err, EPROTO, "invalid control protocol response");
     default:
-        return error_set_errno(err, -code, "talking to %s", client->peer);
+        return error_set_errno(err, -code, "cannot communicate with %s", client->peer);
     }
 }
 
@@ -183,10 +183,10 @@ static int control_client_refuse_outdated(const struct control_client *client, s
     if (control_server_is_daemon(client))
         return error_set(err, EPROTONOSUPPORT,
                          "the daemon is older than " OLDEST_SERVER
-                         ": install that version on its host first, and restart ferryd");
+                         ". Upgrade its host to that version first, then restart ferryd");
     return error_set(err, EPROTONOSUPPORT,
-                     "the machine's process is older than " OLDEST_SERVER
-                     ": restart the machine first (ferry restart)");
+                     "the machine process is older than " OLDEST_SERVER
+                     ". Restart the machine with `ferry restart` first");
 }
 
 // Receives the hello and checks its major protocol version.
@@ -204,13 +204,13 @@ static int control_client_take_hello(struct control_client *client, uint64_t lim
         json_string_value(json_object_get(json_object_get(message, "hello"), "protocol"));
     size_t major = strcspn(CONTROL_PROTOCOL, ".") + 1; // includes the dot
     if (refused)
-        r = error_set(err, EACCES, "%.500s", why ? why : "the request was refused");
+        r = error_set(err, EACCES, "%s", why ? why : "the request was rejected");
     else if (!protocol)
         r = control_client_describe(client, -EPROTO, err);
     else if (strncmp(protocol, CONTROL_PROTOCOL, major) != 0)
         r = error_set(err, EPROTO,
-                      "%s speaks version %.20s of the control protocol but this ferry speaks %s: "
-                      "use the version of ferry that started it",
+                      "%s uses control protocol %.20s, but this client uses %s. Use the ferry "
+                      "version that it was started with",
                       client->peer, protocol, CONTROL_PROTOCOL);
     const json_t *hello = json_object_get(message, "hello");
     client->features = json_incref(json_object_get(hello, "features"));
@@ -377,7 +377,7 @@ static int control_client_take_answer(json_t *message, json_t **result, struct e
     int r = 0;
     if (error) {
         const char *text = json_string_value(json_object_get(error, "message"));
-        r = error_set(err, EREMOTEIO, "%s", text ? text : "the machine refused");
+        r = error_set(err, EREMOTEIO, "%s", text ? text : "the machine rejected the request");
         if (err)
             err->answer =
                 control_client_find_code(json_string_value(json_object_get(error, "code")));
@@ -394,7 +394,7 @@ static int control_client_send_until(struct control_client *client, const char *
 {
     if (fd_count > CONTROL_FDS_IN_MESSAGE) {
         json_decref(params);
-        return error_set(err, EINVAL, "more than %d descriptors in a request",
+        return error_set(err, EINVAL, "too many file descriptors in request (maximum: %d)",
                          CONTROL_FDS_IN_MESSAGE);
     }
     if (client->is_outdated && !control_method_suits_outdated(method)) {

@@ -213,7 +213,7 @@ static void request_send_response(struct control_request *request, const char *k
             json_decref(message);
             message =
                 json_pack("{s:O, s:{s:s, s:s}}", "id", request->id, "error", "code", "too-large",
-                          "message", "the answer exceeds the maximum line length");
+                          "message", "the response exceeds the maximum line length");
             append_line(connection, message);
         }
         json_decref(message);
@@ -275,11 +275,11 @@ int control_request_take_fd(struct control_request *request, const json_t *value
     const json_t *index = json_object_get(value, "fd");
     json_int_t i = json_integer_value(index);
     if (!json_is_integer(index) || json_object_size(value) != 1)
-        return error_set(err, EINVAL, "a descriptor must be given as {\"fd\": NUMBER}");
+        return error_set(err, EINVAL, "invalid file descriptor: expected {\"fd\": NUMBER}");
     if (i < 0 || i >= request->fd_count || request->fds[i] < 0)
         return error_set(
             err, EINVAL,
-            "descriptor %lld didn't come with the request (\"fds\" says %u) or is used twice",
+            "file descriptor %lld wasn't sent with the request (\"fds\" is %u) or is used twice",
             (long long)i, request->fd_count);
     int fd = request->fds[i];
     request->fds[i] = -1;
@@ -322,7 +322,7 @@ static void request_dispatch(struct control_request *request, const char *method
         if (s->dispatch && s->dispatch(s->opaque, method, request, params))
             return;
     }
-    control_request_fail(request, "unknown-method", "there is no method '%.100s'", method);
+    control_request_fail(request, "unknown-method", "unknown method '%.100s'", method);
 }
 
 // Passes the descriptors that the message announces to the request. Returns 0 or -errno with a
@@ -334,9 +334,9 @@ static int request_claim_fds(struct control_request *request, const json_t *mess
     const json_t *announced = json_object_get(message, "fds");
     json_int_t count = json_integer_value(announced);
     if (announced && (!json_is_integer(announced) || count < 0))
-        return error_set(err, EINVAL, "fds must be the number of descriptors");
+        return error_set(err, EINVAL, "\"fds\" must be the number of file descriptors");
     if (count > connection->fd_count)
-        return error_set(err, EINVAL, "the request announced %lld descriptors, but %u arrived",
+        return error_set(err, EINVAL, "expected %lld file descriptors with the request, got %u",
                          (long long)count, connection->fd_count);
     memcpy(request->fds, connection->fds, (size_t)count * sizeof(int));
     request->fd_count = (unsigned)count;
@@ -372,8 +372,8 @@ static void message_handle(struct connection *connection, json_t *message)
     }
     if (!json_is_object(message) || !id_valid || !method || !json_is_object(params))
         control_request_fail(request, "invalid-request",
-                             "a request must be an object: \"method\" (string), \"id\" (number or "
-                             "string), \"params\" (object), \"fds\" (number)");
+                             "invalid request: expected an object with \"method\" (string), \"id\" "
+                             "(number or string), \"params\" (object), \"fds\" (number)");
     else if (request_claim_fds(request, message, &err) != 0) {
         // It is no longer known to which request the queued descriptors belong.
         connection->broken = true;
@@ -402,9 +402,9 @@ static void line_handle(struct connection *connection, const char *line, size_t 
         return;
     }
     char text[sizeof(why.text) + 40];
-    snprintf(text, sizeof(text), "not JSON: %s", why.text);
+    snprintf(text, sizeof(text), "invalid JSON: %s", why.text);
     json_auto_t *valid = json_string(text);
-    fail_line(connection, "parse-error", valid ? text : "not JSON");
+    fail_line(connection, "parse-error", valid ? text : "invalid JSON");
     // An unreadable line may have had descriptors. The next request would get them.
     if (connection->fd_count)
         connection->broken = true;
@@ -412,7 +412,7 @@ static void line_handle(struct connection *connection, const char *line, size_t 
 
 static void fail_long_line(struct connection *connection)
 {
-    fail_line(connection, "too-large", "a line is longer than 1 MiB");
+    fail_line(connection, "too-large", "line too long (maximum: 1 MiB)");
     connection->broken = true;
 }
 
@@ -526,8 +526,8 @@ int control_server_adopt(struct control_server *server, int fd,
     if (server->connection_count < CONTROL_CLIENTS_LIMIT)
         connection = calloc(1, sizeof(*connection));
     if (!connection || uv_poll_init(server->loop, &connection->poll, fd) != 0) {
-        log_warning("refused a control client: %s",
-                    connection ? "out of memory" : "too many clients are connected");
+        log_warning("rejected a control client: %s",
+                    connection ? "out of memory" : "too many connections");
         bool full = !connection;
         free(connection);
         return full ? -EBUSY : -ENOMEM;
@@ -639,7 +639,7 @@ int control_server_create(struct control_server **out, uv_loop_t *loop, int list
     int r = uv_poll_init(loop, &server->listener, listen_fd);
     if (r) {
         free(server);
-        return error_set_errno(err, -r, "control socket");
+        return error_set_errno(err, -r, "cannot set up the control socket");
     }
     uv_timer_init(loop, &server->drain_timer);
     server->open_handles = 2;

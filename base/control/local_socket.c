@@ -23,8 +23,8 @@ static int fill_address(struct sockaddr_un *address, const char *path, struct er
     _Static_assert(sizeof(address->sun_path) == LOCAL_SOCKET_PATH_LIMIT, "sockaddr_un");
     if (length >= sizeof(address->sun_path))
         return error_set(err, ENAMETOOLONG,
-                         "the socket's path '%s' is %zu bytes long, and the limit is %zu: choose a "
-                         "shorter runtime directory or name",
+                         "socket path '%s' is too long (%zu bytes, maximum: %zu). Use a shorter "
+                         "name or runtime directory",
                          path, length, sizeof(address->sun_path) - 1);
     memcpy(address->sun_path, path, length + 1);
     return 0;
@@ -50,20 +50,24 @@ static int remove_abandoned(const struct sockaddr_un *address, const char *path,
     char aside[PATH_MAX];
     struct stat checked, moved;
     if (lstat(path, &checked) != 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "creating the socket '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot create socket '%s'", path);
     if (!S_ISSOCK(checked.st_mode))
         return error_set(err, EEXIST,
-                         "creating the socket '%s': another file has this name: remove the file, "
-                         "or choose another path for the socket",
+                         "cannot create socket '%s': a file with that name already exists. Remove "
+                         "it or use a different path",
                          path);
     if (!is_abandoned(address))
         return -EBUSY;
     snprintf(aside, sizeof(aside), "%s.old-%d", path, (int)getpid());
     if (renameat2(AT_FDCWD, path, AT_FDCWD, aside, RENAME_NOREPLACE) != 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "removing the old '%s'", path);
+        return errno == ENOENT
+                   ? 0
+                   : error_set_errno(err, errno, "cannot remove stale socket '%s'", path);
     if (lstat(aside, &moved) == 0 && moved.st_ino == checked.st_ino &&
         moved.st_dev == checked.st_dev)
-        return unlink(aside) == 0 ? 0 : error_set_errno(err, errno, "removing the old '%s'", path);
+        return unlink(aside) == 0
+                   ? 0
+                   : error_set_errno(err, errno, "cannot remove stale socket '%s'", path);
     // Another process has replaced the file in the meantime. Put its file back.
     renameat2(AT_FDCWD, aside, AT_FDCWD, path, RENAME_NOREPLACE);
     return -EBUSY;
@@ -71,10 +75,10 @@ static int remove_abandoned(const struct sockaddr_un *address, const char *path,
 
 static int report_busy(const char *path, struct error *err)
 {
-    return error_set(err, EADDRINUSE,
-                     "creating the socket '%s': another process listens there: stop that process, "
-                     "or choose another path",
-                     path);
+    return error_set(
+        err, EADDRINUSE,
+        "socket '%s' is in use by another process. Stop that process or use a different path",
+        path);
 }
 
 // Binds to `path` and replaces an abandoned socket. Waits a moment for a listener that is about to
@@ -84,7 +88,7 @@ static int bind_path(int fd, const struct sockaddr_un *address, const char *path
     struct retry retry = retry_begin(BUSY_MS, 20);
     while (bind(fd, (const struct sockaddr *)address, sizeof(*address)) != 0) {
         if (errno != EADDRINUSE)
-            return error_set_errno(err, errno, "creating the socket '%s'", path);
+            return error_set_errno(err, errno, "cannot create socket '%s'", path);
         int r = remove_abandoned(address, path, err);
         if (r == 0)
             continue;
@@ -115,9 +119,9 @@ int local_socket_check_path(const char *path, struct error *err)
         return r;
     snprintf(directory, sizeof(directory), "%.*s.", (int)(basename(path) - path), path);
     if (access(directory, W_OK | X_OK) != 0)
-        return error_set_errno(err, errno, "the directory of the socket '%s'", path);
+        return error_set_errno(err, errno, "cannot access the directory for socket '%s'", path);
     if (lstat(path, &st) == 0 && (!S_ISSOCK(st.st_mode) || !is_abandoned(&address)))
-        return error_set(err, EADDRINUSE, "the socket's path '%s' is in use", path);
+        return error_set(err, EADDRINUSE, "socket path '%s' is already in use", path);
     return 0;
 }
 
@@ -129,10 +133,10 @@ int local_socket_bind(const char *path, struct error *err)
         return r;
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     // bind() creates the file with the mode of the socket (under the umask). So there is no moment
     // at which other users could connect.
-    r = fchmod(fd, 0600) != 0 ? error_set_errno(err, errno, "creating the socket '%s'", path)
+    r = fchmod(fd, 0600) != 0 ? error_set_errno(err, errno, "cannot create socket '%s'", path)
                               : bind_path(fd, &address, path, err);
     if (r)
         close(fd);
@@ -143,7 +147,7 @@ int local_socket_listen(const char *path, struct error *err)
 {
     int fd = local_socket_bind(path, err);
     if (fd >= 0 && listen(fd, LOCAL_SOCKET_BACKLOG) != 0) {
-        int r = error_set_errno(err, errno, "listening at '%s'", path);
+        int r = error_set_errno(err, errno, "cannot listen on '%s'", path);
         close(fd);
         return r;
     }
@@ -167,12 +171,13 @@ int local_socket_connect(const char *path, int timeout_ms, struct error *err)
         return r;
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     if (timeout_ms >= 0)
         local_socket_limit_sending(fd, timeout_ms);
     if (TEMP_FAILURE_RETRY(connect(fd, (struct sockaddr *)&address, sizeof(address))) != 0) {
-        r = errno == EAGAIN ? error_set(err, ETIMEDOUT, "the process at '%s' doesn't answer", path)
-                            : error_set_errno(err, errno, "connecting to '%s'", path);
+        r = errno == EAGAIN
+                ? error_set(err, ETIMEDOUT, "the process listening on '%s' isn't responding", path)
+                : error_set_errno(err, errno, "cannot connect to '%s'", path);
         close(fd);
         return r;
     }
@@ -208,7 +213,7 @@ static bool peer_is_allowed(int fd)
     // it. So an unmapped user must be root.
     if (!user_has_a_name(peer.uid))
         return true;
-    log_warning("refused a connection from process %d, user %u", (int)peer.pid, (unsigned)peer.uid);
+    log_warning("rejected a connection from PID %d (UID %u)", (int)peer.pid, (unsigned)peer.uid);
     return false;
 }
 

@@ -118,7 +118,7 @@ static int data_dir_find_part(const char *top, char part[CLAIM_SIZE], struct err
     snprintf(known_top, sizeof(known_top), "%s", r ? "" : top);
     memcpy(part, known_part, CLAIM_SIZE);
     pthread_mutex_unlock(&lock);
-    return r ? error_set_errno(err, -r, "reading '%s/host'", top) : 0;
+    return r ? error_set_errno(err, -r, "cannot read '%s/host'", top) : 0;
 }
 
 // ---- paths ----
@@ -141,9 +141,10 @@ static int data_dir_find(char top[PATH_MAX], char part[CLAIM_SIZE], struct error
     else if (home && *home == '/')
         n = snprintf(top, PATH_MAX, "%s/.local/share/ferry", home);
     else
-        return error_set(err, ENOENT, "no data directory: set HOME or FERRY_DATA_DIR");
+        return error_set(err, ENOENT,
+                         "cannot locate the data directory. Set HOME or FERRY_DATA_DIR");
     if (n >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "the data directory's path is too long");
+        return error_set(err, ENAMETOOLONG, "the data directory path is too long");
     return is_in_home ? data_dir_find_part(top, part, err) : 0;
 }
 
@@ -152,7 +153,7 @@ int data_dir_path(const char *entry, char *out, struct error *err)
     char top[PATH_MAX], part[CLAIM_SIZE];
     int r = data_dir_find(top, part, err);
     if (!r && snprintf(out, PATH_MAX, "%s/%s%s", top, part, entry) >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "the data directory's path is too long");
+        return error_set(err, ENAMETOOLONG, "the data directory path is too long");
     return r;
 }
 
@@ -166,16 +167,18 @@ int data_dir_check_owner(const char *path, struct error *err)
 {
     struct stat st;
     if (stat(path, &st) != 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "data directory '%s'", path);
+        return errno == ENOENT
+                   ? 0
+                   : error_set_errno(err, errno, "cannot access data directory '%s'", path);
     if (st.st_uid != geteuid())
         return error_set(err, EPERM,
-                         "data directory '%s' belongs to user %u, who could replace its contents: "
-                         "choose another with FERRY_DATA_DIR",
+                         "data directory '%s' is owned by another user (UID %u), who could tamper "
+                         "with it. Set FERRY_DATA_DIR to a different directory",
                          path, (unsigned)st.st_uid);
     if (st.st_mode & 022)
         return error_set(err, EPERM,
-                         "other users can write to the data directory '%s': check its contents, "
-                         "and remove that permission (chmod go-w '%s')",
+                         "data directory '%s' is writable by other users. Check its contents, then "
+                         "run: chmod go-w '%s'",
                          path, path);
     if (st.st_mode & 077) // as ferry 0.3.0 has made it; a read-only directory stays usable
         chmod(path, st.st_mode & 07700);

@@ -43,7 +43,7 @@ int standard_output_end(const char *program, int status)
     if (fflush(stdout) == 0 && !ferror(stdout))
         return status;
     // If errno is 0, an earlier write failed, and its reason is no longer known.
-    fprintf(stderr, "%s: the output can't be written: %s\n", program,
-            errno ? strerror(errno) : "the disk is full, or the pipe was closed");
+    fprintf(stderr, "%s: cannot write output: %s\n", program,
+            errno ? strerror(errno) : "disk full or broken pipe");
     return status == STATUS_OK ? STATUS_FAILED : status;
 }

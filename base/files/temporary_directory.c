@@ -19,7 +19,7 @@ int temporary_directory_create(struct temporary_directory *directory, struct err
     if (mkdtemp(directory->path))
         return 0;
     *directory->path = 0;
-    return error_set(err, EIO, "creating a directory in '%s': %s", parent, strerror(errno));
+    return error_set(err, EIO, "cannot create a directory in '%s': %s", parent, strerror(errno));
 }
 
 static int temporary_directory_remove_entry(const char *path, const struct stat *st, int type,

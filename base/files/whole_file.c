@@ -55,15 +55,15 @@ int whole_file_check_path(const char *path, struct error *err)
     if (lstat(path, &there) < 0)
         return 0; // the path is free, or creating the file reports the error
     if (S_ISDIR(there.st_mode))
-        return error_set(err, EISDIR, "'%s' is a directory: name a file in it", path);
+        return error_set(err, EISDIR, "'%s' is a directory. Specify a file name", path);
     if (S_ISLNK(there.st_mode) ? is_special_link(path) : !S_ISREG(there.st_mode))
-        return error_set(err, EINVAL, "'%s' exists and is not a regular file: choose another path",
+        return error_set(err, EINVAL, "'%s' exists and is not a regular file. Use a different path",
                          path);
     struct flock lock = {.l_type = F_WRLCK};
     auto_close int fd = regular_file_open(AT_FDCWD, path);
     if (fd >= 0 && fcntl(fd, F_OFD_GETLK, &lock) == 0 && lock.l_type != F_UNLCK)
-        return error_set(err, EBUSY,
-                         "'%s' is in use, perhaps as a machine's disk: name another file", path);
+        return error_set(
+            err, EBUSY, "'%s' is in use, possibly as a machine's disk. Use a different path", path);
     return 0;
 }
 
@@ -83,7 +83,7 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
         memcmp(start, magic, (size_t)length) == 0)
         return 0;
     return error_set(err, EEXIST,
-                     "'%s' exists, and is not a %s: name another file, or remove it first", path,
+                     "'%s' already exists and is not a %s. Remove it or use a different path", path,
                      kind);
 }
 
@@ -121,26 +121,26 @@ static int whole_file_begin(struct whole_file *file, struct error *err)
         return r;
     if (snprintf(file->partial, sizeof(file->partial), "%s.partial", path) >=
         (int)sizeof(file->partial))
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", path);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", path);
     int fd = open_alone(file->directory, basename(file->partial));
     if (fd == -EWOULDBLOCK)
-        return error_set(err, EBUSY,
-                         "another process is writing '%s': wait for it, or choose "
-                         "another file",
-                         path);
+        return error_set(
+            err, EBUSY,
+            "another process is writing to '%s'. Wait for it to finish or use a different path",
+            path);
     if (fd == -EEXIST)
         return error_set(err, EEXIST,
-                         "'%s' is there already and isn't a private file of this user: remove it, "
-                         "or choose another file",
+                         "'%s' already exists and isn't a private file owned by you. Remove it or "
+                         "use a different path",
                          file->partial);
     if (fd < 0)
-        return error_set_errno(err, -fd, "'%s' can't be made", file->partial);
+        return error_set_errno(err, -fd, "cannot create '%s'", file->partial);
     file->stream = fdopen(fd, "r+b");
     if (file->stream) {
         whole_file_remove_at_signal(file->directory, basename(file->partial));
         return 0;
     }
-    r = error_set_errno(err, errno, "'%s' can't be made", file->partial);
+    r = error_set_errno(err, errno, "cannot create '%s'", file->partial);
     unlinkat(file->directory, basename(file->partial), 0);
     close(fd);
     return r;
@@ -153,7 +153,7 @@ int whole_file_open(struct whole_file *file, const char *path, struct error *err
     file->path = path;
     file->directory = open(above, O_PATH | O_DIRECTORY | O_CLOEXEC);
     if (file->directory < 0)
-        return error_set_errno(err, errno, "'%s' can't be made", path);
+        return error_set_errno(err, errno, "cannot create '%s'", path);
     const int r = whole_file_begin(file, err);
     if (r)
         close(file->directory);
@@ -179,6 +179,6 @@ int whole_file_end(struct whole_file *file, int error, struct error *err)
     if (error)
         return error;
     if (r)
-        return error_set_errno(err, -r, "'%s' can't be written", file->path);
+        return error_set_errno(err, -r, "cannot write '%s'", file->path);
     return 0;
 }

@@ -279,7 +279,7 @@ static const char *const kind_names[THREAD_FILTER_KINDS] = {"main", "migration",
 
 static void compile_main_fail(const char *what, const char *name, int rc)
 {
-    fprintf(stderr, "compiling the system call filters: %s %s: %s\n", what, name, strerror(-rc));
+    fprintf(stderr, "cannot compile seccomp filters: %s %s: %s\n", what, name, strerror(-rc));
     exit(1);
 }
 
@@ -287,7 +287,7 @@ static int compile_main_number_of(const char *name)
 {
     int number = seccomp_syscall_resolve_name_arch(SCMP_ARCH_X86_64, name);
     if (number < 0)
-        compile_main_fail("no call", name, -ENOSYS);
+        compile_main_fail("unknown system call", name, -ENOSYS);
     return number;
 }
 

@@ -41,12 +41,12 @@ static void on_denied(int signal_number, siginfo_t *info, void *context)
     char thread[16] = "?";
     prctl(PR_GET_NAME, thread);
     if (info->si_code != SYS_SECCOMP) // sent by a process, not by the filter
-        log_error(FATAL_SIGNAL_PREFIX "SIGSYS was sent by process %d of user %u", (int)info->si_pid,
+        log_error(FATAL_SIGNAL_PREFIX "received SIGSYS from PID %d (UID %u)", (int)info->si_pid,
                   info->si_uid);
     else
         log_error(FATAL_SIGNAL_PREFIX
-                  "sandbox: thread '%s' tried the system call %s (%d), which its filter doesn't "
-                  "allow. If this was not an attack, report it; as a workaround, use --sandbox off",
+                  "sandbox: thread '%s' attempted blocked system call %s (%d). Unless this was an "
+                  "attack, please report it as a bug. As a workaround, use --sandbox off",
                   thread, call_name(info->si_syscall), info->si_syscall);
     // SA_RESETHAND has removed the handler, so the signal, sent again, ends the process when this
     // function returns.
@@ -98,6 +98,7 @@ void thread_filter_enter(enum thread_filter kind)
     if (syscall(SYS_seccomp, SECCOMP_SET_MODE_FILTER, SECCOMP_FILTER_FLAG_SPEC_ALLOW, &program) ==
         0)
         return;
-    log_error("sandbox: a thread of kind %s can't be filtered: %s", names[kind], strerror(errno));
+    log_error("sandbox: cannot apply the %s thread's seccomp filter: %s", names[kind],
+              strerror(errno));
     abort();
 }

@@ -70,7 +70,7 @@ static int tree_charge(struct tree_receiver *t, uint64_t bytes, uint64_t entries
 
 static int tree_fail(struct tree_receiver *t, int code, const struct tree_entry *entry)
 {
-    return error_set_errno(t->err, code, "writing '%s'", entry->name);
+    return error_set_errno(t->err, code, "cannot write '%s'", entry->name);
 }
 
 // ---- files and links ----
@@ -181,13 +181,14 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
     if (r)
         return r;
     if (!S_ISLNK(entry->mode))
-        error_set(&t->skipped, EPERM, "'%s' is a device, a socket or a pipe", entry->name);
+        error_set(&t->skipped, EPERM, "'%s' is a device, socket or pipe", entry->name);
     else if (t->is_untrusted && !tree_link_stays_inside(entry->link, depth))
-        error_set(&t->skipped, EPERM, "the symbolic link '%s' leads out of the copy", entry->name);
+        error_set(&t->skipped, EPERM, "symbolic link '%s' points outside the copied directory",
+                  entry->name);
     else if (t->is_untrusted && tree_has_way_out(t))
         error_set(&t->skipped, EPERM,
-                  "the symbolic link '%s' could lead out through another link in the target (use "
-                  "an empty directory)",
+                  "symbolic link '%s' could escape through another link in the destination (use an "
+                  "empty directory)",
                   entry->name);
     else if (symlinkat(entry->link, dir, t->unfinished) != 0)
         return tree_fail(t, errno, entry);
@@ -250,7 +251,7 @@ int file_tree_make_parents(const char *path, struct error *err)
     for (char *slash = copy; *slash && (slash = strchr(slash + 1, '/')); *slash = '/') {
         *slash = 0;
         if (mkdir(copy, 0777) != 0 && errno != EEXIST)
-            return error_set_errno(err, errno, "creating '%s'", copy);
+            return error_set_errno(err, errno, "cannot create '%s'", copy);
     }
     return 0;
 }
@@ -269,13 +270,13 @@ static int tree_choose_path(const struct file_tree_target *target, bool is_direc
     const char *name = basename(source);
     const bool is_into = stat(target->path, &st) == 0 && S_ISDIR(st.st_mode);
     if (!length || (!is_into && !is_directory && target->path[length - 1] == '/'))
-        return error_set(err, ENOTDIR, "there is no directory '%s'", target->path);
+        return error_set(err, ENOTDIR, "directory '%s' not found", target->path);
     if (is_into && tree_name_is_plain(name))
         snprintf(whole, sizeof(whole), "%s/%s", target->path, name);
     else
         snprintf(whole, sizeof(whole), "%s", target->path);
     if (!realpath(whole, path) && snprintf(path, PATH_MAX, "%s", whole) >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", target->path);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", target->path);
     return 0;
 }
 
@@ -340,9 +341,9 @@ static int tree_receive_resolved(struct tree_receiver *t, const struct file_tree
     const bool is_directory = lstat(t->top, &st) == 0 && S_ISDIR(st.st_mode);
     if (is_directory && !S_ISDIR(entry->mode))
         return error_set_errno(t->err, EISDIR,
-                               "the guest has a file there, and this host's target");
+                               "cannot overwrite the host path with a file from the guest");
     if (target->needs_directory && !S_ISDIR(entry->mode))
-        return error_set(t->err, ENOTDIR, "there is no directory '%s'", target->path);
+        return error_set(t->err, ENOTDIR, "directory '%s' not found", target->path);
     tree_limit_space(t, is_directory ? t->top : ".");
     t->is_durable = target->is_durable;
     return tree_receive_entry(t, AT_FDCWD, entry, 0) ?: tree_sync_directory(t, AT_FDCWD, entry);
@@ -373,7 +374,7 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
         r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err)
                 ?: tree_receive_top(&t, &entry);
     if (!r && t.skipped.code)
-        r = error_set(err, FILE_TREE_SKIPPED, "%s: such entries were skipped", t.skipped.message);
+        r = error_set(err, FILE_TREE_SKIPPED, "some entries were skipped: %s", t.skipped.message);
     return r;
 }
 

@@ -12,7 +12,7 @@ static int tree_send_contents(struct guest_channel *channel, int fd, const char 
     auto_free uint8_t *chunk = malloc(GUEST_CHUNK_SIZE);
     int r = chunk ? 0 : error_set(err, ENOMEM, "out of memory");
     for (ssize_t n; !r && (n = read(fd, chunk, GUEST_CHUNK_SIZE)) != 0;)
-        r = n < 0 ? error_set_errno(err, errno, "reading '%s'", name)
+        r = n < 0 ? error_set_errno(err, errno, "cannot read '%s'", name)
                   : guest_message_send(channel, GUEST_MESSAGE_CONTENTS, chunk, (size_t)n, err);
     return r;
 }
@@ -24,7 +24,7 @@ static int tree_send_header(struct guest_channel *channel, int dir, const char *
     struct byte_writer body = {0};
     ssize_t length = S_ISLNK(st->st_mode) ? readlinkat(dir, name, link, sizeof(link)) : 0;
     if (length < 0)
-        return error_set_errno(err, errno, "reading '%s'", name);
+        return error_set_errno(err, errno, "cannot read '%s'", name);
     byte_writer_u32(&body, st->st_mode);
     byte_writer_u64(&body, (uint64_t)st->st_mtim.tv_sec);
     byte_writer_string(&body, dir == AT_FDCWD ? "" : name); // the receiver names the top
@@ -47,12 +47,12 @@ static int tree_open_source(struct tree_source *source, int dir, const char *nam
     if (!is_directory && !S_ISREG(source->st.st_mode))
         return 0;
     if (is_directory && depth == FILE_TREE_DEPTH_LIMIT)
-        return error_set(err, ELOOP, "'%s' is below too many directories", name);
+        return error_set(err, ELOOP, "'%s' is nested too deeply", name);
     source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (follows ? 0 : O_NOFOLLOW));
     if (source->fd >= 0 && is_directory)
         source->children = directory_names(source->fd, ".");
     if (source->fd < 0 || (is_directory && !source->children))
-        return error_set_errno(err, errno, "opening '%s'", name);
+        return error_set_errno(err, errno, "cannot open '%s'", name);
     struct stat opened;
     if (fstat(source->fd, &opened) != 0 || (opened.st_mode ^ source->st.st_mode) & S_IFMT)
         return error_set(err, EAGAIN, "'%s' was replaced during the copy", name);
@@ -82,6 +82,6 @@ int file_tree_send(struct guest_channel *channel, const char *path, bool follows
     struct error skipped = {0};
     int r = tree_send_entry(channel, AT_FDCWD, path, 0, follows, &skipped, err);
     return r || !skipped.code ? r
-                              : error_set(err, FILE_TREE_SKIPPED, "%s: such entries were skipped",
+                              : error_set(err, FILE_TREE_SKIPPED, "some entries were skipped: %s",
                                           skipped.message);
 }

@@ -34,12 +34,12 @@ int guest_channel_await(const struct guest_channel *c, int fd, short events, str
     for (; now < end; now = clock_monotonic_ns())
         if (poll(fds, 2, end == UINT64_MAX ? -1 : clock_poll_ms(end - now)) > 0)
             return fds[1].revents ? error_set(err, EINTR, "interrupted") : 0;
-    return error_set(err, ETIMEDOUT, "the guest doesn't answer in time");
+    return error_set(err, ETIMEDOUT, "timed out waiting for the guest");
 }
 
 int guest_message_refuse(struct error *err)
 {
-    return error_set(err, EPROTO, "a message between ferry and ferry-guest is invalid");
+    return error_set(err, EPROTO, "invalid guest agent message");
 }
 
 // Receives until the buffer has `length` bytes.
@@ -55,7 +55,7 @@ static int guest_channel_fill(struct guest_channel *c, size_t length, struct err
         if (n > 0)
             c->filled += (size_t)n;
         else if (n == 0 || errno != EAGAIN)
-            return error_set(err, ECONNRESET, "the session has ended");
+            return error_set(err, ECONNRESET, "the session was closed");
     }
     return 0;
 }
@@ -96,7 +96,7 @@ static int guest_channel_write(struct guest_channel *c, const uint8_t *bytes, si
             return r;
         ssize_t n = send(c->fd, bytes + done, length - done, MSG_DONTWAIT | MSG_NOSIGNAL);
         if (n < 0 && errno != EAGAIN)
-            return error_set(err, ECONNRESET, "the session has ended");
+            return error_set(err, ECONNRESET, "the session was closed");
         done += n > 0 ? (size_t)n : 0;
     }
     return 0;

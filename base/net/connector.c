@@ -125,7 +125,7 @@ int connector_start_thread(const struct connector_target *target, int *out, stru
     struct connector_thread *connector = malloc(sizeof(*connector));
     if (!connector || socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0) {
         free(connector);
-        return error_set_errno(err, errno, "creating a socket for the migration's connections");
+        return error_set_errno(err, errno, "cannot create the migration connector socket");
     }
     *connector = (struct connector_thread){*target, ends[1]};
     int code = pthread_create(&thread, NULL, connector_main, connector);
@@ -133,7 +133,7 @@ int connector_start_thread(const struct connector_target *target, int *out, stru
         close(ends[0]);
         close(ends[1]);
         free(connector);
-        return error_set_errno(err, code, "starting a thread for the migration's connections");
+        return error_set_errno(err, code, "cannot start the migration connector thread");
     }
     pthread_detach(thread);
     *out = ends[0];

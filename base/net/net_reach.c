@@ -154,7 +154,8 @@ static int add_range(struct net_reach *reach, const char *entry, struct error *e
     struct net_range range = {0};
     uint64_t bits;
     if (reach->range_count == NET_REACH_RANGES)
-        return error_set(err, E2BIG, "more than %d addresses and networks", NET_REACH_RANGES);
+        return error_set(err, E2BIG, "too many addresses and networks (maximum: %d)",
+                         NET_REACH_RANGES);
     snprintf(text, sizeof(text), "%s", entry);
     char *slash = strchr(text, '/');
     if (slash)
@@ -170,8 +171,8 @@ static int add_range(struct net_reach *reach, const char *entry, struct error *e
     }
     if (!size || (slash && units_parse_number(slash, size, &bits) != 0))
         return error_set(err, EINVAL,
-                         "'%s' is not a network: use internet, private, host, none, an address, or "
-                         "a network such as 10.1.0.0/16",
+                         "invalid network '%s': expected internet, private, host, none, an "
+                         "address, or a subnet such as 10.1.0.0/16",
                          entry);
     range.bits = (uint8_t)((slash ? bits : size) + (size == 32 ? IPV4_PREFIX : 0));
     reach->ranges[reach->range_count++] = range;
@@ -187,7 +188,7 @@ int net_reach_parse(struct net_reach *reach, const char *list, struct error *err
         size_t length = strcspn(list, ",");
         snprintf(entry, sizeof(entry), "%.*s", (int)length, list);
         if (length >= sizeof(entry))
-            return error_set(err, EINVAL, "'%s...' is not a network", entry);
+            return error_set(err, EINVAL, "invalid network '%s...'", entry);
         int r = 0;
         if (strcmp(entry, "internet") == 0)
             reach->internet = true;

@@ -37,9 +37,8 @@ static const char *meaning(const siginfo_t *info)
     if (info->si_signo != SIGBUS)
         return "";
     if (info->si_code == BUS_MCEERR_AR || info->si_code == BUS_MCEERR_AO)
-        return " (the host's memory is faulty at this address)";
-    return " (a file that is mapped there has become shorter, or its file system or the huge pages "
-           "are used up)";
+        return " (hardware memory error on the host)";
+    return " (a mapped file was truncated, its file system is full, or huge pages ran out)";
 }
 
 // Logs values on the stack that are in the range of return addresses. Only some of them are return
@@ -60,7 +59,7 @@ static void log_stack(const uintptr_t *stack)
         shown++;
     }
     if (used)
-        log_error("possible return addresses on its stack:%s", text);
+        log_error("possible return addresses on the stack:%s", text);
 }
 
 // Runs in signal context on the affected thread. Nothing here may take a lock or allocate: the
@@ -74,7 +73,7 @@ static void on_end(int number, siginfo_t *info, void *context)
     char name[40];
     prctl(PR_GET_NAME, thread);
     if (number >= SIGRTMIN)
-        snprintf(name, sizeof(name), "a real-time signal (%d)", number - SIGRTMIN);
+        snprintf(name, sizeof(name), "real-time signal %d", number - SIGRTMIN);
     else
         snprintf(name, sizeof(name), "SIG%s", sigabbrev_np(number));
     snprintf(where, sizeof(where), own_code ? "ferry+%#zx" : "%#zx", own_code ? at - start : at);
@@ -84,8 +83,8 @@ static void on_end(int number, siginfo_t *info, void *context)
     else if (info->si_pid == getpid())
         log_error(FATAL_SIGNAL_PREFIX "%s raised in thread '%s', code at %s", name, thread, where);
     else
-        log_error(FATAL_SIGNAL_PREFIX "%s was sent by process %d of user %u", name,
-                  (int)info->si_pid, info->si_uid);
+        log_error(FATAL_SIGNAL_PREFIX "received %s from PID %d (UID %u)", name, (int)info->si_pid,
+                  info->si_uid);
     // SA_RESETHAND has removed the handler, so the signal, sent again, ends the process when this
     // function returns. It is sent before the stack is read, because reading it may fault.
     syscall(SYS_tgkill, getpid(), syscall(SYS_gettid), number);

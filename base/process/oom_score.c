@@ -18,7 +18,7 @@ void oom_score_open(struct oom_score *score)
 void oom_score_raise(const struct oom_score *score)
 {
     if (score->fd >= 0 && write(score->fd, "1000", 4) < 0)
-        log_warning("raising the process's OOM score: %s", strerror(errno));
+        log_warning("cannot raise the OOM score: %s", strerror(errno));
 }
 
 int oom_score_restore(struct oom_score *score)

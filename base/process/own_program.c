@@ -37,14 +37,14 @@ int own_program_find(const char *name, const char *purpose, char path[PATH_MAX],
     ssize_t n = readlink(PROGRAM_SELF, own, sizeof(own));
     const char *slash = n > 0 ? memrchr(own, '/', (size_t)n) : NULL;
     if (!slash)
-        return error_set(err, ENOENT, "can't find %s: is /proc mounted?", name);
+        return error_set(err, ENOENT, "cannot find %s. Check that /proc is mounted", name);
     int length = (int)(slash + 1 - own);
     for (size_t i = 0; i < sizeof(directories) / sizeof(directories[0]); i++)
         if (snprintf(path, PATH_MAX, "%.*s%s%s", length, own, directories[i], name) < PATH_MAX &&
             own_program_is_installed(path, length))
             return 0;
     return error_set(err, ENOENT,
-                     "the program %s, which %s, is neither in '%.*s' "
-                     "nor in '%.*s%s': install it with ferry (make install)",
+                     "cannot find %s (which %s) in '%.*s' or '%.*s%s'. To install it along with "
+                     "ferry, run: make install",
                      name, purpose, length, own, length, own, directories[1]);
 }

@@ -109,7 +109,7 @@ pid_t process_fork(const struct process_spawn *spawn)
 pid_t process_spawn(const struct process_spawn *spawn)
 {
     static const char *const empty[] = {NULL};
-    static const char failed[] = " can't be started: ";
+    static const char failed[] = " failed to start: ";
     pid_t child = process_fork(spawn);
     if (child != 0)
         return child < 0 || process_is_child(spawn) ? child : 0;

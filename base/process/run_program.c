@@ -23,7 +23,8 @@ enum { OUTPUT_LIMIT = 64 << 20, KILL_MS = 1000 };
 
 static int refuse_missing(const char *name, const char *package, struct error *err)
 {
-    return error_set(err, ENOENT, "%s isn't installed (Debian: apt-get install %s)", name, package);
+    return error_set(err, ENOENT, "%s isn't installed. On Debian, run: apt-get install %s", name,
+                     package);
 }
 
 static bool program_find_in(const char *folders, const char *name, char file[PATH_MAX])
@@ -136,7 +137,7 @@ static int check_status(const char *program, int status, int errors, struct erro
     if (WIFEXITED(status) && WEXITSTATUS(status) == 0)
         return 0;
     if (WIFSIGNALED(status))
-        return error_set(err, EIO, "%s was ended by signal %d", program, WTERMSIG(status));
+        return error_set(err, EIO, "%s was killed by signal %d", program, WTERMSIG(status));
     program_read_reason(errors, line, sizeof(line));
     return error_set(err, EIO, "%s failed: %s", program, *line ? line : "no reason given");
 }
@@ -163,8 +164,8 @@ static int run_program_await_end(pid_t child, const char *program, int limit_ms,
 {
     int r = program_wait_within(child, limit_ms, status);
     if (r == -ETIMEDOUT)
-        return error_set(err, ETIMEDOUT, "%s did not finish within %d s", program, limit_ms / 1000);
-    return r ? error_set_errno(err, -r, "waiting for %s", program) : 0;
+        return error_set(err, ETIMEDOUT, "%s timed out after %d s", program, limit_ms / 1000);
+    return r ? error_set_errno(err, -r, "cannot wait for %s", program) : 0;
 }
 
 // Its errors and its output go to files in memory, so nothing needs to be read while it runs.
@@ -177,7 +178,7 @@ static int program_run(const char *const *arguments, const char *package, int li
     if (r == -ENOENT)
         refuse_missing(arguments[0], package, err);
     else if (r)
-        error_set_errno(err, -r, "starting %s", arguments[0]);
+        error_set_errno(err, -r, "cannot start %s", arguments[0]);
     if (!r)
         r = run_program_await_end(child, arguments[0], limit_ms, &status, err);
     if (!r)
@@ -202,7 +203,7 @@ int run_program_with_input(const char *const *arguments, const char *package, co
 {
     auto_close int file = memfd_create("input", MFD_CLOEXEC);
     if (file < 0 || pwrite(file, input, strlen(input), 0) != (ssize_t)strlen(input))
-        return error_set_errno(err, errno, "writing the input of %s", arguments[0]);
+        return error_set_errno(err, errno, "cannot write input for %s", arguments[0]);
     return program_run(arguments, package, -1, file, -1, err);
 }
 
@@ -210,12 +211,12 @@ int run_program_within(const char *const *arguments, const char *package, int li
                        char **output, struct error *err)
 {
     auto_close int file = memfd_create("output", MFD_CLOEXEC);
-    int r = file < 0 ? error_set_errno(err, errno, "starting %s", arguments[0])
+    int r = file < 0 ? error_set_errno(err, errno, "cannot start %s", arguments[0])
                      : program_run(arguments, package, limit_ms, -1, file, err);
     *output = NULL;
     int unread = r ? 0 : bounded_read(file, OUTPUT_LIMIT, output, NULL);
     if (unread)
-        r = error_set_errno(err, -unread, "the output of %s", arguments[0]);
+        r = error_set_errno(err, -unread, "cannot read output from %s", arguments[0]);
     return r;
 }
 

@@ -177,13 +177,13 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
         systemd_call_add_stopper(&call, stopper, scope, is_system);
     scope->errors = memfd_create("errors", MFD_CLOEXEC);
     if (scope->errors < 0)
-        return error_set_errno(err, errno, "starting busctl");
+        return error_set_errno(err, errno, "cannot start busctl");
     const int r = program_start(systemd_call_split(&call), -1, -1, scope->errors, &scope->busctl);
     if (!r)
         return 0;
     scope->busctl = 0;
     close(scope->errors);
-    return error_set_errno(err, -r, "starting busctl");
+    return error_set_errno(err, -r, "cannot start busctl");
 }
 
 static bool systemd_scope_has_process(const struct systemd_scope *scope)
@@ -204,15 +204,16 @@ int systemd_scope_await(struct systemd_scope *scope, struct error *err)
     const int r = program_wait_within(scope->busctl, TIMEOUT_MS, &status);
     scope->busctl = 0;
     if (r)
-        return error_set_errno(err, -r, "asking systemd for a scope");
+        return error_set_errno(err, -r, "cannot create a systemd scope");
     if (status) {
         program_read_reason(errors, reason, sizeof(reason));
-        return error_set(err, EIO, "asking systemd for a scope: %s", reason);
+        return error_set(err, EIO, "cannot create a systemd scope: %s", reason);
     }
     // systemd has only queued a job so far.
     while (!systemd_scope_has_process(scope)) {
         if (!retry_pause(&retry))
-            return error_set(err, ETIMEDOUT, "systemd hasn't started %s", scope->unit);
+            return error_set(err, ETIMEDOUT, "timed out waiting for systemd to start %s",
+                             scope->unit);
     }
     return 0;
 }

@@ -116,16 +116,16 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // the caller says once what this host lacks
     int r = sandbox_shut(&allowed, &err);
     if (!r && fchdir(p->directory) != 0)
-        r = error_set_errno(&err, errno, "entering the directory");
+        r = error_set_errno(&err, errno, "cannot change directory");
     if (!r) {
         r = connect_files(p, pipes);
         if (r)
-            error_set_errno(&err, -r, "setting up its file descriptors");
+            error_set_errno(&err, -r, "cannot set up file descriptors");
     }
     if (!r) {
         r = confined_program_set_limits(p);
         if (r)
-            error_set_errno(&err, -r, "limiting its resources");
+            error_set_errno(&err, -r, "cannot set resource limits");
     }
     // Ends with the caller. Becoming another user would have reset this.
     prctl(PR_SET_PDEATHSIG, SIGKILL);
@@ -134,13 +134,13 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     if (!r) {
         r = refused_calls_enter(CALLS_FILES | CALLS_EXEC | (p->has_network ? CALLS_INTERNET : 0));
         if (r)
-            error_set_errno(&err, -r, "filtering its system calls");
+            error_set_errno(&err, -r, "cannot apply the seccomp filter");
     }
     // Also what the caller's caller left open. The failure's pipe closes when the program starts.
     close_range(STDERR_FILENO + 1, ~0U, CLOSE_RANGE_CLOEXEC);
     if (!r) {
         execve(p->arguments[0], (char *const *)p->arguments, environment);
-        error_set_errno(&err, errno, "executing the program");
+        error_set_errno(&err, errno, "cannot execute the program");
     }
     (void)!write(pipes->failure[1], &err, sizeof(err));
     _exit(127);
@@ -224,15 +224,15 @@ static int end_of(const struct confined_program *p, pid_t child, int r, struct e
     if (r)
         kill(child, SIGKILL);
     if (TEMP_FAILURE_RETRY(waitpid(child, &status, 0)) < 0)
-        return error_set_errno(err, errno, "waiting for %s", p->arguments[0]);
+        return error_set_errno(err, errno, "cannot wait for %s", p->arguments[0]);
     if (r)
         return r;
     if (WIFEXITED(status))
         return WEXITSTATUS(status);
     int number = WTERMSIG(status);
-    return error_set(err, ECANCELED, "%s was ended by signal %d%s", p->arguments[0], number,
-                     number == SIGXCPU   ? ": it took too much CPU time"
-                     : number == SIGXFSZ ? ": its output became too large"
+    return error_set(err, ECANCELED, "%s was killed by signal %d%s", p->arguments[0], number,
+                     number == SIGXCPU   ? ": CPU time limit exceeded"
+                     : number == SIGXFSZ ? ": output size limit exceeded"
                                          : "");
 }
 
@@ -249,12 +249,12 @@ static int run_as(struct confined_program *p, uid_t user, struct error *err)
     int r = 0;
     if (pipe2(pipes.output, O_CLOEXEC) != 0 || pipe2(pipes.errors, O_CLOEXEC) != 0 ||
         pipe2(pipes.failure, O_CLOEXEC) != 0)
-        r = error_set_errno(err, errno, "starting %s", p->arguments[0]);
+        r = error_set_errno(err, errno, "cannot start %s", p->arguments[0]);
     pid_t caller = getpid(), child = r ? -1 : fork();
     if (child == 0)
         become_program(p, user, &pipes, caller);
     if (!r && child < 0)
-        r = error_set_errno(err, errno, "starting %s", p->arguments[0]);
+        r = error_set_errno(err, errno, "cannot start %s", p->arguments[0]);
     if (!r) {
         close(pipes.output[1]);
         close(pipes.errors[1]);
@@ -264,7 +264,8 @@ static int run_as(struct confined_program *p, uid_t user, struct error *err)
         bool failed = read(pipes.failure[0], &failure, sizeof(failure)) == sizeof(failure);
         r = end_of(p, child, r, err);
         if (failed)
-            r = error_set(err, failure.code, "starting %s: %s", p->arguments[0], failure.message);
+            r = error_set(err, failure.code, "cannot start %s: %s", p->arguments[0],
+                          failure.message);
     }
     close_pipe(pipes.output);
     close_pipe(pipes.errors);
@@ -291,12 +292,12 @@ int confined_program_run(struct confined_program *p, struct error *err)
         user = 0;
     int r = user ? give_directory(p->directory, user, user) : 0;
     if (r)
-        error_set_errno(err, -r, "preparing the files for %s", p->arguments[0]);
+        error_set_errno(err, -r, "cannot prepare files for %s", p->arguments[0]);
     else
         r = run_as(p, user, err);
     if (user) {
         if (give_directory(p->directory, geteuid(), getegid()) != 0 && r >= 0)
-            r = error_set(err, EIO, "can't restore the ownership of the files of %s",
+            r = error_set(err, EIO, "cannot restore file ownership after running %s",
                           p->arguments[0]);
         close(lock);
     }

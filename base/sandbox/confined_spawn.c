@@ -105,7 +105,7 @@ static int confined_spawn_enter(const char *program, const struct confinement *c
                                            .has_own_root = &has_own_root,
                                            .capabilities = UINT64_C(1) << CAP_DAC_OVERRIDE};
     if (path && directory < 0)
-        return error_set_errno(err, errno, "opening '%s'", path);
+        return error_set_errno(err, errno, "cannot open '%s'", path);
     confined_spawn_list_paths(&paths, program, confinement);
     if (confinement->host_name)
         confined_spawn_name_host(confinement->host_name);
@@ -114,13 +114,13 @@ static int confined_spawn_enter(const char *program, const struct confinement *c
     confined_spawn_raise_oom_score();
     int r = has_filters ? sandbox_shut(&allowed, err) : 0;
     if (!r && path && !has_network && fchdir(directory) != 0)
-        r = error_set_errno(err, errno, "entering '%s'", path);
+        r = error_set_errno(err, errno, "cannot change directory to '%s'", path);
     if (r || !has_filters)
         return r;
     // Landlock doesn't keep chmod() from following a link out of the directory.
     r = refused_calls_enter(confinement->network | CALLS_WRITE_FILES | CALLS_EXEC |
                             (has_own_root ? CALLS_PROTECT_FILES : 0));
-    return r ? error_set_errno(err, -r, "filtering its system calls") : 0;
+    return r ? error_set_errno(err, -r, "cannot apply the seccomp filter") : 0;
 }
 
 pid_t confined_spawn(const struct process_spawn *spawn, const struct confinement *confinement)
@@ -139,8 +139,8 @@ pid_t confined_spawn(const struct process_spawn *spawn, const struct confinement
     if (confined_spawn_enter(program, confinement, &err) == 0) {
         execve(program, (char *const *)spawn->arguments,
                (char *const *)(spawn->environment ? spawn->environment : empty));
-        error_set_errno(&err, errno, "executing '%s' in its sandbox", program);
+        error_set_errno(&err, errno, "cannot execute '%s' in the sandbox", program);
     }
-    dprintf(STDERR_FILENO, "%s can't be started: %s\n", spawn->arguments[0], err.message);
+    dprintf(STDERR_FILENO, "%s failed to start: %s\n", spawn->arguments[0], err.message);
     _exit(NOT_EXECUTED);
 }

@@ -72,7 +72,7 @@ static int helper_confine(const struct helper_kind *kind, struct error *err)
         return r;
     r = refused_calls_enter(kind->calls |
                             (sandbox_user_is_machine(geteuid()) ? kind->calls_of_own_user : 0));
-    return r ? error_set_errno(err, -r, "filtering the system calls of %s", kind->name) : 0;
+    return r ? error_set_errno(err, -r, "cannot apply the seccomp filter for %s", kind->name) : 0;
 }
 
 static int helper_run(const struct helper_kind *kind, struct error *err)
@@ -83,7 +83,7 @@ static int helper_run(const struct helper_kind *kind, struct error *err)
     void *arguments = mmap(NULL, (size_t)lseek(STDIN_FILENO, 0, SEEK_END), PROT_READ | PROT_WRITE,
                            MAP_SHARED, STDIN_FILENO, 0);
     if (arguments == MAP_FAILED || dup2(STDOUT_FILENO, STDIN_FILENO) < 0)
-        return error_set_errno(err, errno, "reading the arguments of %s", kind->name);
+        return error_set_errno(err, errno, "cannot read arguments for %s", kind->name);
     memory_limit_own(memory_limit_largest());
     int r = kind->prepare ? kind->prepare(arguments, err) : 0;
     // Becoming another user has reset the signal.
@@ -195,7 +195,7 @@ int helper_start(const struct helper_request *request, int *socket, struct error
 {
     auto_close int arguments = helper_write_arguments(request);
     int r = arguments < 0 ? arguments : helper_spawn(request, arguments, 0, socket);
-    return r ? error_set_errno(err, -r, "starting %s", request->kind->name) : 0;
+    return r ? error_set_errno(err, -r, "cannot start %s", request->kind->name) : 0;
 }
 
 int helper_child_start(const struct helper_request *request, struct helper_child *child,
@@ -204,14 +204,14 @@ int helper_child_start(const struct helper_request *request, struct helper_child
     *child = (struct helper_child){.socket = -1, .size = request->size + 1};
     auto_close int arguments = helper_write_arguments(request);
     if (arguments < 0)
-        return error_set_errno(err, -arguments, "starting %s", request->kind->name);
+        return error_set_errno(err, -arguments, "cannot start %s", request->kind->name);
     void *shared = mmap(NULL, child->size, PROT_READ | PROT_WRITE, MAP_SHARED, arguments, 0);
     if (shared == MAP_FAILED)
-        return error_set_errno(err, errno, "starting %s", request->kind->name);
+        return error_set_errno(err, errno, "cannot start %s", request->kind->name);
     pid_t pid = helper_spawn(request, arguments, SIGKILL, &child->socket);
     if (pid < 0) {
         munmap(shared, child->size);
-        return error_set_errno(err, -pid, "starting %s", request->kind->name);
+        return error_set_errno(err, -pid, "cannot start %s", request->kind->name);
     }
     child->pid = pid;
     child->shared = shared;
@@ -224,7 +224,7 @@ int helper_child_wait(struct helper_child *child, struct error *err)
     int status, r = program_wait(child->pid, &status);
     child->pid = 0;
     if (r)
-        return error_set_errno(err, -r, "waiting for a helper process");
+        return error_set_errno(err, -r, "cannot wait for the helper process");
     if (!WIFEXITED(status))
         return error_set(err, ECANCELED, "the helper process was killed by signal %d",
                          WTERMSIG(status));
@@ -233,8 +233,9 @@ int helper_child_wait(struct helper_child *child, struct error *err)
     if (recv(child->socket, text, sizeof(text) - 1, 0) > 0)
         return error_set(err, WEXITSTATUS(status), "%s", text);
     return WEXITSTATUS(status) == NOT_STARTED
-               ? error_set(err, ENOEXEC, "a helper process can't be started: is /proc mounted?")
-               : error_set_errno(err, WEXITSTATUS(status), "the helper process has failed");
+               ? error_set(err, ENOEXEC,
+                           "cannot start a helper process. Check that /proc is mounted")
+               : error_set_errno(err, WEXITSTATUS(status), "the helper process failed");
 }
 
 void helper_child_close(struct helper_child *child)

@@ -141,7 +141,7 @@ static int sandbox_create_ruleset(const struct sandbox_access *allowed, int vers
     }
     *out = handled;
     int ruleset = (int)syscall(SYS_landlock_create_ruleset, &handled, size, 0);
-    return ruleset < 0 ? error_set_errno(err, errno, "sandbox: creating the landlock rules")
+    return ruleset < 0 ? error_set_errno(err, errno, "sandbox: cannot create Landlock rules")
                        : ruleset;
 }
 
@@ -150,7 +150,7 @@ static int sandbox_apply_ruleset(int ruleset, int r, struct error *err)
 {
     if (r == 0 && syscall(SYS_landlock_restrict_self, ruleset, 0) < 0)
         r = -errno;
-    return r < 0 ? error_set_errno(err, -r, "sandbox: applying the landlock rules") : 0;
+    return r < 0 ? error_set_errno(err, -r, "sandbox: cannot apply Landlock rules") : 0;
 }
 
 static int shut_paths(const struct sandbox_access *allowed, int version, struct error *err)
@@ -198,7 +198,7 @@ int sandbox_drop_capabilities(uint64_t kept, struct error *err)
         data[i].inheritable = 0;
     }
     if (r < 0 || syscall(SYS_capset, &header, data) < 0)
-        return error_set_errno(err, errno, "sandbox: dropping capabilities");
+        return error_set_errno(err, errno, "sandbox: cannot drop capabilities");
     return 0;
 }
 
@@ -212,7 +212,7 @@ static void lower(int resource, rlim_t limit)
     // The soft limit only protects programs that cannot handle more descriptors. ferry can.
     now.rlim_cur = now.rlim_max;
     if (setrlimit(resource, &now) < 0)
-        log_warning("sandbox: resource limit %d is unchanged", resource);
+        log_warning("sandbox: cannot lower resource limit %d", resource);
 }
 
 void sandbox_allow_descriptors(void)
@@ -246,9 +246,9 @@ int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
     // Filters come first: they set no_new_privs, without which only root may use landlock.
     int r = thread_filter_arm();
     if (r < 0)
-        return error_set_errno(
-            err, -r,
-            "sandbox: this kernel has no seccomp filters (--sandbox off disables all protection)");
+        return error_set_errno(err, -r,
+                               "sandbox: this kernel doesn't support seccomp filters (use "
+                               "--sandbox off to run unprotected)");
     // Namespaces come before landlock, which forbids every mount.
     bool namespaces = !allowed->keeps_network && sandbox_enter_namespaces(allowed, &why) == 0;
     if (allowed->has_own_root)
@@ -257,9 +257,9 @@ int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
         r = sandbox_user_become(allowed->user, err);
         if (r < 0)
             return r;
-        log_info("sandbox: user %u is this machine's alone", (unsigned)allowed->user);
+        log_info("sandbox: running as dedicated user %u", (unsigned)allowed->user);
         if (namespaces && sandbox_enter_user_namespace(0, &why) < 0)
-            log_warning("sandbox: no user namespace: %s", why.message);
+            log_warning("sandbox: user namespace unavailable: %s", why.message);
     }
     if (has.landlock)
         r = shut_paths(allowed, has.landlock, err);
@@ -271,14 +271,14 @@ int sandbox_shut(const struct sandbox_access *allowed, struct error *err)
         return r;
     limit();
     log_info("sandbox: system call filters, %s%s", namespaces ? "namespaces, " : "",
-             allowed->capabilities ? "few capabilities" : "no capabilities");
+             allowed->capabilities ? "reduced capabilities" : "no capabilities");
     if (has.landlock)
         log_info("sandbox: landlock %d", has.landlock);
     if (!namespaces && !allowed->keeps_network)
-        log_warning("sandbox: no namespaces of its own: %s", why.message);
+        log_warning("sandbox: namespace isolation unavailable: %s", why.message);
     if (!has.landlock)
-        log_warning("sandbox: this kernel has no landlock%s",
-                    namespaces ? "" : ", so files are protected by their permissions alone");
+        log_warning("sandbox: this kernel doesn't support Landlock%s",
+                    namespaces ? "" : ", so files are protected only by their permissions");
     return 0;
 }
 

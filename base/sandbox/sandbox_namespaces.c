@@ -100,8 +100,8 @@ static bool is_powerless(void)
 static int powerless_error(struct error *err)
 {
     return error_set(err, EPERM,
-                     "AppArmor gives this program's user namespaces no rights: install ferry's "
-                     "profile with `sudo make install`, or with its package");
+                     "AppArmor is restricting user namespaces for this program. To add ferry's "
+                     "profile, install the ferry package or run: sudo make install");
 }
 
 int sandbox_enter_user_namespace(uid_t inside, struct error *err)
@@ -111,7 +111,7 @@ int sandbox_enter_user_namespace(uid_t inside, struct error *err)
     if (inside && is_powerless())
         return powerless_error(err);
     int r = unshare(CLONE_NEWUSER) < 0 ? -errno : map_ids(user, group, inside);
-    return r < 0 ? error_set_errno(err, -r, "creating the namespace") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot create the namespace") : 0;
 }
 
 static int sandbox_namespaces_enter(bool as_root, struct error *err)
@@ -125,7 +125,7 @@ static int sandbox_namespaces_enter(bool as_root, struct error *err)
         return powerless_error(err);
     if (unshare(CLONE_NEWUSER | others) == 0) {
         int r = map_ids(user, group, 0);
-        return r < 0 ? error_set_errno(err, -r, "mapping the user ID") : 0;
+        return r < 0 ? error_set_errno(err, -r, "cannot map the user ID") : 0;
     }
     int code = errno;
     // If user namespaces are disabled, root can do without one.
@@ -133,8 +133,9 @@ static int sandbox_namespaces_enter(bool as_root, struct error *err)
         return 0;
     return error_set(
         err, code, "%s",
-        code == ENOSPC  ? "the limit on namespaces is reached (user.max_user_namespaces and others)"
-        : code == EPERM ? "this kernel or container doesn't let this user create namespaces"
+        code == ENOSPC
+            ? "namespace limit reached (check user.max_user_namespaces and related sysctls)"
+        : code == EPERM ? "the kernel or container doesn't allow this user to create namespaces"
                         : strerror(code));
 }
 
@@ -317,7 +318,7 @@ int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error 
 {
     auto_free struct staging *staging = calloc(1, sizeof(*staging));
     if (!staging)
-        return error_set_errno(err, ENOMEM, "preparing");
+        return error_set_errno(err, ENOMEM, "cannot prepare the sandbox");
     staging->readable = allowed->readable ? allowed->readable : sandbox_readable;
     int r = sandbox_namespaces_enter(allowed->user != 0 || allowed->has_file_tree, err);
     if (r == 0) {
@@ -325,7 +326,7 @@ int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error 
         if (r == 0)
             r = change_root(staging, allowed);
         if (r < 0)
-            error_set_errno(err, -r, "creating a root directory");
+            error_set_errno(err, -r, "cannot create the root directory");
     }
     for (unsigned i = 0; i < staging->count; i++)
         close(staging->trees[i].fd);
@@ -337,14 +338,14 @@ int sandbox_try_namespaces(struct error *err)
     struct error why = {0};
     int ends[2], status = 0;
     if (pipe2(ends, O_CLOEXEC) < 0)
-        return error_set_errno(err, errno, "trying");
+        return error_set_errno(err, errno, "cannot create a pipe");
     pid_t child = _Fork();
     if (child == 0) {
         int r = sandbox_namespaces_enter(false, &why);
         if (r == 0)
             r = mount_root();
         if (r < 0 && !why.code)
-            error_set_errno(&why, -r, "creating a root directory");
+            error_set_errno(&why, -r, "cannot create the root directory");
         if (r < 0 && write(ends[1], why.message, strlen(why.message)) < 0)
             _exit(2);
         _exit(r < 0 ? 1 : 0);
@@ -357,6 +358,5 @@ int sandbox_try_namespaces(struct error *err)
         continue;
     if (child > 0 && WIFEXITED(status) && WEXITSTATUS(status) == 0)
         return 0;
-    return error_set(err, EPERM, "%s",
-                     n > 0 ? why.message : "the test for namespaces could not run");
+    return error_set(err, EPERM, "%s", n > 0 ? why.message : "cannot check for namespace support");
 }

@@ -47,10 +47,10 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
     if (!is_mapped(FIRST_USER) || !is_mapped(FIRST_USER + USERS - 1))
         return error_set(err, EPERM, "this container has no spare user IDs for machines");
     if (mkdir(LOCKS, 0700) < 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "making " LOCKS);
+        return error_set_errno(err, errno, "cannot create " LOCKS);
     auto_close int dir = open(LOCKS, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (dir < 0)
-        return error_set_errno(err, errno, "opening " LOCKS);
+        return error_set_errno(err, errno, "cannot open " LOCKS);
     int r = -EAGAIN;
     for (unsigned i = 0, first = sandbox_user_number_of(name); i < USERS && r == -EAGAIN; i++) {
         *user = FIRST_USER + (first + i) % USERS;
@@ -60,7 +60,7 @@ int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *er
         if (r < 0 && *lock >= 0)
             close(*lock);
     }
-    return r < 0 ? error_set_errno(err, -r, "finding a free user ID in " LOCKS) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot find a free user ID in " LOCKS) : 0;
 }
 
 bool sandbox_user_is_machine(uid_t user)
@@ -87,6 +87,6 @@ int sandbox_user_become(uid_t user, struct error *err)
     if (prctl(PR_SET_KEEPCAPS, 1, 0, 0, 0) < 0 || setgroups(0, NULL) < 0 ||
         setresgid(user, user, user) < 0 || setresuid(user, user, user) < 0 ||
         restore_capabilities() < 0 || prctl(PR_SET_DUMPABLE, 1, 0, 0, 0) < 0)
-        return error_set_errno(err, errno, "sandbox: becoming user %u", (unsigned)user);
+        return error_set_errno(err, errno, "sandbox: cannot switch to user %u", (unsigned)user);
     return 0;
 }

@@ -112,7 +112,7 @@ int certificate_make_ca(const char *cluster, struct certificate_pair *ca, struct
     *ca = (struct certificate_pair){0};
     int code = certificates_make_key(&key, &ca->key);
     if (code < 0)
-        return certificates_failed(err, code, "generating the CA's key");
+        return certificates_failed(err, code, "cannot generate the CA key");
     snprintf(name, sizeof(name), "ferry cluster %.40s", cluster);
     code = gnutls_x509_crt_init(&certificate);
     if (code >= 0)
@@ -134,7 +134,7 @@ int certificate_make_ca(const char *cluster, struct certificate_pair *ca, struct
     if (code >= 0)
         return 0;
     certificate_pair_free(ca);
-    return certificates_failed(err, code, "creating the CA's certificate");
+    return certificates_failed(err, code, "cannot create the CA certificate");
 }
 
 static int make_request(gnutls_x509_privkey_t key, const char *name, char **text)
@@ -171,13 +171,13 @@ int certificate_make_request(const char *name, struct certificate_pair *request,
     *request = (struct certificate_pair){0};
     int code = certificates_make_key(&key, &request->key);
     if (code < 0)
-        return certificates_failed(err, code, "generating a key");
+        return certificates_failed(err, code, "cannot generate a key");
     code = make_request(key, name, &request->certificate);
     gnutls_x509_privkey_deinit(key);
     if (code >= 0)
         return 0;
     certificate_pair_free(request);
-    return certificates_failed(err, code, "creating the certificate signing request");
+    return certificates_failed(err, code, "cannot create the certificate signing request");
 }
 
 int certificate_request_for(const char *key_path, const char *name, char **request,
@@ -189,7 +189,7 @@ int certificate_request_for(const char *key_path, const char *name, char **reque
     gnutls_x509_privkey_t key = NULL;
     int code = gnutls_load_file(key_path, &pem);
     if (code < 0)
-        return error_set(err, EIO, "key '%s' can't be read: %s", key_path, gnutls_strerror(code));
+        return error_set(err, EIO, "cannot read key '%s': %s", key_path, gnutls_strerror(code));
     code = gnutls_x509_privkey_init(&key);
     if (code >= 0)
         code = gnutls_x509_privkey_import(key, &pem, GNUTLS_X509_FMT_PEM);
@@ -199,8 +199,9 @@ int certificate_request_for(const char *key_path, const char *name, char **reque
         gnutls_x509_privkey_deinit(key);
     explicit_bzero(pem.data, pem.size);
     free(pem.data);
-    return code < 0 ? certificates_failed(err, code, "creating the certificate signing request")
-                    : 0;
+    return code < 0
+               ? certificates_failed(err, code, "cannot create the certificate signing request")
+               : 0;
 }
 
 static gnutls_datum_t datum_of(const char *text)
@@ -315,9 +316,9 @@ int certificate_sign(const struct certificate_pair *ca, const char *request,
     if (ca_certificate)
         gnutls_x509_crt_deinit(ca_certificate);
     if (bad_request)
-        return error_set(err, EBADMSG, "not a certificate signing request: %s",
+        return error_set(err, EBADMSG, "invalid certificate signing request: %s",
                          gnutls_strerror(code));
-    return code < 0 ? certificates_failed(err, code, "signing a certificate") : 0;
+    return code < 0 ? certificates_failed(err, code, "cannot sign the certificate") : 0;
 }
 
 static char *load_text(const char *path)

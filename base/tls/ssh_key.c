@@ -33,7 +33,7 @@ static int ssh_key_generate(uint8_t pair[2 * HALF_SIZE], struct error *err)
         memcpy(pair, seed.data, HALF_SIZE);
         memcpy(pair + HALF_SIZE, public.data, HALF_SIZE);
     } else {
-        r = error_set(err, EIO, "making an SSH key: %s", gnutls_strerror(code));
+        r = error_set(err, EIO, "cannot generate an SSH key: %s", gnutls_strerror(code));
     }
     free(public.data);
     free(seed.data);

@@ -34,7 +34,7 @@ static int read_source(const struct tls_source *source, const char *what, gnutls
 {
     int fd = source->fd >= 0 ? source->fd : open(source->name, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "TLS: %s '%s'", what, source->name);
+        return error_set_errno(err, errno, "cannot open TLS %s '%s'", what, source->name);
     lseek(fd, 0, SEEK_SET); // fails for a pipe, which is read from its current position
     uint8_t *bytes = malloc(PEM_LIMIT);
     size_t length = 0;
@@ -46,10 +46,10 @@ static int read_source(const struct tls_source *source, const char *what, gnutls
     }
     int r = 0;
     if (!bytes || n < 0)
-        r = error_set_errno(err, bytes ? errno : ENOMEM, "TLS: reading %s '%s'", what,
+        r = error_set_errno(err, bytes ? errno : ENOMEM, "cannot read TLS %s '%s'", what,
                             source->name);
     else if (length == PEM_LIMIT)
-        r = error_set(err, EINVAL, "TLS: %s '%s' is too large", what, source->name);
+        r = error_set(err, EINVAL, "TLS %s '%s' is too large", what, source->name);
     if (fd != source->fd)
         close(fd);
     if (r < 0) {
@@ -77,8 +77,8 @@ static int use_ca(struct tls_credentials *c, const struct tls_source *ca, struct
     tls_forget(&pem);
     if (code > 0)
         return 0;
-    return error_set(err, EINVAL, "TLS: CA file '%s': %s", ca->name,
-                     code ? gnutls_strerror(code) : "the file contains no certificate");
+    return error_set(err, EINVAL, "cannot load TLS CA file '%s': %s", ca->name,
+                     code ? gnutls_strerror(code) : "no certificates found");
 }
 
 static int use_key(struct tls_credentials *c, const struct tls_source *certificate,
@@ -93,7 +93,7 @@ static int use_key(struct tls_credentials *c, const struct tls_source *certifica
                                                    GNUTLS_X509_FMT_PEM);
     tls_forget(&pem);
     tls_forget(&key_pem);
-    return code < 0 ? error_set(err, EINVAL, "TLS: certificate '%s' with key '%s': %s",
+    return code < 0 ? error_set(err, EINVAL, "cannot load TLS certificate '%s' with key '%s': %s",
                                 certificate->name, key->name, gnutls_strerror(code))
                     : r;
 }
@@ -165,7 +165,7 @@ static int use_signer(struct tls_credentials *c, const struct tls_source *certif
         gnutls_pcert_deinit(&chain[i]);
     if (key)
         gnutls_privkey_deinit(key);
-    return error_set(err, EINVAL, "TLS: certificate '%s': %s", certificate->name,
+    return error_set(err, EINVAL, "cannot load TLS certificate '%s': %s", certificate->name,
                      gnutls_strerror(code));
 }
 
@@ -217,7 +217,7 @@ int tls_credentials_none(struct tls_credentials **out, struct error *err)
     if (gnutls_priority_init(&c->priority, "SECURE128:-VERS-ALL:+VERS-TLS1.3:%PROFILE_MEDIUM",
                              NULL) < 0) {
         tls_credentials_free(c);
-        return error_set(err, ENOSYS, "TLS: this GnuTLS has no TLS 1.3");
+        return error_set(err, ENOSYS, "the installed GnuTLS doesn't support TLS 1.3");
     }
     *out = c;
     return 0;
@@ -287,9 +287,9 @@ int tls_ca_fingerprint(struct tls_source ca, uint8_t fingerprint[TLS_FINGERPRINT
         code = gnutls_fingerprint(GNUTLS_DIG_SHA256, &der, fingerprint, &digest);
     free(der.data);
     tls_forget(&pem);
-    return code < 0
-               ? error_set(err, EINVAL, "TLS: CA file '%s': %s", ca.name, gnutls_strerror(code))
-               : 0;
+    return code < 0 ? error_set(err, EINVAL, "cannot load TLS CA file '%s': %s", ca.name,
+                                gnutls_strerror(code))
+                    : 0;
 }
 
 void tls_credentials_free(struct tls_credentials *c)
@@ -423,7 +423,8 @@ static void describe_times(gnutls_session_t session, char text[TLS_FAILURE_SIZE]
             utc_format((uint64_t)times[k], k < 2 ? "%Y-%m-%d" : "%Y-%m-%d %H:%M", dates[k],
                        DATE_SIZE);
         snprintf(text, TLS_FAILURE_SIZE,
-                 "it is valid from %s to %s, and the clock here says %s UTC: check both clocks",
+                 "it's valid from %s to %s, but the current time is %s UTC. Check the clocks on "
+                 "both hosts",
                  dates[0], dates[1], dates[2]);
         return;
     }
@@ -433,9 +434,9 @@ static const char *certificate_fault(gnutls_session_t session, unsigned status,
                                      char times[TLS_FAILURE_SIZE])
 {
     if (status & GNUTLS_CERT_UNEXPECTED_OWNER)
-        return "it is for another host than the one in --tls-name";
+        return "the hostname doesn't match --tls-name";
     if (status & GNUTLS_CERT_SIGNER_NOT_FOUND)
-        return "another CA has signed it, which this side doesn't trust";
+        return "it was signed by an untrusted CA";
     if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED)) {
         snprintf(times, TLS_FAILURE_SIZE, "it has expired or isn't valid yet");
         describe_times(session, times);
@@ -444,8 +445,8 @@ static const char *certificate_fault(gnutls_session_t session, unsigned status,
     if (status & GNUTLS_CERT_INSECURE_ALGORITHM)
         return "its key or signature is too weak";
     if (status & GNUTLS_CERT_PURPOSE_MISMATCH) // last: also set if clients are admitted
-        return "it is a client's certificate, but a host certificate is required";
-    return "it isn't valid";
+        return "expected a host certificate, got a client certificate";
+    return "verification failed";
 }
 
 void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAILURE_SIZE])
@@ -456,10 +457,10 @@ void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAIL
         status = gnutls_session_get_verify_cert_status(session);
         if (status == (unsigned)-1) // a verify function of this file has checked the certificate
             gnutls_certificate_verify_peers(session, of_host, 1, &status);
-        snprintf(text, TLS_FAILURE_SIZE, "the other side's certificate is refused: %.170s",
+        snprintf(text, TLS_FAILURE_SIZE, "the peer's certificate was rejected: %.170s",
                  certificate_fault(session, status, times));
     } else if (code == GNUTLS_E_FATAL_ALERT_RECEIVED)
-        snprintf(text, TLS_FAILURE_SIZE, "the other side refused: %s",
+        snprintf(text, TLS_FAILURE_SIZE, "the peer rejected the connection: %s",
                  gnutls_alert_get_name(gnutls_alert_get(session)));
     else
         snprintf(text, TLS_FAILURE_SIZE, "%s", gnutls_strerror(code));
@@ -512,9 +513,7 @@ int tls_file_subject(struct tls_source certificate, struct tls_subject *subject,
         return r;
     bool good = take_subject(&pem, GNUTLS_X509_FMT_PEM, subject);
     tls_forget(&pem);
-    return good ? 0
-                : error_set(err, EINVAL, "TLS: certificate '%s': it can't be read",
-                            certificate.name);
+    return good ? 0 : error_set(err, EINVAL, "cannot read TLS certificate '%s'", certificate.name);
 }
 
 // ---- the protocol inside TLS ----

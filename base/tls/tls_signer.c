@@ -101,7 +101,7 @@ static int make_sockets(int ends[2], struct error *err)
 {
     return socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) == 0
                ? 0
-               : error_set_errno(err, errno, "TLS: creating a socket to the signer");
+               : error_set_errno(err, errno, "cannot create the TLS signer socket");
 }
 
 static int tls_signer_load(struct tls_credentials **credentials, const struct tls_files *files,
@@ -154,7 +154,7 @@ static int tls_signer_await_start(int socket, struct error *err)
     fcntl(socket, F_SETFL, 0); // it blocks, as the socket to a thread does
     ssize_t n = TEMP_FAILURE_RETRY(recv(socket, &sent, sizeof(sent.loaded), 0));
     if (n <= 0)
-        return error_set(err, EIO, "TLS: the signer process exited immediately");
+        return error_set(err, EIO, "the TLS signer process exited on startup");
     if (n != (ssize_t)sizeof(sent.loaded))
         return error_set(err, ENOSYS, "%s", sent.text);
     return sent.loaded.code ? error_set(err, sent.loaded.code, "%s", sent.loaded.message) : 0;
@@ -178,7 +178,7 @@ int tls_signer_start_process(const struct tls_files *files, enum tls_signer_role
         request.fds[i] = sources[i].fd >= 0 ? fcntl(sources[i].fd, F_DUPFD_CLOEXEC, 0)
                                             : open(sources[i].name, O_RDONLY | O_CLOEXEC);
         if (request.fds[i] < 0)
-            r = error_set_errno(err, errno, "TLS: %s '%s'", what[i], sources[i].name);
+            r = error_set_errno(err, errno, "cannot open TLS %s '%s'", what[i], sources[i].name);
     }
     if (!r)
         r = helper_start(&request, &socket, err);
@@ -236,7 +236,7 @@ int tls_signer_start_thread(const struct tls_files *files, enum tls_signer_role 
         close(ends[1]);
         tls_credentials_free(signer->credentials);
         free(signer);
-        return error_set_errno(err, code, "TLS: starting the signer thread");
+        return error_set_errno(err, code, "cannot start the TLS signer thread");
     }
     pthread_detach(thread);
     *out = ends[0];

@@ -26,7 +26,7 @@ int tls_stream_connect(struct tls_stream *stream, const char *host, const char *
     for (unsigned i = 0; i < found.count && fd < 0; i++)
         fd = tcp_connect(&found.addresses[i].any, found.addresses[i].length, deadline);
     if (fd < 0)
-        return error_set_errno(err, -fd, "%s:%s: no connection", host, port);
+        return error_set_errno(err, -fd, "cannot connect to %s:%s", host, port);
     stream->fd = fd;
     setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, &(int){1}, sizeof(int));
     tcp_limit_silence(fd, SILENCE_MS, true); // the guest behind a console may pause too
@@ -91,13 +91,13 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
     tls_session_offer(stream->session, &protocol, 1);
     r = tls_stream_handshake(stream, deadline_ns);
     if (r == -EPROTO)
-        error_set(err, EPROTO, "%s:%s: TLS: %s", host, port, stream->fault);
+        error_set(err, EPROTO, "TLS handshake with %s:%s failed: %s", host, port, stream->fault);
     else if (r)
-        error_set_errno(err, -r, "%s:%s: TLS", host, port);
+        error_set_errno(err, -r, "TLS handshake with %s:%s failed", host, port);
     else if (!tls_session_speaks(stream->session, protocol))
         r = error_set(err, EPROTO,
-                      "%s:%s: the server doesn't speak '%s': this isn't the client address of a "
-                      "ferryd (`ferry cluster hosts`), or that ferryd is too old",
+                      "%s:%s doesn't support protocol '%s'. Either it isn't a ferryd client "
+                      "address (see `ferry cluster hosts`) or ferryd is too old",
                       host, port, protocol);
     if (r)
         tls_stream_close(stream);

@@ -90,10 +90,10 @@ static void agent_remove_files(struct agent_driver *driver, struct agent_slot *s
     json_auto_t *users = preparation_read_users(driver);
     if (!users)
         return;
-    log_info("machine %s (%s): removing its files, and releasing its disks", entry->tombstone.name,
+    log_info("machine %s (%s): removing its files and releasing its disks", entry->tombstone.name,
              slot->uuid);
     if (preparation_undo(&slot->workers[WORKER_REMOVES], &driver->local, entry, users, &err)) {
-        log_warning("machine %s: its files weren't removed: %s", slot->uuid, err.message);
+        log_warning("machine %s: cannot remove its files: %s", slot->uuid, err.message);
         slot->workers[WORKER_REMOVES].done = true;
     }
 }
@@ -145,14 +145,14 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
                       const struct agent_self *self)
 {
     struct error err = {0};
-    log_info("machine %s: continues, epoch %lu", slot->uuid, slot->machine.to_start);
+    log_info("machine %s: resuming, epoch %lu", slot->uuid, slot->machine.to_start);
     // A machine that returns from the target of a migration has skipped two epochs: the target's,
     // and that of the return.
     uint64_t epoch = slot->machine.to_start, target_epoch = slot->machine.to_continue + 1;
     int r = local_reinstate(&driver->local, slot->uuid, epoch, self->deadline,
                             epoch >= target_epoch + 2 ? target_epoch : 0, &err);
     if (r) {
-        log_warning("machine %s: it can't continue: %s", slot->uuid, err.message);
+        log_warning("machine %s: cannot resume: %s", slot->uuid, err.message);
         if (slot->resume_failure[0]) // each attempt writes a new epoch to the store
             slot->machine.not_before = clock_boottime_ns() + NSEC_PER_SEC / 2;
         message_format(slot->resume_failure, RECORD_TEXT_SIZE, "%s", err.message);
@@ -169,13 +169,13 @@ static void agent_change_deadline(struct agent_driver *driver, struct agent_slot
     struct error err = {0};
     if (local_change_deadline(&driver->local, slot->uuid, slot->report.view.epoch, owner->mod,
                               deadline_ns, &err)) {
-        log_debug("machine %s: changing its deadline: %s", slot->uuid, err.message);
+        log_debug("machine %s: cannot update the deadline: %s", slot->uuid, err.message);
         return;
     }
     log_info("machine %s: %s", slot->uuid,
              deadline_ns == LEASE_UNBOUNDED
-                 ? "no other host can take it over, so it has no deadline"
-                 : "it has a deadline again");
+                 ? "deadline disabled because no other host can take over"
+                 : "deadline re-enabled");
 }
 
 // Starts the thread that answers the questions of a migrating machine.
@@ -209,8 +209,8 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
     const struct owner_record *owner = &entry->owner;
     const char *config_text = entry->machine.config_text;
     struct error err = {0};
-    log_info("machine %s: waits for its migration from '%s', epoch %lu", slot->uuid, owner->host,
-             owner->epoch + 1);
+    log_info("machine %s: waiting for incoming migration from '%s', epoch %lu", slot->uuid,
+             owner->host, owner->epoch + 1);
     char *networks = quota_networks(&driver->view, entry->machine.tenant);
     struct local_start start = {
         .uuid = slot->uuid,
@@ -235,7 +235,8 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
     network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (slot->dependent[0])
         error_set(&start.obstacle, EBUSY,
-                  "its disk would replace the base image of '%s': migrate that machine away first",
+                  "its disk would overwrite the backing file of '%s'. Migrate that machine to "
+                  "another host first",
                   entry->machine.tenant[0] ? "another machine" : slot->dependent);
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))
@@ -251,7 +252,7 @@ static void migrate_machine(struct agent_driver *driver, struct agent_slot *slot
     const struct migration_options options =
         is_drain ? (struct migration_options){0} : entry->machine.migrate_with;
     struct error err = {0};
-    log_info("machine %s: migrates to '%s'", slot->uuid, owner->migration.target);
+    log_info("machine %s: migrating to '%s'", slot->uuid, owner->migration.target);
     start_listener(driver, slot);
     // Record the ID before the machine answers. If the machine refuses, it isn't migrating, and the
     // next step aborts the migration.
@@ -276,17 +277,17 @@ static void cancel_migration(struct agent_driver *driver, struct agent_slot *slo
 {
     struct error err = {0};
     if (local_cancel(&driver->local, slot->uuid, &err))
-        log_debug("machine %s: its migration can't be cancelled: %s", slot->uuid, err.message);
+        log_debug("machine %s: cannot cancel the migration: %s", slot->uuid, err.message);
 }
 
 static void agent_destroy(struct agent_driver *driver, struct agent_slot *slot)
 {
     struct error err = {0};
-    log_info("machine %s: ending its process (epoch %lu), which no longer owns the machine",
+    log_info("machine %s: killing a stale process (epoch %lu) that no longer owns the machine",
              slot->uuid, slot->report.view.epoch);
     slot->asked_to_end = clock_boottime_ns();
     if (local_kill(&driver->local, slot->uuid, &err))
-        log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
+        log_warning("machine %s: cannot kill the process: %s", slot->uuid, err.message);
 }
 
 static void act(struct agent_driver *driver, struct agent_slot *slot,
@@ -337,8 +338,8 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         break;
     case AGENT_ORPHAN:
         if (!slot->orphan_logged)
-            log_warning("machine %s runs here, but has no record in the store: it gets no new "
-                        "deadline, so it will stop, and ferryd doesn't remove it",
+            log_warning("machine %s is running on this host but has no record in the store. It "
+                        "will stop when its deadline expires, and ferryd won't remove it",
                         slot->uuid);
         slot->orphan_logged = true;
         break;
@@ -462,7 +463,7 @@ static void check_removal(struct agent_driver *driver, struct agent_slot *slot)
         return;
     struct preparation *removal = &slot->workers[WORKER_REMOVES];
     if (preparation_poll(removal) == -EIO) {
-        log_warning("machine %s: its files weren't removed: %s", slot->uuid, removal->text);
+        log_warning("machine %s: cannot remove its files: %s", slot->uuid, removal->text);
         removal->done = true;
     }
     slot->report.view.has_files = !removal->done;
@@ -475,10 +476,10 @@ static void check_sight(struct agent_slot *slot, const struct machine_entry *ent
     slot->out_of_sight = entry && agent_machine_is_out_of_sight(self, entry, &slot->report.view);
     if (slot->out_of_sight)
         snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "ferryd can't see its process, which was started in another PID namespace: %s",
+                 "its process is in another PID namespace, where ferryd can't see it. %s",
                  entry->owner.unbounded
-                     ? "stop the process there and run `ferry vm declare-dead`, or reboot the host"
-                     : "it starts again after its last deadline");
+                     ? "Stop the process there and run `ferry vm declare-dead`, or reboot the host"
+                     : "The machine will restart once its deadline expires");
 }
 
 // Whether the machine stays as it is until something happens that wakes this thread.
@@ -730,7 +731,7 @@ static bool agent_poll(struct agent_driver *driver)
     const uint64_t read_at = clock_boottime_ns();
     if (refresh_view(driver, &err)) {
         if (strncmp(driver->trouble, err.message, sizeof(driver->trouble) - 1) != 0)
-            log_warning("the agent can't read the store: %s", err.message);
+            log_warning("agent: cannot read the store: %s", err.message);
         snprintf(driver->trouble, sizeof(driver->trouble), "%.*s", RECORD_TEXT_SIZE - 1,
                  err.message);
         return false;
@@ -738,8 +739,8 @@ static bool agent_poll(struct agent_driver *driver)
     // A store that was restored from a backup knows nothing about the processes on this host.
     if (driver->view.settings.generation != driver->settings.generation) {
         if (!driver->trouble[0])
-            log_error("the store was restored from a backup: this host must join it again "
-                      "(docs/reference/cluster.md)");
+            log_error("the store was restored from a backup, so this host must rejoin the cluster "
+                      "(see docs/reference/cluster.md)");
         snprintf(driver->trouble, sizeof(driver->trouble), "the store was restored from a backup");
         return false;
     }
@@ -753,8 +754,9 @@ static bool agent_poll(struct agent_driver *driver)
     lease_targets_publish_first(driver, &self);
     // Start only now, so that the thread's requests don't compete with the hosts' registrations.
     if (!driver->ports_thread.running &&
-        sleeping_thread_start(&driver->ports_thread, closed_ports_main, driver, "a thread", &err))
-        log_warning("cannot close the cluster's ports to guests: %s", err.message);
+        sleeping_thread_start(&driver->ports_thread, closed_ports_main, driver,
+                              "the port blocking thread", &err))
+        log_warning("cannot block guest access to the cluster ports: %s", err.message);
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
     host_report_prepare(driver);
@@ -825,8 +827,7 @@ int agent_driver_start(struct agent_driver *driver, struct error *err)
     record_view_init(&driver->view);
     driver->ports_records = driver->records;
     driver->local.sleeper = &driver->thread.sleeper;
-    int r = sleeping_thread_start(&driver->thread, agent_main, driver,
-                                  "starting the agent's thread", err);
+    int r = sleeping_thread_start(&driver->thread, agent_main, driver, "the agent thread", err);
     if (r)
         return r;
     host_lease_set_agent(driver->lease, &driver->thread.sleeper);

@@ -43,22 +43,22 @@ static const char *reason_to_cancel(const struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     const struct host_entry *target = record_view_host(s->view, migration->target);
     if (strcmp(s->entry->machine.cancel_migration, migration->id) == 0)
-        return "it was cancelled";
+        return "canceled on request";
     if (!agent_should_run(s->entry))
         return "the machine is being stopped";
     if (!agent_guest_may_go_on(s->entry))
         return "the machine is being restarted";
     // Copying disks can take hours, and the guest has to shut down before its host does.
     if (migration->copies && agent_host_is_stopping(s))
-        return "the source's host is shutting down";
+        return "the source host is shutting down";
     if (target && target->host.draining)
-        return "the target is drained";
+        return "the destination host is drained";
     // Such a target starts no receiver. It isn't fenced either, so the source would wait forever.
     const enum host_condition condition = target ? host_health_of(target).condition : HOST_UNKNOWN;
     if (condition == HOST_UNMANAGED && migration->stage == MIGRATION_RESERVED)
-        return "ferryd isn't running on the target";
+        return "ferryd isn't running on the destination";
     if (condition == HOST_SILENT && migration->stage == MIGRATION_RESERVED)
-        return "the target doesn't answer";
+        return "the destination isn't responding";
     return NULL;
 }
 
@@ -67,7 +67,8 @@ enum agent_action agent_step_source(struct step *s)
     const struct migration_record *migration = &s->owner->migration;
     bool started = strcmp(s->local->migration_id, migration->id) == 0;
     const char *cancelled = reason_to_cancel(s);
-    const char *obstacle = !cancelled && target_is_over(s) ? "the target was lost" : cancelled;
+    const char *obstacle =
+        !cancelled && target_is_over(s) ? "the destination host was lost" : cancelled;
     switch (migration->stage) {
     case MIGRATION_RESERVED:
     case MIGRATION_INCOMING:

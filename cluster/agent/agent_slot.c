@@ -60,7 +60,7 @@ void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
             strcmp(slot->report.state, "paused") == 0 && !local->keeps_deleted_disk;
         const char *reason = machine_record_ends_guest(&entry->machine) ? "stop" : "host-shutdown";
         if (grace_ns && local_press_power(&driver->local, slot->uuid, resumes, reason, &err))
-            log_debug("machine %s: power button: %s", slot->uuid, err.message);
+            log_debug("machine %s: cannot press the power button: %s", slot->uuid, err.message);
     }
     if (now < slot->kill_at)
         return;
@@ -69,7 +69,7 @@ void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
     const int r = may_keep_disks ? local_finish(&driver->local, slot->uuid, &err)
                                  : local_kill(&driver->local, slot->uuid, &err);
     if (r)
-        log_warning("machine %s: it can't be killed: %s", slot->uuid, err.message);
+        log_warning("machine %s: cannot kill the process: %s", slot->uuid, err.message);
 }
 
 static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
@@ -118,8 +118,8 @@ void agent_slot_explain_silence(struct agent_slot *slot)
     slot->hangs = slot->silent_since && now - slot->silent_since > patience_ns;
     if (slot->hangs && !slot->report.reason[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "its process doesn't answer: check the host's storage and load, or end the "
-                 "process with `ferry kill`");
+                 "its process isn't responding. Check the host's storage and load, or stop it with "
+                 "`ferry kill`");
 }
 
 void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file)
@@ -132,11 +132,11 @@ void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_f
                        "cannot resume the paused machine: %s", slot->resume_failure);
     else if (slot->lacks_pool && report->view.process == LOCAL_LIVE && !report->is_blocked)
         snprintf(report->reason, sizeof(report->reason),
-                 "it runs, but can't start again or migrate while the ferryd.conf of its host "
-                 "lacks the local pool of its disks");
+                 "it is running, but can't restart or migrate because its disks are in a local "
+                 "pool that is missing from the host's ferryd.conf");
     else if (missing_file && report->view.process == LOCAL_LIVE && !report->is_blocked)
-        snprintf(report->reason, sizeof(report->reason), MISSING_FILE_REASON " '%.70s' %.80s",
-                 json_field_text(missing_file, "name"), json_field_text(missing_file, "why"));
+        message_format(report->reason, sizeof(report->reason), MISSING_FILE_REASON " '%.70s' %s",
+                       json_field_text(missing_file, "name"), json_field_text(missing_file, "why"));
     else
         return;
     report->is_blocked = true;
@@ -220,8 +220,8 @@ void agent_slot_note_failure(struct agent_slot *slot, const struct owner_record 
     char fitted[RECORD_TEXT_SIZE];
     message_format(fitted, sizeof(fitted), "%s", reason);
     if (strcmp(fitted, slot->migration_failure) != 0)
-        log_warning("machine %s: its migration to '%s' failed: %s", slot->uuid,
-                    owner->migration.target, reason);
+        log_warning("machine %s: migration to '%s' failed: %s", slot->uuid, owner->migration.target,
+                    reason);
     strcpy(slot->migration_failure, fitted);
 }
 

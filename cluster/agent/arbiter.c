@@ -37,8 +37,8 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     *new = *owner;
     if (ask == ASK_ABORT) {
         bool cancelled = strcmp(entry->machine.cancel_migration, migration->id) == 0;
-        migration_abort(&new->migration, cancelled ? "it was cancelled"
-                                                   : "the switch to the target was interrupted");
+        migration_abort(&new->migration,
+                        cancelled ? "canceled on request" : "the switchover was interrupted");
         return SWITCH_NEEDS_COMMIT;
     }
     const struct host_entry *target = record_view_host(view, migration->target);

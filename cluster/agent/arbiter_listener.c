@@ -116,8 +116,8 @@ static void arbiter_listener_answer(struct arbiter_listener *listener,
     if (!parse_question(data, &question))
         return;
     enum switch_decision decision = arbiter_listener_decide(listener, &question);
-    log_info("machine %s: the %s of its migration asks: %s? %s", listener->uuid,
-             question.role == ARBITER_SOURCE ? "source" : "target", question.ask_name,
+    log_info("machine %s: migration %s sent request '%s', decision: %s", listener->uuid,
+             question.role == ARBITER_SOURCE ? "source" : "destination", question.ask_name,
              names[decision]);
     control_client_call(client, "migration.decide",
                         json_pack("{s:s, s:s, s:s}", "migration_id", question.id, "ask",
@@ -162,7 +162,8 @@ int arbiter_listener_start(struct arbiter_listener *listener, struct error *err)
 {
     if (listener->thread.running)
         return 0;
-    return sleeping_thread_start(&listener->thread, listener_main, listener, "a thread", err);
+    return sleeping_thread_start(&listener->thread, listener_main, listener,
+                                 "the migration arbiter thread", err);
 }
 
 void arbiter_listener_stop(struct arbiter_listener *listener)

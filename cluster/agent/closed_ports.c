@@ -167,7 +167,7 @@ static void *closed_ports_resolve(void *opaque)
                                 json_stringn_nocheck((char *)&found, sizeof(found)));
         pthread_mutex_unlock(&dns.lock);
         if (!found.count && is_new)
-            log_warning("cannot close the ports of '%s' to guests: %s", name, found.failure);
+            log_warning("cannot block guest access to the ports on '%s': %s", name, found.failure);
         atomic_store(&dns.has_results, true);
     }
     atomic_store(&dns.is_busy, false);
@@ -203,7 +203,7 @@ static void closed_ports_save(struct agent_driver *driver, json_t *plan, bool is
     data_dir_create(path);
     const int r = replace_file_in(path, NET_CLOSED_PORTS_FILE, text, 0600);
     if (r)
-        log_warning("cannot close the cluster's ports to guests: '%s': %s", path, strerror(-r));
+        log_warning("cannot block guest access to the cluster ports: '%s': %s", path, strerror(-r));
     atomic_store(&driver->ports_changed, true);
     sleeper_wake(&driver->thread.sleeper);
 }

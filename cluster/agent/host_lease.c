@@ -13,6 +13,7 @@
 #include "base/log.h"
 #include "base/text/message.h"
 #include "cluster/heartbeat/confirmations.h"
+#include "cluster/records/host_copy.h"
 #include "cluster/records/host_directory.h"
 #include "cluster/store/client/store_admin.h"
 
@@ -63,8 +64,8 @@ static int host_lease_take_settings(struct host_lease *lease,
     }
     heartbeat_link_end(&lease->link);
     return error_set(err, ESTALE,
-                     "the store was restored from a backup: this host must join it again, with an "
-                     "empty data directory");
+                     "the store was restored from a backup, so this host must rejoin with an empty "
+                     "data directory");
 }
 
 // Another computer runs with the data of this host. This computer stays out of the cluster, until
@@ -75,7 +76,7 @@ static int end_as_copy(struct host_lease *lease, struct error *err)
     atomic_store(&lease->is_abandoned, true);
     heartbeat_link_end(&lease->link);
     if (record_client_report_copy(&lease->records, lease->host, lease->address, err))
-        log_warning("the cluster doesn't know yet that this host is a copy: %s", err->message);
+        log_warning("cannot notify the cluster that this host is a duplicate: %s", err->message);
     host_copy_found(lease->data, found.message, err);
     return -ENOTUNIQ;
 }
@@ -95,8 +96,8 @@ static void remove_replaced_members(struct host_lease *lease)
     if (count)
         status = store_admin_remove(lease->records.client, ids, count, &err);
     if (status != STORE_OK)
-        log_warning("this host has replaced another host, which is still a member of the store "
-                    "(%s): run `ferry cluster store members remove`",
+        log_warning("the host that this one replaced is still a store member (%s). To remove it, "
+                    "run: ferry cluster store members remove",
                     store_status_text(status));
 }
 
@@ -230,14 +231,15 @@ static int do_register(struct host_lease *lease, struct error *err)
         if (!lease->client_host && host_lease_remove_client_flag(lease, &change, err))
             return -err->code;
         if (record_client_commit(&lease->records, &change, &revision, err) != CHANGE_COMMITTED)
-            return error_set(err, EAGAIN, "registering this host: the store hasn't confirmed it");
+            return error_set(err, EAGAIN,
+                             "cannot register this host: the store didn't confirm the change");
         *status = change.puts[0].value.host_status;
         status->mod = revision;
     }
     if (was_leaving && host_file_remove(lease->data, HOST_LEAVING_FILE, err))
         log_warning("%s", err->message);
-    log_info("this host is '%s', %s incarnation %lu", lease->host,
-             status->incarnation > before ? "new" : "still", status->incarnation);
+    log_info("registered as host '%s' (%s incarnation %lu)", lease->host,
+             status->incarnation > before ? "new" : "same", status->incarnation);
     if (r > 0 && status->first == status->incarnation && lease->member)
         remove_replaced_members(lease);
     renewal_init(&lease->grant.renewal, registration, status, &lease->settings);
@@ -270,18 +272,18 @@ static void agent_host_lease_leave(struct host_lease *lease)
     // The thread's loop retries after a failure. Reading the revision only serves to connect.
     uint64_t revision;
     if (record_client_revision(&lease->records, &revision, &err)) {
-        log_warning("removing this host's member of the store: %s", err.message);
+        log_warning("cannot remove this host from the store: %s", err.message);
         return;
     }
     enum store_status status = store_admin_remove(lease->records.client, &lease->member, 1, &err);
     if (status == STORE_LAST_VOTER || status == STORE_LAST_MEMBER ||
         status == STORE_TOO_FEW_VOTERS) { // other members have left or died meanwhile
-        log_error("this host stays in its cluster after all, and isn't drained: %s", err.message);
+        log_error("cannot leave the cluster, so this host is no longer drained: %s", err.message);
         if (host_file_remove(lease->data, HOST_LEAVING_FILE, &err))
             log_error("%s", err.message);
         atomic_store(&lease->leaves, HOST_STAYS);
     } else if (status != STORE_OK && status != STORE_MEMBER_NOT_FOUND) {
-        log_warning("removing this host's member of the store: %s", err.message);
+        log_warning("cannot remove this host from the store: %s", err.message);
     } else if (host_file_write(lease->data, HOST_LEFT_FILE, "", &err)) {
         log_error("%s", err.message);
     }
@@ -369,7 +371,8 @@ static void host_lease_report_health(struct host_lease *lease)
     const bool store_works = lease->renews_since && now > lease->renews_since + patience;
     const bool is_stalled = is_stuck && (store_works || lease->registration.is_stalled);
     if (is_stalled && !lease->registration.is_stalled)
-        log_warning("the agent hangs or can't read the store, so this host gets no new machines");
+        log_warning("the agent is hung or can't read the store, so no new machines will be placed "
+                    "on this host");
     lease->registration.is_stalled = is_stalled;
     atomic_store(&lease->link.page->stalled, is_stalled);
     atomic_store(&lease->link.page->disk_full,
@@ -382,20 +385,20 @@ static void host_lease_take_report(struct host_lease *lease)
     const struct renewal *new = &report->renewal, *old = &lease->grant.renewal;
     host_lease_expect_report(lease);
     if (report->listen_error && report->listen_error != lease->listen_error)
-        log_warning("the heartbeat can't listen at %s (UDP), so it can't confirm other hosts in "
+        log_warning("cannot listen on %s (UDP), so the heartbeat won't confirm other hosts in "
                     "failsafe mode: %s",
                     lease->listen, strerror(report->listen_error));
     lease->listen_error = report->listen_error;
     if (!host_lease_is_granted(lease) || report->grant != lease->grant.number)
         return;
     if (new->over)
-        log_warning("%s: registering again",
+        log_warning("%s; registering again",
                     report->trouble[0]
                         ? report->trouble
-                        : "this host was fenced, or another process has renewed its lease");
+                        : "this host was fenced, or another process renewed its lease");
     if (new->is_confirmed && !old->is_confirmed)
-        log_warning("the store doesn't answer, but all hosts that could take over this host's "
-                    "machines confirm it, so they continue");
+        log_warning("the store isn't responding, but machines keep running because every possible "
+                    "failover host confirmed this host");
     if (lease->route && report->member[0] && new->renewed != old->renewed)
         store_route_set(lease->route, report->member, new->times.deadline_ns);
     if (report->misses_socket) // tell the agent, whose idle poll could come after the deadline
@@ -439,9 +442,9 @@ static void host_lease_supervise(struct host_lease *lease)
     if (reports)
         host_lease_take_report(lease);
     if (reports < 0 || atomic_load(&lease->is_abandoned))
-        log_warning("the heartbeat has ended");
+        log_warning("the heartbeat process exited");
     else if (host_lease_heartbeat_hangs(lease))
-        log_warning("the heartbeat hangs, and is replaced");
+        log_warning("the heartbeat process is hung; restarting it");
     else if (reports && host_lease_may_upgrade_heartbeat(lease))
         log_info("restarting the heartbeat process with the new version");
     else
@@ -475,10 +478,12 @@ static void host_lease_work(struct host_lease *lease)
     if (!r || !err.message[0])
         return;
     char trouble[RECORD_TEXT_SIZE];
-    message_format(trouble, sizeof(trouble), "%s", err.message);
+    // Shortening the advice could drop its safety condition, so only the log includes it.
+    const char *end = strstr(err.message, HOST_COPY_ADVICE) ?: strchr(err.message, 0);
+    message_format(trouble, sizeof(trouble), "%.*s", (int)(end - err.message), err.message);
     if (strcmp(lease->trouble, trouble) != 0)
         log_warning("this host isn't registered: %s", err.message);
-    host_lease_publish(lease, err.message);
+    host_lease_publish(lease, trouble);
 }
 
 static void *host_lease_main(void *opaque)
@@ -515,8 +520,7 @@ int host_lease_start(struct host_lease *lease, struct error *err)
                                                 .alone = lease->alone};
     memcpy(lease->registration.lock_id, lease->lock_id, sizeof(lease->lock_id));
     lease->failsafe.in_etcd = lease->in_etcd;
-    return sleeping_thread_start(&lease->thread, host_lease_main, lease,
-                                 "starting the lease thread", err);
+    return sleeping_thread_start(&lease->thread, host_lease_main, lease, "the lease thread", err);
 }
 
 void host_lease_stop(struct host_lease *lease)

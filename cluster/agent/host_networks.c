@@ -91,7 +91,7 @@ void host_networks_guard(struct network_guard *guard)
     // For a cluster's network, the network driver reports a lasting failure.
     const int r = network_repair_all(&err);
     if (r)
-        log_debug("repairing the networks: %s", err.message);
+        log_debug("cannot repair networks: %s", err.message);
     if (r != -EAGAIN)
         guard->due_at = now + GUARD_INTERVAL_NS;
 }
@@ -140,7 +140,7 @@ static bool write_lines(int directory, const char *uuid, const char *lines, size
         openat(directory, uuid, O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC | O_NOFOLLOW, 0644);
     bool written = fd >= 0 && fchmod(fd, 0644) == 0 && write(fd, lines, length) == (ssize_t)length;
     if (!written)
-        log_warning("machine %s: can't register its name with a network's DHCP server: %s", uuid,
+        log_warning("machine %s: cannot register its name with the DHCP server: %s", uuid,
                     strerror(errno));
     return written;
 }

@@ -64,7 +64,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
         json_t *measured = json_object_get(space, name);
         pools->is_short |= host_pools_count_copies(measured, json_field_number(old_copies, name));
         if (!measured)
-            json_object_set_new(space, name, json_pack("{s:s}", "error", "it doesn't answer"));
+            json_object_set_new(space, name, json_pack("{s:s}", "error", "it isn't responding"));
     }
     json_decref(pools->space);
     pools->space = space;
@@ -101,7 +101,7 @@ void host_pools_poll(struct host_pools *pools, const struct record_view *view, c
     pools->started_at = now;
     pools->is_stale = false;
     if (worker_start(&pools->process, "space", request, &err))
-        log_warning("the free space of the pools isn't known: %s", err.message);
+        log_warning("cannot check free space in the pools: %s", err.message);
 }
 
 json_t *host_pools_add(const struct host_pools *pools, const json_t *facts)

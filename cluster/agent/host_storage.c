@@ -398,8 +398,8 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
             json_string(json_object_get(line, "error") ? json_field_text(line, "error")
                         : host_storage_sees_copy(entry, line)
                             ? STORAGE_IS_COPY
-                            : "it is missing the cluster's storage marker: mount "
-                              "the storage, or run `ferry cluster adopt-storage HOST POOL`"));
+                            : "the cluster's storage marker is missing. Mount the storage, or run "
+                              "`ferry cluster adopt-storage HOST POOL`"));
     } else if (marker[0]) {
         host_storage_take_marker(entry, line);
     }
@@ -494,7 +494,7 @@ static void host_storage_start_worker(struct host_storage *storage, json_t *requ
     storage->tried = json_object();
     storage->started_at = now;
     if (json_object_size(request) && worker_start(&storage->process, "storage", request, &err))
-        log_warning("the markers of the storage can't be examined: %s", err.message);
+        log_warning("cannot check the storage markers: %s", err.message);
 }
 
 static bool host_storage_any_has(json_t *objects, const char *name)

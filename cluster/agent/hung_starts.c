@@ -15,7 +15,7 @@ void hung_starts_check(struct agent_driver *driver, struct agent_slot *slot)
     const uint64_t now = clock_boottime_ns();
     if (slot->start_has_hung && local->process == LOCAL_NONE)
         snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "its start hung, and a pool of the host doesn't answer");
+                 "it hung during startup, and a pool on its host isn't responding");
     if (local->process == LOCAL_INCOMING)
         slot->start_has_hung = false;
     if (local->process != LOCAL_STARTING && (local->process != LOCAL_LIVE || local->ran))
@@ -30,7 +30,7 @@ void hung_starts_check(struct agent_driver *driver, struct agent_slot *slot)
         now < slot->spawned_at + HUNG_NS)
         return;
     if (!slot->start_has_hung)
-        log_warning("machine %s: its start hangs, and a pool doesn't answer: ending the start",
+        log_warning("machine %s: startup is hung and a pool isn't responding; aborting",
                     slot->uuid);
     slot->start_has_hung = true;
     // A start has several processes, and each poll finds one of them.

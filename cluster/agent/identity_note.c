@@ -16,7 +16,7 @@ static int identity_note_directory(const char *identity, char out[PATH_MAX], str
     char entry[sizeof("identities/") + UUID_TEXT_SIZE];
     struct uuid uuid;
     if (uuid_parse(identity, &uuid))
-        return error_set(err, EINVAL, "'%s' is not the identity of a host", identity);
+        return error_set(err, EINVAL, "invalid host identity '%s'", identity);
     snprintf(entry, sizeof(entry), "identities/%s", identity);
     return data_dir_path(entry, out, err);
 }
@@ -60,7 +60,7 @@ int identity_note_update(const char *identity, const struct record_view *view, c
     auto_free char *text = identity_note_encode(view, names);
     r = text ? data_dir_create(directory) : -ENOMEM;
     if (r)
-        return error_set_errno(err, -r, "writing to '%s'", directory);
+        return error_set_errno(err, -r, "cannot write to '%s'", directory);
     r = host_copy_check(directory, err);
     if (!r)
         r = host_file_write(directory, NOTE_FILE, text, err);

@@ -56,7 +56,7 @@ static int connect_link(const struct local_machines *machines, struct local_link
     char path[PATH_MAX];
     int r = local_control_path(machines, link->uuid, path);
     if (r)
-        return error_set_errno(err, -r, "the machine's control socket");
+        return error_set_errno(err, -r, "cannot connect to the machine's control socket");
     r = control_client_connect(&link->client, path, timeout_ms, err);
     if (r)
         return r;

@@ -63,7 +63,8 @@ int local_open(struct local_machines *machines, const char *runtime_dir, const c
     if (r)
         return r;
     if (access(machines->program, X_OK) != 0)
-        return error_set_errno(err, errno, "'%s', which starts machines", machines->program);
+        return error_set_errno(err, errno, "cannot run '%s', which is required to start machines",
+                               machines->program);
     return runtime_dir_open(&machines->dir, runtime_dir, err);
 }
 
@@ -155,11 +156,11 @@ static void local_machines_read_answer(struct local_spawn *spawn, int status)
     else if (failed)
         local_read_last_line(spawn->errors, spawn->reason);
     if (failed && !spawn->reason[0]) // killed, perhaps by the OOM killer
-        snprintf(spawn->reason, sizeof(spawn->reason), "its process ended by %s %d",
+        snprintf(spawn->reason, sizeof(spawn->reason), "its process exited with %s %d",
                  WIFSIGNALED(status) ? "signal" : "status",
                  WIFSIGNALED(status) ? WTERMSIG(status) : WEXITSTATUS(status));
     if (failed)
-        log_warning("machine %s: its start failed: %s", spawn->uuid, spawn->reason);
+        log_warning("machine %s: failed to start: %s", spawn->uuid, spawn->reason);
 }
 
 void local_reap(struct local_machines *machines)
@@ -245,7 +246,8 @@ static void read_end(const struct local_machines *machines, const char *uuid, bo
         report->view.is_unexpected_shutdown =
             report->view.end == END_CLEAN && button_reason_is_crash(press);
         if (report->view.is_unexpected_shutdown)
-            reason = press == BUTTON_SIGNAL ? "a signal shut it down" : "its last host shut down";
+            reason = press == BUTTON_SIGNAL ? "it was shut down by a signal"
+                                            : "its previous host shut down";
         message_format(report->reason, sizeof(report->reason), "%s", reason);
         printable_make(report->reason, strlen(report->reason), false);
     } else if (existed) {
@@ -290,7 +292,7 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
     if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),
-                 "it keeps the only copy of a deleted disk: use `ferry backup`, then `ferry kill`");
+                 "it holds the only copy of a deleted disk. Run `ferry backup`, then `ferry kill`");
     report->is_blocked = report->reason[0];
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;
@@ -345,15 +347,15 @@ static void explain_lost(const struct local_machines *machines, const struct loc
                          struct local_report *report)
 {
     if (report->view.process == LOCAL_STARTING)
-        snprintf(report->reason, sizeof(report->reason),
-                 "process %d runs the machine, but has lost its directory and can't be reached: "
-                 "the machine isn't started again until that process exits (`kill` presses its "
-                 "power button)",
-                 (int)lost->pid);
+        snprintf(
+            report->reason, sizeof(report->reason),
+            "it is running as process %d, but is unreachable because its directory is missing. It "
+            "won't restart until that process exits (`kill` presses its power button)",
+            (int)lost->pid);
     else if (report->view.ran)
         snprintf(report->reason, sizeof(report->reason),
-                 "it has no directory in '%.80s', or no sockets there, until its next start: its "
-                 "console can't be reached",
+                 "its directory or sockets are missing from '%.80s', so its console is unavailable "
+                 "until it restarts",
                  machines->dir.path);
 }
 
@@ -385,7 +387,8 @@ void local_query(struct local_machines *machines, const char *uuid, struct local
     report->view.process = LOCAL_STARTING;
     if (runs < 0)
         snprintf(report->reason, sizeof(report->reason),
-                 "can't tell whether its process has ended: reading /proc: %s", strerror(-runs));
+                 "cannot check whether its process exited: failed to read /proc: %s",
+                 strerror(-runs));
     else if (local_call(machines, uuid, "query", NULL, CALL_TIMEOUT_MS, &query, &err) == 0)
         take_query(query, report);
     if (lost)
@@ -443,7 +446,7 @@ static int take_start_lock(const struct local_machines *machines, const char *uu
         return error_set_errno(err, errno, "'%s/%s'", machines->dir.path, name);
     if (fcntl(fd, F_OFD_SETLK, &lock) == 0)
         return fd;
-    int r = error_set_errno(err, errno, "locking '%s/%s'", machines->dir.path, name);
+    int r = error_set_errno(err, errno, "cannot lock '%s/%s'", machines->dir.path, name);
     close(fd);
     return r;
 }
@@ -455,7 +458,7 @@ static struct local_spawn *new_spawn(struct local_machines *machines, const char
 {
     struct local_spawn *spawn = find_spawn(machines, uuid);
     if (spawn && spawn->pid) {
-        error_set(err, EBUSY, "an earlier start is still under way");
+        error_set(err, EBUSY, "a previous start is still in progress");
         return NULL;
     }
     struct local_spawn *next = spawn ? spawn->next : machines->spawns;
@@ -481,7 +484,7 @@ static int local_start_machine(const struct local_machines *machines, struct loc
 {
     auto_close int input = json_file_in_memory(request);
     if (input < 0)
-        return error_set_errno(err, -input, "passing the machine's description to ferry-machine");
+        return error_set_errno(err, -input, "cannot pass the configuration to ferry-machine");
     auto_close int lock = take_start_lock(machines, spawn->uuid, err);
     if (lock < 0)
         return lock;
@@ -489,7 +492,7 @@ static int local_start_machine(const struct local_machines *machines, struct loc
     spawn->output = memfd_create("output", MFD_CLOEXEC);
     auto_free char **environment = machine_program_environment();
     if (spawn->errors < 0 || spawn->output < 0 || !environment)
-        return error_set_errno(err, errno, "starting ferry-machine");
+        return error_set_errno(err, errno, "cannot start ferry-machine");
     const pid_t pid =
         process_spawn(&(struct process_spawn){.program = arguments[0],
                                               .arguments = arguments,
@@ -498,7 +501,7 @@ static int local_start_machine(const struct local_machines *machines, struct loc
                                               .fd_count = 4,
                                               .stays_child = true});
     if (pid < 0)
-        return error_set_errno(err, -pid, "starting ferry-machine");
+        return error_set_errno(err, -pid, "cannot start ferry-machine");
     spawn->pid = pid;
     return 0;
 }
@@ -659,7 +662,7 @@ static int local_add_helper(struct local_machines *machines, const struct local_
     if (!config_json)
         return -err->code;
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     r = worker_start_detached(task, config_json, ends[1], -1, err);
     close(ends[1]);
     migration_helper_add(params, key, ends[0], fds, count);
@@ -728,7 +731,8 @@ static void describe_progress(const json_t *status, char text[RECORD_TEXT_SIZE])
     json_int_t left = json_integer_value(json_object_get(status, "remaining_bytes"));
     json_int_t rate = json_integer_value(json_object_get(status, "bytes_per_second"));
     if (json_is_false(json_object_get(status, "converging")))
-        snprintf(text, RECORD_TEXT_SIZE, "migrating, but the guest writes as fast as it is copied");
+        snprintf(text, RECORD_TEXT_SIZE,
+                 "migrating, but the transfer can't keep up with guest writes");
     else if (rate > 0 && left / rate >= 60)
         snprintf(text, RECORD_TEXT_SIZE, "migrating, about %d minutes left",
                  (int)(left / rate / 60) + 1);
@@ -792,8 +796,9 @@ int local_kill(struct local_machines *machines, const char *uuid, struct error *
     const pid_t pid = process_search_find(&machines->search, uuid);
     if (pid <= 0 || !process_search_confirm(&machines->search, pid, uuid))
         return r;
-    return kill(pid, SIGKILL) == 0 ? 0
-                                   : error_set_errno(err, errno, "killing process %d", (int)pid);
+    return kill(pid, SIGKILL) == 0
+               ? 0
+               : error_set_errno(err, errno, "cannot kill process %d", (int)pid);
 }
 
 void local_forget(struct local_machines *machines, const char *uuid)

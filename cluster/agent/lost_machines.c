@@ -34,8 +34,8 @@ static int add_lost(struct local_machines *machines, const char *uuid, pid_t pid
     snprintf(lost->uuid, sizeof(lost->uuid), "%s", uuid);
     snprintf(lost->path, sizeof(lost->path), "%s", path);
     machines->lost = lost;
-    log_warning("machine %s runs here as process %d, but has no directory in '%s', or no sockets "
-                "there: they were removed, or ferryd had another directory before",
+    log_warning("machine %s is running as process %d, but its directory or sockets are missing "
+                "from '%s'. Either they were deleted or ferryd's runtime directory changed",
                 uuid, (int)pid, machines->dir.path);
     return 1;
 }

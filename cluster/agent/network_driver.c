@@ -68,7 +68,9 @@ static void network_driver_keep_wireguard(struct network_driver *driver,
         *fault = (struct error){0};
         network_driver_replace(&driver->peers, NULL);
         if (wireguard_up(driver->host, driver->underlay.mtu, driver->key, fault))
-            error_prefix(fault, "the network is encrypted (no --no-encryption)");
+            error_prefix(
+                fault,
+                "cannot set up encryption (the network was created without --no-encryption)");
     }
     if (!fault->code)
         network_driver_set_peers(driver, fault);
@@ -94,7 +96,7 @@ static int network_driver_describe(const struct network_driver *driver,
     };
     if (!network_name_is_valid(entry->name) || !record->id ||
         !network_uplink_is_valid(record->uplink))
-        return error_set(err, EINVAL, "the network's record is invalid");
+        return error_set(err, EINVAL, "invalid network record");
     snprintf(network->name, sizeof(network->name), "%.*s", NETWORK_NAME_LIMIT, entry->name);
     snprintf(network->bridge, sizeof(network->bridge), "br-%.*s", NETWORK_NAME_LIMIT, entry->name);
     snprintf(network->cluster.host, sizeof(network->cluster.host), "%s", driver->host);
@@ -204,7 +206,7 @@ static void network_driver_remove_unused(int directory, const char *name, void *
     json_set_change(driver->applied, name, false);
     if (network_cluster_remove(name, &err) == 0)
         return;
-    log_debug("network '%s' stays for now: %s", name, err.message);
+    log_debug("cannot remove network '%s' yet: %s", name, err.message);
     driver->has_unused = true;
 }
 

@@ -64,7 +64,7 @@ static void old_copies_start(struct agent_driver *driver, struct preparation *wo
     json_object_update_new(request, json_pack("{s:s, s:O}", "action", "reclaim", "wanted", wanted));
     worker->again_ns = clock_boottime_ns() + PATIENCE_NS;
     if (worker_start(&worker->process, "disks", request, &err))
-        log_warning("old copies of disks aren't deleted: %s", err.message);
+        log_warning("cannot delete old disk copies: %s", err.message);
     json_decref(request);
 }
 
@@ -72,7 +72,7 @@ static void old_copies_start(struct agent_driver *driver, struct preparation *wo
 static bool old_copies_is_working(struct preparation *worker)
 {
     if (preparation_poll(worker) == -EIO)
-        log_warning("old copies of disks aren't deleted: %s", worker->text);
+        log_warning("cannot delete old disk copies: %s", worker->text);
     if (clock_boottime_ns() < worker->again_ns)
         return worker->process.pid;
     preparation_stop(worker);

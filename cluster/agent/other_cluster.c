@@ -44,11 +44,11 @@ int other_cluster_open(struct other_cluster *other, const char *host, struct err
     other_cluster_close(other);
     other->access = (struct cluster_access){0};
     if (!cross_cluster_name(host, name))
-        return error_set(err, EINVAL, "'%s' is not the name of a cluster", host);
+        return error_set(err, EINVAL, "invalid cluster name '%s'", host);
     snprintf(directory, sizeof(other->access.directory), "%s/%s", other->clusters, name);
     if (access(directory, F_OK) != 0)
         return error_set(err, ENOENT,
-                         "the machine's host doesn't know this cluster: '%s' is missing",
+                         "the other cluster isn't configured on the machine's host: '%s' not found",
                          directory);
     int r = cluster_access_load(&other->access, err);
     if (!r)
@@ -97,7 +97,7 @@ enum cross_cluster_decision other_cluster_ask(struct other_cluster *other,
     const char *why = json_string_value(json_object_get(result, "reason"));
     if (result)
         error_set(reason, ECANCELED, "%s",
-                  why && why[0] ? why : "the other cluster has refused the machine");
+                  why && why[0] ? why : "the other cluster rejected the machine");
     other_cluster_clean(reason->message);
     for (int i = DECISION_TO_SOURCE; owner && i <= DECISION_TO_TARGET; i++)
         if (strcmp(owner, cross_cluster_decision_name(i)) == 0)

@@ -122,8 +122,9 @@ static void outbound_offer(struct outbound *d, const struct machine_entry *entry
     if (address[0])
         outbound_accept(entry, d->ticket, address, json_field_text(state, "token"), &change);
     else if (outbound_is_refused(&err) || outbound_is_overdue(d))
-        outbound_abort(
-            entry, state ? "no host there has begun to receive the machine" : err.message, &change);
+        outbound_abort(entry,
+                       state ? "no destination host started receiving the machine" : err.message,
+                       &change);
     if (change.put_count)
         outbound_commit(d, &change);
 }
@@ -138,10 +139,9 @@ static bool outbound_withdraw(struct outbound *d)
     if (!result && !outbound_is_refused(&err) && !outbound_is_overdue(d))
         return false;
     if (!result && (d->ticket[0] || d->migration.ticket[0]))
-        log_warning(
-            "machine %s: '%s' may keep an incomplete copy, until `ferry vm delete` there or "
-            "the next migration: %s",
-            d->uuid, d->migration.target, err.message);
+        log_warning("machine %s: an incomplete copy may remain in '%s' until you migrate again or "
+                    "run `ferry vm delete` there: %s",
+                    d->uuid, d->migration.target, err.message);
     return true;
 }
 
@@ -171,7 +171,7 @@ static void *outbound_pump_main(void *opaque)
     struct error err;
     if (other_cluster_open(&other, pump->migration.target, &err) ||
         other_cluster_pump(&other, d->uuid, &pump->migration, pump->fd, d->stop, &err))
-        log_warning("machine %s: connecting to '%s': %s", d->uuid, pump->migration.target,
+        log_warning("machine %s: cannot connect to '%s': %s", d->uuid, pump->migration.target,
                     err.message);
     other_cluster_close(&other);
     close(pump->fd);
@@ -269,11 +269,11 @@ static struct outbound *outbound_start(const struct machine_entry *entry,
     d->other.clusters = driver->clusters;
     record_view_init(&d->view);
     d->stop = eventfd(0, EFD_CLOEXEC);
-    d->listener = d->stop < 0 ? error_set_errno(err, errno, "creating an eventfd")
+    d->listener = d->stop < 0 ? error_set_errno(err, errno, "cannot create an eventfd")
                               : local_socket_listen(d->socket, err);
     int r = d->listener < 0 ? 0 : pthread_create(&d->thread, NULL, outbound_main, d);
     if (r)
-        error_set_errno(err, r, "starting a thread");
+        error_set_errno(err, r, "cannot start a thread");
     if (d->listener >= 0 && !r)
         return d;
     outbound_release(d);
@@ -308,7 +308,7 @@ bool outbound_follow(struct outbound_slot *slot, const struct agent_driver *driv
     struct error err;
     slot->running = outbound_start(entry, driver, &err);
     if (!slot->running) {
-        log_warning("machine %s: its migration can't continue: %s", entry->uuid, err.message);
+        log_warning("machine %s: cannot continue the migration: %s", entry->uuid, err.message);
         return false;
     }
     memcpy(slot->id, owner->migration.id, sizeof(slot->id));

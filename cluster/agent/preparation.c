@@ -111,7 +111,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     preparation->done = false;
     preparation->kill_ns = task.restore ? UINT64_MAX : 0; // a restore removes its copies first
     message_format(preparation->text, sizeof(preparation->text), "%s",
-                   r ? err->message : "prepares the machine's disk");
+                   r ? err->message : "preparing the machine's disk");
     return r;
 }
 
@@ -199,7 +199,7 @@ static int preparation_finish(struct preparation *preparation, int status)
         local_read_last_line(preparation->process.errors, preparation->text);
         if (!preparation->text[0])
             snprintf(preparation->text, sizeof(preparation->text),
-                     "the program that prepares the machine's disk was killed");
+                     "the disk preparation process was killed");
     }
     worker_close(&preparation->process);
     return succeeded ? 0 : -EIO;

@@ -20,7 +20,7 @@ static bool released_device_remove(struct agent_driver *driver, const char *uuid
         *devices = local_list_devices(&driver->local, uuid);
     if (!json_is_array(*devices) || json_list_find(*devices, "id", id))
         return false;
-    log_info("machine %s: the guest has released %s", uuid, id);
+    log_info("machine %s: the guest released %s", uuid, id);
     return machine_config_remove_device(now, id, &(struct error){0}) == 0;
 }
 

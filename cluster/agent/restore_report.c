@@ -19,7 +19,7 @@ static int restore_report_commit(struct agent_driver *driver, const struct chang
     uint64_t revision;
     if (record_client_commit(&driver->records, change, &revision, err) != CHANGE_COMMITTED ||
         record_view_apply(&driver->view, change, revision))
-        return error_set(err, EAGAIN, "the store hasn't confirmed a change, retrying");
+        return error_set(err, EAGAIN, "the store didn't confirm a change; retrying");
     return 0;
 }
 
@@ -54,15 +54,16 @@ static int restore_report_leave(struct agent_driver *driver, const char *uuid, c
     struct change change;
     struct uuid parsed;
     if (uuid_parse(uuid, &parsed))
-        return error_set(err, EPROTO, "its list of machines is invalid");
+        return error_set(err, EPROTO, "received an invalid machine list");
     int r = record_client_get(&driver->records, RECORD_OWNER, uuid_format(&parsed, entry.uuid),
                               &owner, err);
     if (r)
         return r;
     entry.owner = owner.value.owner;
     if (entry.owner.mod && entry.owner.restored && entry.owner.stage == OWNER_NONE) {
-        log_warning("machine %s has migrated to '%s' after the backup, and doesn't start here",
-                    uuid, to);
+        log_warning(
+            "machine %s migrated to '%s' after the backup was taken, so it won't start here", uuid,
+            to);
         restored_leave_machine(&entry, to, driver->host, &change);
         r = restore_report_commit(driver, &change, err);
     }
@@ -92,7 +93,7 @@ static int restore_report_ask(struct agent_driver *driver, struct other_cluster 
                 return -err->code;
         }
     }
-    return error_set(err, EPROTO, "its list of machines is incomplete");
+    return error_set(err, EPROTO, "received an incomplete machine list");
 }
 
 static void restore_report_ask_all(struct agent_driver *driver, struct error *err)
@@ -108,7 +109,7 @@ static void restore_report_ask_all(struct agent_driver *driver, struct error *er
         int r = other_cluster_open(&other, to, err);
         other.access.first = driver->restore.attempts; // one of its hosts may be down
         if (r || restore_report_ask(driver, &other, to, err))
-            error_prefix(err, "asking the cluster '%s'", name);
+            error_prefix(err, "cannot query cluster '%s'", name);
         else
             restore_report_set_unasked(driver, asked, false, err);
         other_cluster_close(&other);
@@ -127,16 +128,17 @@ static int restore_report_search(struct agent_driver *driver, const char *identi
     struct process_search search = {.host = identity, .boot_id = driver->local.boot_id};
     int r = process_search_read_all(&search);
     if (r)
-        error_set_errno(err, -r, "searching /proc for processes of the old cluster");
+        error_set_errno(err, -r, "cannot scan /proc for the old cluster's processes");
     for (size_t i = 0; !r && i < search.count; i++) {
         struct record owner;
         r = record_client_get(&driver->records, RECORD_OWNER, search.found[i].uuid, &owner, err);
         if (r)
             break;
         if (owner.value.mod)
-            r = error_set(err, EBUSY,
-                          "process %d still has machine %s of the old cluster: stop that process",
-                          (int)search.found[i].pid, search.found[i].uuid);
+            r = error_set(
+                err, EBUSY,
+                "process %d is still running machine %s from the old cluster. Stop that process",
+                (int)search.found[i].pid, search.found[i].uuid);
         record_free(RECORD_OWNER, &owner.value);
     }
     process_search_free(&search);
@@ -154,7 +156,7 @@ static bool restore_report_is_ready(struct agent_driver *driver, const char *ide
             (slot->seen && local->process != LOCAL_NONE &&
              restored_process_must_end(
                  &driver->view, record_view_machine(&driver->view, slot->uuid), local->epoch))) {
-            error_set(err, EBUSY, "the old process of machine %s hasn't ended yet", slot->uuid);
+            error_set(err, EBUSY, "the old process for machine %s hasn't exited yet", slot->uuid);
             return false;
         }
     }
@@ -191,7 +193,7 @@ static void restore_report_host(struct agent_driver *driver, size_t index, struc
     json_auto_t *note = identity_note_read(identity);
     if (!note && strcmp(identity, driver->local.host) != 0) {
         if (has_own_name)
-            error_set(err, EPERM, "nothing shows that this computer was host '%s' before",
+            error_set(err, EPERM, "cannot verify that this system was previously host '%s'",
                       host.name);
         return;
     }
@@ -200,7 +202,7 @@ static void restore_report_host(struct agent_driver *driver, size_t index, struc
         return;
     restored_report(&host, &change);
     if (restore_report_commit(driver, &change, err) == 0)
-        log_info("host '%s' has reported to the restored cluster", host.name);
+        log_info("host '%s' checked in with the restored cluster", host.name);
 }
 
 static void restore_report_step(struct agent_driver *driver, struct error *err)
@@ -234,8 +236,8 @@ void restore_report_poll(struct agent_driver *driver)
     if (!err.code || strncmp(report->logged, err.message, sizeof(report->logged) - 1) == 0)
         return;
     log_warning("%s: %s",
-                held ? "the restored cluster waits"
-                     : "a restored cluster may not recognise this host",
+                held ? "the restored cluster is on hold"
+                     : "a restored cluster may not recognize this host",
                 err.message);
     snprintf(report->logged, sizeof(report->logged), "%.*s", RECORD_TEXT_SIZE - 1, err.message);
 }

@@ -48,7 +48,7 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
 // A process of the killed target may still hold a copy's lock, so a failure is retried.
 static void stale_copies_fail(struct preparation *worker, const char *uuid, const char *reason)
 {
-    log_warning("machine %s: a stale disk copy can't be removed: %s", uuid, reason);
+    log_warning("machine %s: cannot remove a stale disk copy: %s", uuid, reason);
     worker->again_ns = clock_boottime_ns() + (NSEC_PER_SEC << worker->failures);
     worker->done = ++worker->failures > RETRIES;
 }

@@ -16,7 +16,7 @@ int addressing_decide(struct api_call *call, struct change *change,
         return r;
     r = api_all_begin(call, &own);
     if (!r && call->view.revision < last.value.mod)
-        r = error_set(&call->err, EAGAIN, "the store has shown an old state: try again");
+        r = error_set(&call->err, EAGAIN, "the cluster store returned stale data. Try again");
     if (!r)
         r = decide(call, opaque);
     api_all_end(call, &own);
@@ -31,7 +31,8 @@ const struct network_entry *addressing_find_network(struct api_call *call, const
     if (entry && api_sees(call, entry->network.tenant))
         return entry;
     error_refuse(&call->err, "not-found", ENOENT,
-                 "the cluster has no network named '%.40s' (`ferry net ls`)", name);
+                 "network '%.40s' not found in the cluster. To list networks, run: ferry net ls",
+                 name);
     return NULL;
 }
 
@@ -73,14 +74,13 @@ static int addressing_check_unique(const json_t *nic, const json_t *others, stru
         const char *other_name = json_field_text(other, "name");
         const char *key = addressing_have_same(nic, other, "mac") ? "mac" : "ip";
         if (addressing_have_same(nic, other, key))
-            return error_refuse(err, "exists", EEXIST,
-                                "the machine '%s' has the address %s already", other_name,
-                                json_field_text(nic, key));
+            return error_refuse(err, "exists", EEXIST, "address %s is in use by machine '%s'",
+                                json_field_text(nic, key), other_name);
         if (!addressing_have_same(nic, other, "uuid") &&
             network_is_same_host_name(name, other_name))
             return error_refuse(
                 err, "exists", EEXIST,
-                "'%s' would have the same host name as the machine '%s': choose another name", name,
+                "'%s' would have the same hostname as machine '%s'. Choose another name", name,
                 other_name);
     }
     return 0;
@@ -109,8 +109,7 @@ static int addressing_admit(struct api_call *call, struct addressing *state,
     struct subnet subnet = {0};
     const uint32_t wanted = subnet_parse_address(json_field_text(nic, "ip"));
     if (network->tenant[0] && strcmp(network->tenant, state->after->tenant) != 0)
-        return error_set(&call->err, EPERM, "only machines of the tenant '%s' can use it",
-                         network->tenant);
+        return error_set(&call->err, EPERM, "it is reserved for tenant '%s'", network->tenant);
     json_auto_t *others = addressing_list_others(&call->view, state->nics, nic);
     if (!json_object_get(state->addresses, networks_key_of(nic, key)))
         json_object_set_new(state->addresses, key, json_string(""));
@@ -151,7 +150,7 @@ static int addressing_admit_all(struct api_call *call, void *opaque)
         if (call->caller->tenant[0] && !state->before->mod && !addressing_find_network(call, name))
             return -call->err.code;
         if (entry && addressing_admit(call, state, &entry->network, nic))
-            return error_prefix(&call->err, "network '%s'", name);
+            return error_prefix(&call->err, "cannot use network '%s'", name);
     }
     return 0;
 }

@@ -109,7 +109,7 @@ static json_t *ask_json(struct store_client *client, enum protocol_request kind,
     json_t *object = NULL;
     enum store_status status = store_admin_ask(client, kind, &object, err);
     if (status != STORE_OK)
-        error_set(err, EAGAIN, "store: %s", store_status_text(status));
+        error_set(err, EAGAIN, "cluster store: %s", store_status_text(status));
     return object;
 }
 
@@ -142,7 +142,8 @@ static int check_read(struct api_call *call, int r)
         return r;
     if (call->view.settings.mod)
         return 0;
-    return error_set(&call->err, EBUSY, "this cluster isn't set up yet: run `ferry cluster init`");
+    return error_set(&call->err, EBUSY,
+                     "the cluster is not initialized. To set it up, run: ferry cluster init");
 }
 
 // Which machines a call copies, so that the shared view can change while it uses them.
@@ -314,7 +315,7 @@ int api_check_texts(struct api_call *call, const struct machine_record *machine)
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         if (texts[i] && strlen(texts[i]) > CONFIG_TEXT_LIMIT)
             return error_refuse(&call->err, "too-large", EFBIG,
-                                "a machine's description can't be larger than %d KiB",
+                                "machine configuration is too large (maximum: %d KiB)",
                                 CONFIG_TEXT_LIMIT >> 10);
     int r = path_policy_check_reach(machine, &call->err);
     if (r)
@@ -332,8 +333,7 @@ int api_check_caller_is_host(struct api_call *call)
 {
     return call->caller->is_host || call->caller->role == API_LOCAL
                ? 0
-               : error_set(&call->err, EPERM, "only the cluster's hosts may call %s",
-                           call->method->name);
+               : error_set(&call->err, EPERM, "only cluster hosts can call %s", call->method->name);
 }
 
 int api_check_format(struct api_call *call, uint32_t format, const char *feature)
@@ -341,11 +341,10 @@ int api_check_format(struct api_call *call, uint32_t format, const char *feature
     for (size_t i = 0; i < call->view.host_count; i++) {
         const struct host_entry *host = &call->view.hosts[i];
         if (host->host.facts && host->host.format < format && !host->status.declared_dead)
-            return error_set(
-                &call->err, EBUSY,
-                "host '%s' runs an older version (%s), which has no %s: upgrade it, one "
-                "version at a time",
-                host->name, host->host.version, feature);
+            return error_set(&call->err, EBUSY,
+                             "host '%s' is running version %s, which doesn't support %s. Upgrade "
+                             "the host one version at a time",
+                             host->name, host->host.version, feature);
     }
     return 0;
 }
@@ -360,7 +359,7 @@ int api_blame_caller(struct api_call *call, int r)
 int api_refuse_host(struct api_call *call, const char *name)
 {
     return error_refuse(&call->err, "not-found", ENOENT,
-                        "there is no host '%s' (`ferry cluster hosts`)", name);
+                        "host '%s' not found. To list hosts, run: ferry cluster hosts", name);
 }
 
 int api_check_revision(struct api_call *call, const struct machine_entry *entry)
@@ -368,7 +367,7 @@ int api_check_revision(struct api_call *call, const struct machine_entry *entry)
     if (!entry || api_number(call, "revision", entry->machine.mod) == entry->machine.mod)
         return 0;
     return error_refuse(&call->err, "changed", EAGAIN,
-                        "'%s' was changed by another request: try again", entry->machine.name);
+                        "'%s' was modified by another request. Try again", entry->machine.name);
 }
 
 int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct change *change))
@@ -412,8 +411,7 @@ int api_change(struct api_call *call, int (*fill)(struct api_call *call, struct 
         if (outcome == CHANGE_UNKNOWN && i + 1 == TRIES)
             return -EAGAIN;
     }
-    return error_set(&call->err, EAGAIN,
-                     "other requests keep changing the same records: try again");
+    return error_set(&call->err, EAGAIN, "too many conflicts with concurrent requests. Try again");
 }
 
 // ---- requests of the socket ----
@@ -476,7 +474,7 @@ static void begin_job(struct job *job)
     api_jobs_count(jobs, -1);
     if (is_limited(job))
         TAILQ_REMOVE(&jobs->limited, job, link);
-    control_request_fail(job->request, "failed", "can't start a thread for the request");
+    control_request_fail(job->request, "failed", "cannot start a thread to handle the request");
     free_job(job);
 }
 
@@ -592,8 +590,7 @@ void api_stop(struct api *api)
     change_waiters_stop(&api->jobs->waiters);
     while ((job = TAILQ_FIRST(&api->jobs->waiting))) {
         TAILQ_REMOVE(&api->jobs->waiting, job, link);
-        control_request_fail(job->request, "busy",
-                             "this ferryd is shutting down: ask another host");
+        control_request_fail(job->request, "busy", "ferryd is shutting down. Try another host");
         free_job(job);
     }
 }

@@ -29,9 +29,8 @@ enum {
 
 // The warning for a host that listens on loopback without certificates.
 #define API_UNPROTECTED                                                                            \
-    "this cluster was made without certificates, so every user of this host can change it. To "    \
-    "get "                                                                                         \
-    "certificates, make a backup (`ferry cluster backup`), and restore it with an empty data "     \
+    "this cluster was created without certificates, so any user on this host can modify it. To "   \
+    "enable certificates, back it up (`ferry cluster backup`) and restore it into an empty data "  \
     "directory (`ferry cluster restore`)"
 
 // What a caller may do. Each role includes those before it.

@@ -40,7 +40,7 @@ static int ask_worker_collect(const struct worker_process *worker, const char *d
     int status;
     int r = program_wait_within(worker->pid, LIMIT_MS, &status);
     if (r == -ETIMEDOUT)
-        return error_set(err, ETIMEDOUT, "%s takes too long", doing);
+        return error_set(err, ETIMEDOUT, "%s: the worker timed out", doing);
     if (r)
         return error_set_errno(err, -r, "%s", doing);
     if (status) {
@@ -48,7 +48,7 @@ static int ask_worker_collect(const struct worker_process *worker, const char *d
         return error_set(err, EIO, "%s: %s", doing, reason[0] ? reason : "the worker was killed");
     }
     r = bounded_read(worker->output, OUTPUT_LIMIT, output, NULL);
-    return r ? error_set_errno(err, -r, "%s: reading the worker's answer", doing) : 0;
+    return r ? error_set_errno(err, -r, "%s: failed to read the worker's response", doing) : 0;
 }
 
 json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request, const char *doing)
@@ -68,7 +68,7 @@ json_t *api_ask_worker(struct api_call *call, const char *task, json_t *request,
     int code = (int)json_integer_value(json_object_get(answer, "code"));
     if (!result)
         error_set(&call->err, code > 0 ? code : EIO, "%s",
-                  text ? text : "the worker process sent no answer");
+                  text ? text : "no response from the worker process");
     api_blame_caller(call, json_is_true(json_object_get(answer, "refused")) ? -code : 0);
     return result;
 }

@@ -150,7 +150,7 @@ void api_audit_end(struct api_call *call, int r)
     if (!call->audit_id[0])
         return;
     if (r)
-        log_info("%s%s%s: %s %s: refused or failed: %s", audit->who,
+        log_info("%s%s%s: %s %s: denied or failed: %s", audit->who,
                  audit->peer_address[0] ? " at " : "", audit->peer_address, audit->method,
                  audit->target, err.message);
     // The entry was already written, in the same transaction as the change.

@@ -105,8 +105,8 @@ int copy_plan_renew(struct copy_plan *plan, const char *name, struct disk_config
     if (r || !seed)
         return r;
     if (!*json_field_text(plan->image, "name"))
-        json_array_append_new(notes, json_string("the original was created outside a cluster, so "
-                                                 "any user data it had isn't copied"));
+        json_array_append_new(notes, json_string("user data, if any, is not copied because the "
+                                                 "original was created outside a cluster"));
     if (!json_object_get(plan->image, "seed"))
         json_object_set_new(plan->image, "seed", copy_plan_take_login(NULL));
     json_object_set_new(json_object_get(plan->image, "seed"), "name", json_string(name));

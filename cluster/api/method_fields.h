@@ -57,16 +57,17 @@ enum { OPTIONAL = true };
      "the revision from `vm.show`; the call fails with `changed` if it is outdated", OPTIONAL}
 #define USE_SPARE                                                                                  \
     {"use_room", API_BOOLEAN,                                                                      \
-     "go on even if that uses up the room for a failure; not for tenants", OPTIONAL}
+     "proceed even if this uses reserved failover capacity; not available to tenants", OPTIONAL}
 #define STOP_TIMEOUT                                                                               \
     {"timeout_ns", API_INTEGER,                                                                    \
      "how long the guest may take to shut down; 0 kills it (the host's `stop-timeout`)", OPTIONAL, \
      .max = INT64_C(86400000000000)}
 #define LACKS_FAILOVER                                                                             \
     {"lacks_failover", API_BOOLEAN,                                                                \
-     "the change allows other hosts, but the machine's host hasn't confirmed that in time",        \
+     "the change allows failover to other hosts, but the machine's host didn't confirm it in "     \
+     "time",                                                                                       \
      OPTIONAL}
-#define UNTRIED {"untried", API_STRING, "what the trial start couldn't try, or \"\"", OPTIONAL}
+#define UNTRIED {"untried", API_STRING, "what the trial start couldn't check, or \"\"", OPTIONAL}
 #define REFILL                                                                                     \
     {                                                                                              \
         "refill",                                                                                  \
@@ -76,11 +77,11 @@ enum { OPTIONAL = true };
         .min = 1,                                                                                  \
         .max = NAME_LIMIT}
 #define BALANCE_PLAN                                                                               \
-    {"mode", API_STRING, "the cluster's setting `balance`", .values = "off|propose|auto"},         \
-        {"overloaded", API_OBJECTS, "up to 16 hosts whose guests suffer",                          \
-         .fields = overload_fields},                                                               \
+    {"mode", API_STRING, "the cluster's `balance` setting", .values = "off|propose|auto"},         \
+        {"overloaded", API_OBJECTS, "up to 16 overloaded hosts", .fields = overload_fields},       \
         {"moves", API_OBJECTS, "", .fields = move_fields},                                         \
-        {"refill_obstacle", API_STRING, "why the host `refill` gets no machines, or \"\""}
+        {"refill_obstacle", API_STRING,                                                            \
+         "why no machines can migrate to the `refill` host, or \"\""}
 #define TENANT {"tenant", API_STRING, "the tenant's name", .min = 1, .max = NAME_LIMIT}
 // A field of the result of methods with `operation`.
 #define OPERATION                                                                                  \
@@ -112,13 +113,13 @@ enum { OPTIONAL = true };
         {"host", API_STRING, "its host, or \"\""},                                                 \
         {"epoch", API_INTEGER, "the epoch in its owner record"},                                   \
         {"reason", API_STRING, "why it is in this state, or \"\""},                                \
-        {"waits", API_STRING, "what it waits for, or \"\""},                                       \
+        {"waits", API_STRING, "what it is waiting for, or \"\""},                                  \
         {"leaves", API_STRING,                                                                     \
          "the host from which the stopped machine's disks must be migrated, or \"\"", OPTIONAL},   \
         VERDICT_FIELDS(),                                                                          \
-        {"stuck", API_BOOLEAN, "the wait in `waits` only ends if an operator acts"}
+        {"stuck", API_BOOLEAN, "the condition in `waits` requires operator action"}
 #define MACHINE_DETAILS                                                                            \
-    {"incarnation", API_INTEGER, "of its host", OPTIONAL},                                         \
+    {"incarnation", API_INTEGER, "its host's incarnation", OPTIONAL},                              \
         {"since_ms", API_INTEGER, "when a host reported this state, in ms since 1970; 0: never",   \
          OPTIONAL},                                                                                \
         {"cpus", API_INTEGER, "number of vCPUs", OPTIONAL},                                        \
@@ -131,7 +132,8 @@ enum { OPTIONAL = true };
         {"ha", API_BOOLEAN, "the machine starts elsewhere when its host is lost", OPTIONAL},       \
         {"restarts", API_INTEGER, "number of restarts after failures", OPTIONAL},                  \
         {"keeps_deleted_disk", API_BOOLEAN,                                                        \
-         "its guest has ended, but its process has the only copy of a disk", OPTIONAL},            \
+         "the guest has stopped, but the machine's process holds the only copy of a disk",         \
+         OPTIONAL},                                                                                \
         {"queue_position", API_INTEGER, "position in the migration queue, from 1; 0: not queued",  \
          OPTIONAL},                                                                                \
     {                                                                                              \
@@ -142,11 +144,11 @@ enum { OPTIONAL = true };
 static const struct api_field machine_fields[] = {MACHINE_BASICS, MACHINE_DETAILS, {0}};
 
 static const struct api_field migration_fields[] = {
-    {"message", API_STRING, "what happens now, in words", OPTIONAL},
-    {"stage", API_STRING, "the whole copy is part of `switching`",
+    {"message", API_STRING, "a human-readable status", OPTIONAL},
+    {"stage", API_STRING, "`switching` covers the entire transfer",
      .values = "reserved|incoming|switching|done|aborted"},
     {"id", API_STRING, ""},
-    {"target", API_STRING, "the host"},
+    {"target", API_STRING, "the destination host"},
     {0},
 };
 
@@ -177,7 +179,7 @@ static const struct api_field host_fields[] = {
     {"directories", API_OBJECTS, "directories that clients may use: `role`, `path`, `read_only`",
      OPTIONAL},
     {"cpu_level", API_INTEGER, "the x86-64 psABI level", OPTIONAL},
-    {"cpu_id", API_STRING, "equal for CPUs of the same model", OPTIONAL},
+    {"cpu_id", API_STRING, "identical for CPUs of the same model", OPTIONAL},
     {"cpu_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
     {"memory_ratio", API_INTEGER, "overcommit in thousandths", OPTIONAL},
     {0},
@@ -189,7 +191,7 @@ static const struct api_field storage_fields[] = {
     {"state", API_STRING, "", .values = "shared|unshared|local|pending|missing|unmarked"},
     {"directory", API_STRING, "its path on the host"},
     {"marker", API_STRING, "the ID of the marker that the host has accepted, or \"\""},
-    {"proof", API_STRING, "equal on hosts that share the storage, or \"\""},
+    {"proof", API_STRING, "identical on hosts that share the storage, or \"\""},
     {"problem", API_STRING, "why the state is `missing`, or \"\""},
     {0},
 };
@@ -197,35 +199,37 @@ static const struct api_field storage_fields[] = {
 static const struct api_field settings_fields[] = {
     {"cluster", API_STRING, "its ID"},
     {"generation", API_INTEGER, "increases with each restore"},
-    {"held", API_BOOLEAN, "after a restore: machines don't start yet"},
+    {"held", API_BOOLEAN, "machines are prevented from starting after a restore"},
     {"lease_ns", API_INTEGER, "length of a host lease"},
     {"deadline_ns", API_INTEGER, "length of a machine deadline"},
     {"renew_ns", API_INTEGER, "time between lease renewals"},
     {"stop_ns", API_INTEGER, "time allowed for a machine to stop"},
-    {"drift_ppm", API_INTEGER, "how much the rates of clocks may differ"},
-    {"next_lease_ns", API_INTEGER, "the new lease while the times are being changed; otherwise 0"},
+    {"drift_ppm", API_INTEGER, "maximum clock drift between hosts"},
+    {"next_lease_ns", API_INTEGER,
+     "the new lease duration while a timing change is in progress; otherwise 0"},
     {"next_deadline_ns", API_INTEGER, "the new deadline, likewise"},
     {"next_renew_ns", API_INTEGER, "the new renewal interval, likewise"},
-    {"failsafe", API_BOOLEAN, "machines may continue without the store"},
-    {"keep_room", API_BOOLEAN, "new starts may not use up the room for a failure"},
-    {"balance", API_STRING, "what happens if guests suffer", .values = "off|propose|auto"},
-    {"balance_after_ns", API_INTEGER, "how long guests must suffer before a machine migrates"},
+    {"failsafe", API_BOOLEAN, "machines can keep running while the store is unavailable"},
+    {"keep_room", API_BOOLEAN, "machine starts may not use reserved failover capacity"},
+    {"balance", API_STRING, "what to do when a host is overloaded", .values = "off|propose|auto"},
+    {"balance_after_ns", API_INTEGER,
+     "how long a host must be overloaded before a machine is migrated"},
     {0},
 };
 
 static const struct api_field stranded_fields[] = {
-    {"name", API_STRING, "of the machine, with its tenant"},
-    {"bound", API_BOOLEAN, "more room wouldn't help"},
+    {"name", API_STRING, "the machine's name, including its tenant"},
+    {"bound", API_BOOLEAN, "adding capacity wouldn't help"},
     {"reason", API_STRING, ""},
     {0},
 };
 
 static const struct api_field capacity_fields[] = {
-    {"host", API_STRING, "the host whose loss was played"},
-    {"machines", API_INTEGER, "that would have to start again"},
-    {"unplaced", API_INTEGER, "how many of them would find no place"},
-    {"bound", API_INTEGER, "how many others can't leave the host by themselves"},
-    {"is_needed", API_BOOLEAN, "the store needs its vote, so no machine would start anywhere",
+    {"host", API_STRING, "the host whose failure was simulated"},
+    {"machines", API_INTEGER, "number of machines that would have to restart"},
+    {"unplaced", API_INTEGER, "how many of them wouldn't fit on another host"},
+    {"bound", API_INTEGER, "how many others can't fail over automatically"},
+    {"is_needed", API_BOOLEAN, "the host is needed for quorum, so no machine could start anywhere",
      OPTIONAL},
     {"stranded", API_OBJECTS, "up to 20 of each kind", .fields = stranded_fields},
     {0},
@@ -233,16 +237,16 @@ static const struct api_field capacity_fields[] = {
 
 static const struct api_field overload_fields[] = {
     {"host", API_STRING, ""},
-    {"symptom", API_STRING, "what the guests suffer from"},
-    {"obstacle", API_STRING, "why no machine leaves the host, or \"\""},
+    {"symptom", API_STRING, "how the overload affects guests"},
+    {"obstacle", API_STRING, "why no machine can migrate off the host, or \"\""},
     {0},
 };
 
 static const struct api_field move_fields[] = {
-    {"name", API_STRING, "of the machine, with its tenant"},
+    {"name", API_STRING, "the machine's name, including its tenant"},
     {"uuid", API_STRING, ""},
-    {"from", API_STRING, "its host"},
-    {"to", API_STRING, "the target"},
+    {"from", API_STRING, "the source host"},
+    {"to", API_STRING, "the destination"},
     {"disk_bytes", API_INTEGER, "size of the local disks that are copied"},
     {"reason", API_STRING, ""},
     {0},
@@ -252,7 +256,7 @@ static const struct api_field balance_fields[] = {BALANCE_PLAN, {0}};
 
 static const struct api_field member_fields[] = {
     {"id", API_STRING, ""},
-    {"name", API_STRING, "of its host"},
+    {"name", API_STRING, "its host's name"},
     {"role", API_STRING, "", .values = "leader|voter|learner|leaving|joining"},
     {"desired_role", API_STRING, "the role that an operator has requested, or \"auto\"", OPTIONAL},
     {"peer", API_STRING, "its address for members"},
@@ -262,7 +266,7 @@ static const struct api_field member_fields[] = {
     {"problems", API_STRINGS, "such as a full disk", OPTIONAL},
     {"hands_over", API_BOOLEAN,
      "its host is drained, and another member is about to take its place", OPTIONAL},
-    {"warning", API_STRING, "its host is drained, but the store needs its vote", OPTIONAL},
+    {"warning", API_STRING, "its host is drained but is needed for quorum", OPTIONAL},
     {0},
 };
 
@@ -291,7 +295,7 @@ static const struct api_field limit_fields[] = {
      "networks that the tenant's machines can reach with `--net user`, such as "
      "`internet,10.1.0.0/16`; applies from their next start",
      OPTIONAL, .nullable = true},
-    {"accept_from", API_STRING, "the tenant's client that may offer machines of another cluster",
+    {"accept_from", API_STRING, "the tenant's client that may offer machines from another cluster",
      OPTIONAL, .nullable = true},
     {"accept_pool", API_STRING, "the pool for the disks of those machines", OPTIONAL,
      .nullable = true},
@@ -304,7 +308,7 @@ static const struct api_field limit_fields[] = {
 static const struct api_field tenant_fields[] = {
     {"name", API_STRING, ""},
     {"limits", API_OBJECT,
-     "limits for all of the tenant's machines together; a missing field means no limit",
+     "combined limits for all of the tenant's machines; a missing field means no limit",
      .fields = limit_fields},
     {"use", API_OBJECT, "what the tenant's machines use", .fields = limit_fields},
     {0},
@@ -313,15 +317,15 @@ static const struct api_field tenant_fields[] = {
 #define NETWORK {"network", API_STRING, "the network's name", .min = 1, .max = NAME_LIMIT}
 
 static const struct api_field nic_fields[] = {
-    {"name", API_STRING, "of the machine"},
-    {"uuid", API_STRING, "of the machine"},
-    {"id", API_STRING, "the card's ID, such as `net0`"},
+    {"name", API_STRING, "the machine's name"},
+    {"uuid", API_STRING, "the machine's UUID"},
+    {"id", API_STRING, "the NIC's ID, such as `net0`"},
     {"network", API_STRING, ""},
     {"mac", API_STRING, ""},
     {"ip", API_STRING, "its IPv4 address", OPTIONAL},
-    {"router", API_BOOLEAN, "the card may use any address, and answer DHCP", OPTIONAL},
-    {"open", API_STRINGS, "the only ports that others reach", OPTIONAL},
-    {"host", API_STRING, "of the machine, or \"\"; only in `network.show`", OPTIONAL},
+    {"router", API_BOOLEAN, "the NIC may use any address and act as a DHCP server", OPTIONAL},
+    {"open", API_STRINGS, "the only ports that accept incoming traffic", OPTIONAL},
+    {"host", API_STRING, "the machine's host, or \"\"; only in `network.show`", OPTIONAL},
     {0},
 };
 
@@ -334,11 +338,12 @@ static const struct api_field network_failure_fields[] = {
 
 #define NETWORK_BASICS                                                                             \
     {"name", API_STRING, ""}, {"tenant", API_STRING, "or \"\""},                                   \
-        {"subnet", API_STRING, "\"\" if ferry gives no addresses"}, {"nat", API_BOOLEAN, ""},      \
-        {"encrypted", API_BOOLEAN, ""}, {"uplink", API_STRING, "\"\" for a tunnel"},               \
-        {"vlan", API_INTEGER, "or 0"}, {"mtu", API_INTEGER, "of the guests"},                      \
+        {"subnet", API_STRING, "\"\" if ferry doesn't assign addresses"},                          \
+        {"nat", API_BOOLEAN, ""}, {"encrypted", API_BOOLEAN, ""},                                  \
+        {"uplink", API_STRING, "\"\" for a tunnel"}, {"vlan", API_INTEGER, "or 0"},                \
+        {"mtu", API_INTEGER, "the guest MTU"},                                                     \
         {"hosts", API_INTEGER,                                                                     \
-         "number of hosts that accept the network; tenants learn nothing about hosts"},            \
+         "number of hosts that accept the network; host details are hidden from tenants"},         \
         {"refusals", API_OBJECTS, "hosts that can't set up the network",                           \
          .fields = network_failure_fields},                                                        \
         {"awaited", API_STRINGS, "hosts that haven't checked the network yet"}
@@ -364,23 +369,23 @@ static const struct api_field token_fields[] = {
     TOKEN_BASICS, {"made", API_INTEGER, "seconds since 1970"}, {0}};
 
 static const struct api_field audit_fields[] = {
-    {"id", API_STRING, "the entry's ID, which begins with the time"},
-    {"time_ms", API_INTEGER, "since 1970, by the clock of `host`"},
+    {"id", API_STRING, "the entry's ID, which starts with the time"},
+    {"time_ms", API_INTEGER, "since 1970, according to the clock on `host`"},
     {"who", API_STRING, "a client, token or host, or `local user`"},
     {"origin", API_STRING, "the caller's address, or \"\""},
     {"tenant", API_STRING, "the tenant that owns it, or \"\""},
     {"host", API_STRING, "the host that handled the request"},
     {"method", API_STRING, ""},
     {"target", API_STRING, "the machine, host, tenant or token"},
-    {"result", API_STRING, "`begun`: ferryd exited before it knew the result",
+    {"result", API_STRING, "`begun`: ferryd exited before recording the result",
      .values = "begun|done|failed|refused"},
-    {"reason", API_STRING, "why the request failed or was refused, or \"\""},
+    {"reason", API_STRING, "why the request failed or was denied, or \"\""},
     {0},
 };
 
 static const struct api_field verdict_fields[] = {
     {"host", API_STRING, "its name"},
-    {"reason", API_STRING, "one of [placement's reasons](../internals/placement.md)"},
+    {"reason", API_STRING, "one of the [placement reasons](../internals/placement.md)"},
     {"text", API_STRING, "the reason as a sentence"},
     {"score", API_INTEGER, "the host with the highest score is chosen"},
     {0},
@@ -390,7 +395,7 @@ static const struct api_field image_fields[] = {
     {"name", API_STRING, "such as `debian:12`"},
     {"title", API_STRING, "or \"\""},
     {"published", API_BOOLEAN, "hosts download it when they need it"},
-    {"stored", API_INTEGER, "bytes stored on the answering host; 0: not stored there"},
+    {"stored", API_INTEGER, "bytes stored on the responding host; 0: not stored there"},
     {0},
 };
 
@@ -401,7 +406,7 @@ static const struct api_field image_fields[] = {
 static const struct api_field image_fault_fields[] = {
     {"host", API_STRING, ""},
     {"kind", API_STRING, "", .values = "failed|dropped"},
-    {"text", API_STRING, "why the host's image job failed, or which hosts sent it wrong pieces"},
+    {"text", API_STRING, "why the host's image job failed, or which hosts sent it corrupt pieces"},
     {0},
 };
 
@@ -413,7 +418,7 @@ static const struct api_field image_copy_fields[] = {
     {"size", API_INTEGER, "bytes, as the guest sees it"},
     {"pieces", API_INTEGER, "number of 256 KiB pieces, not counting all-zero pieces"},
     {"revision", API_INTEGER, "revision of the image's record"},
-    {"version", API_OBJECT, "how a machine's description refers to the image"},
+    {"version", API_OBJECT, "how a machine's configuration refers to the image"},
     {"holders", API_STRINGS, "hosts that have the complete image"},
     {"pending", API_STRINGS, "hosts that are fetching or removing the image"},
     {"faults", API_OBJECTS, "", .fields = image_fault_fields},
@@ -423,9 +428,9 @@ static const struct api_field image_copy_fields[] = {
 static const struct api_field image_source_fields[] = {
     {"host", API_STRING, "the sender"},
     {"state", API_STRING,
-     "`choked`: the sender is serving other hosts. `dropped`: it has sent a wrong piece",
+     "`choked`: the sender is serving other hosts. `dropped`: it sent a corrupt piece",
      .values = "idle|sending|choked|failed|dropped"},
-    {"bytes", API_INTEGER, "bytes that this sender has sent"},
+    {"bytes", API_INTEGER, "bytes received from this sender"},
     {0},
 };
 
@@ -437,7 +442,7 @@ static const struct api_field image_peer_fields[] = {
     {"resumed", API_INTEGER, "number of pieces kept from an earlier attempt"},
     {"duration_ms", API_INTEGER, "time spent receiving; 0: nothing was received"},
     {"sources", API_OBJECTS, "", .fields = image_source_fields},
-    {"error", API_STRING, "why the host didn't answer, or \"\""},
+    {"error", API_STRING, "why the host didn't respond, or \"\""},
     {0},
 };
 
@@ -452,10 +457,10 @@ static const struct api_field event_fields[] = {
     {"event", API_STRING, "[what happened](cluster-api.md#methods)",
      .values = "desired|owner|state|delete|gone|cleanup|cleaned-up|host-joined|host-changed|host-"
                "alive|host-dead|declared-dead|host-removed|host-copied|verdict"},
-    {"time", API_STRING, "UTC, by the clock of the host that made the change; or \"\""},
-    {"revision", API_INTEGER, "of the store"},
-    {"uuid", API_STRING, "of the machine, or \"\""},
-    {"name", API_STRING, "of the machine, or \"\""},
+    {"time", API_STRING, "UTC, according to the host that made the change; or \"\""},
+    {"revision", API_INTEGER, "the store revision"},
+    {"uuid", API_STRING, "the machine's UUID, or \"\""},
+    {"name", API_STRING, "the machine's name, or \"\""},
     {"tenant", API_STRING, "the machine's tenant, if it has one", OPTIONAL},
     {"desired", API_STRING, "", OPTIONAL},
     {"migrate_to", API_STRING, "", OPTIONAL},
@@ -481,9 +486,10 @@ static const struct api_field event_fields[] = {
         {"state", API_STRING,                                                                      \
          "`cancelled` includes operations that a later change has superseded",                     \
          .values = OPERATION_STATES},                                                              \
-        {"message", API_STRING, "what the operation is doing, or what has gone wrong"},            \
+        {"message", API_STRING, "what the operation is doing, or what went wrong"},                \
         {"percent", API_INTEGER, "progress, if known", OPTIONAL},                                  \
-        {"power_cut", API_BOOLEAN, "the guest was killed, and didn't shut down", OPTIONAL},        \
+        {"power_cut", API_BOOLEAN, "the guest was killed instead of shutting down cleanly",        \
+         OPTIONAL},                                                                                \
         {"begun_ms", API_INTEGER, "since 1970"}, {"ended_ms", API_INTEGER, "since 1970, or 0"},    \
     {                                                                                              \
         "result", API_OBJECT, "the method's result", OPTIONAL                                      \
@@ -496,7 +502,7 @@ static const struct api_field operation_fields[] = {OPERATION_FIELDS, {0}};
 
 #define SINCE_MS                                                                                   \
     {"since_ms", API_INTEGER, "only samples after this time in ms since 1970", OPTIONAL}
-#define INTERVAL {"interval_ms", API_INTEGER, "time between two samples"}
+#define INTERVAL {"interval_ms", API_INTEGER, "time between samples"}
 
 #define PERIOD                                                                                     \
     {"period", API_STRING, "one sample every 5 minutes for a day, or every 30 minutes for a week", \
@@ -553,7 +559,7 @@ static const struct api_field disk_file_fields[] = {
     {"branch", API_INTEGER, "the branch of [the disk's history](../internals/inventory.md)"},
     {"epoch", API_INTEGER, "the epoch in which the disk was last used; 0: unknown"},
     {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
-    {"path", API_STRING, "the path as written in machine descriptions"},
+    {"path", API_STRING, "the path as written in machine configurations"},
     {"base", API_STRING, "the base image of an overlay, or \"\""},
     {"local", API_BOOLEAN, "the file isn't on shared storage"},
     {"made_by", API_STRING, "", .values = "ferry|user"},
@@ -593,9 +599,9 @@ static const struct api_field etcd_fields[] = {
     {"prefix", API_STRING, "prefix of all keys; ends with /", .min = 1, .max = 255},
     {"user", API_STRING, "", OPTIONAL},
     {"password", API_STRING, "", OPTIONAL},
-    {"ca", API_STRING, "certificate in PEM", OPTIONAL},
-    {"certificate", API_STRING, "of the client, in PEM", OPTIONAL},
-    {"key", API_STRING, "of the client, in PEM", OPTIONAL},
+    {"ca", API_STRING, "the CA certificate, in PEM format", OPTIONAL},
+    {"certificate", API_STRING, "the client certificate, in PEM format", OPTIONAL},
+    {"key", API_STRING, "the client key, in PEM format", OPTIONAL},
     {0},
 };
 
@@ -611,7 +617,7 @@ static const struct api_field etcd_fields[] = {
     {"keep",   API_STRING, "which backups of a machine to keep, such as `7d,4w,12m` (all)",        \
      OPTIONAL, .min = 1,   .max = 63}
 #define ZONE                                                                                       \
-    {"zone", API_STRING, "the time zone in which days begin, such as `Europe/Berlin` (UTC)",       \
+    {"zone", API_STRING, "the time zone for day boundaries, such as `Europe/Berlin` (UTC)",        \
      OPTIONAL, .max = 63}
 #define SLOW_GUEST                                                                                 \
     {"slow_guest", API_BOOLEAN, "slow down a guest that writes too fast, instead of failing",      \
@@ -620,4 +626,4 @@ static const struct api_field etcd_fields[] = {
     {"name",   API_STRING, "a machine's name or UUID (all machines)",                              \
      OPTIONAL, .min = 1,   .max = RECORD_NAME_SIZE - 1}
 #define TEMPLATE(help) {"template", API_STRING, help, OPTIONAL, .min = 1, .max = UUID_TEXT_SIZE - 1}
-#define NOTES          {"notes", API_STRINGS, "settings of the original that were left out"}
+#define NOTES          {"notes", API_STRINGS, "settings that weren't copied from the original"}

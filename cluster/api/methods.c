@@ -35,31 +35,30 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
     // On a member, the same command would make that member leave.
     if (strcmp(method->name, "cluster.leave") == 0)
         return error_set(err, EPERM,
-                         "'%s' is a client host: drain it, stop its ferryd, and run `ferry cluster "
-                         "remove %s` on a member of the store",
+                         "'%s' is a client host. Drain it, stop its ferryd, then run this on a "
+                         "store member: ferry cluster remove %s",
                          api->host, api->host);
     return error_set(
         err, EPERM,
-        "'%s' is a client host: do this on a host that is a member of the store "
-        "(`ferry cluster hosts`)%s",
-        api->host, method->role == API_LOCAL ? "" : ", or with a client's certificate (--cluster)");
+        "'%s' is a client host. Run this command on a store member (see `ferry cluster hosts`)%s",
+        api->host, method->role == API_LOCAL ? "" : " or use a client certificate (--cluster)");
 }
 
 static int api_check_rights(const struct api_caller *caller, const struct api_method_entry *method,
                             struct error *err)
 {
     if (method->role > caller->role) {
-        log_info("%s at %s: %s: refused", caller->name, caller->peer_address, method->name);
-        return error_refuse(
-            err, "not-allowed", EPERM,
-            "%s may not do this (%s): its certificate doesn't allow it, or it must be "
-            "done on a host",
-            caller->name, method->name);
+        log_info("%s at %s: %s: permission denied", caller->name, caller->peer_address,
+                 method->name);
+        return error_refuse(err, "not-allowed", EPERM,
+                            "%s is not allowed to call %s: either its certificate doesn't permit "
+                            "it or the call must be made locally on a host",
+                            caller->name, method->name);
     }
     if (caller->tenant[0] && !method->for_tenants)
         return error_refuse(err, "not-allowed", EPERM,
-                            "%s belongs to the tenant '%s', which may not do this (%s)",
-                            caller->name, caller->tenant, method->name);
+                            "%s belongs to tenant '%s' and is not allowed to call %s", caller->name,
+                            caller->tenant, method->name);
     return 0;
 }
 
@@ -86,9 +85,8 @@ static bool api_explain_certificate(struct api_call *call)
     utc_format((uint64_t)own.ends, "%F", date, sizeof(date));
     error_set(
         &call->err, why.code,
-        "%.400s; this host's certificate has expired on %s. Check this host's clock. If it is "
-        "right, remove the host from the cluster, and let it join again "
-        "(docs/reference/cluster.md, \"Renewal\")",
+        "%s; this host's certificate expired on %s. If the system clock is correct, remove the "
+        "host from the cluster and rejoin it (see \"Renewal\" in docs/reference/cluster.md)",
         why.message, date);
     return true;
 }
@@ -106,7 +104,7 @@ static void explain_silence(struct api_call *call)
     const char *fault = json_string_value(json_object_get(status, "fault"));
     call->err = why;
     if (silent && fault)
-        error_set(&call->err, why.code, "etcd, which has this cluster's data: %s", fault);
+        error_set(&call->err, why.code, "cluster store (etcd): %s", fault);
     char names[500] = "";
     const json_t *name;
     size_t i;
@@ -116,13 +114,13 @@ static void explain_silence(struct api_call *call)
     if (!silent)
         return;
     error_set(&call->err, why.code,
-              "%.300s; %s%s. Nothing can be changed until a majority of the voters is back "
-              "(docs/reference/cluster.md, \"the store has no majority\")",
+              "%s; %s%s. No changes are possible until quorum is restored (see \"the store has "
+              "no majority\" in docs/reference/cluster.md)",
               why.message,
-              call->api->client_host ? "this host can't reach any member that knows the leader"
-              : names[0]             ? "this host's member knows of no leader: it can't reach "
-                                     : "this host's member knows of no leader: it is cut off, or a "
-                                       "majority of the voters is down",
+              call->api->client_host ? "this host can't reach any member that has a leader"
+              : names[0]             ? "no leader is known, and this host can't reach "
+                         : "no leader is known, so either this host is isolated or a majority of "
+                           "voters are down",
               names);
 }
 
@@ -133,8 +131,8 @@ static void explain_confirmations(struct api_call *call)
     struct error why = call->err;
     if ((why.code == EAGAIN || why.code == ETIMEDOUT) && lease && host_lease_is_confirmed(lease))
         error_set(&call->err, why.code,
-                  "%.700s. This host's machines run on confirmations of all other hosts until the "
-                  "store is back (failsafe mode)",
+                  "%s. This host is in failsafe mode until the store recovers, so its machines "
+                  "keep running as long as all other hosts confirm it",
                   why.message);
 }
 
@@ -228,7 +226,7 @@ int api_run_stream(const struct api_caller *caller, const char *method, const ch
     struct api_call call;
     json_auto_t *params = json_pack("{s:s}", "name", machine);
     if (!params)
-        return error_set(err, EINVAL, "the machine's name isn't valid UTF-8");
+        return error_set(err, EINVAL, "the machine name is not valid UTF-8");
     api_call_open(&call, caller->api, 5 * NSEC_PER_SEC);
     call.caller = caller;
     call.method = api_find_method(method);
@@ -272,7 +270,7 @@ int api_run(const struct api_caller *caller, const char *name, const json_t *par
     *result = NULL;
     *err = (struct error){0};
     if (!method || !api_method_is_here(method))
-        return error_refuse(err, "unknown-method", ENOSYS, "there is no method '%s'", name);
+        return error_refuse(err, "unknown-method", ENOSYS, "unknown method '%s'", name);
     int r = api_check_call(caller, method, params, err);
     if (!r && api_method_changes(method))
         log_request(caller, name, params);

@@ -8,7 +8,7 @@
 #include "cluster/worker/cluster_inventory.h"
 #include "host/pools/pools.h"
 
-#define CHOOSE_HOST "Choose the machine's host with --host"
+#define CHOOSE_HOST "Specify a host with --host"
 
 struct file_search {
     struct api_call call;              // has its own view, with all hosts
@@ -53,8 +53,8 @@ static int named_file_find(struct file_search *search, const struct resource *fi
             (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
-            return error_set(err, EBUSY, "host '%s' couldn't be checked (%.200s). " CHOOSE_HOST,
-                             host->name, search->call.err.message);
+            return error_set(err, EBUSY, "failed to check host '%s' (%s). " CHOOSE_HOST, host->name,
+                             search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,
                              "it's on host '%s', but host '%s' has either another copy or other "
@@ -91,7 +91,7 @@ static int named_file_compare(struct file_search *search, unsigned index, struct
         return 0;
     return error_set(
         err, EINVAL,
-        "its pool is declared as shared, but the hosts see different files in it. " CHOOSE_HOST
+        "its pool is declared as shared, but its contents differ between hosts. " CHOOSE_HOST
         ", mount the pool on every host, or declare it as `local`");
 }
 
@@ -110,17 +110,16 @@ static int named_file_check(struct file_search *search, const struct resource *f
         if (state == FILE_MISSING && view->hosts[i].host.mod)
             state = named_file_probe(search, view->hosts[i].name, file);
     if (state == FILE_MISSING && !is_created)
-        return error_set(
-            err, EINVAL,
-            "it doesn't exist on host '%s'. Copy it there, or choose the host that has "
-            "it with --host",
-            host);
+        return error_set(err, EINVAL,
+                         "file not found on host '%s'. Copy it there, or use --host to select the "
+                         "host that has it",
+                         host);
     if (disk && state != FILE_MISSING)
         search->found |= UINT32_C(1) << file->disk;
     if (state == FILE_QCOW2 && disk && !disk->base && !disk->is_raw)
         return error_set(err, EINVAL,
-                         "it looks like a qcow2 image, but a cluster needs raw disks. Convert it "
-                         "with `qemu-img convert -O raw`, or add ,format=raw if it's raw");
+                         "it looks like a qcow2 image, but clusters require raw disks. Convert it "
+                         "with `qemu-img convert -O raw`, or add ,format=raw if it really is raw");
     return 0;
 }
 

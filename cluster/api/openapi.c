@@ -133,7 +133,7 @@ static json_t *answers(const struct api_method_entry *method)
 {
     static const struct api_field none[] = {{0}};
     return json_pack("{s:{s:s, s:{s:{s:o}}}, s:{s:s}}", method->operation ? "202" : "200",
-                     "description", method->operation ? "an operation has begun" : "done",
+                     "description", method->operation ? "the operation was started" : "done",
                      "content", "application/json", "schema",
                      object_schema(method->result ? method->result : none, false), "default",
                      "$ref", "#/components/responses/Problem");
@@ -179,6 +179,6 @@ json_t *api_openapi(void)
     }
     return json_pack("{s:s, s:{s:s, s:s}, s:[{s:s, s:s}], s:o, s:o, s:[{s:[]}]}", "openapi",
                      "3.1.0", "info", "title", "ferry", "version", FERRY_VERSION, "servers", "url",
-                     "/", "description", "the host that has sent this document", "paths", paths,
+                     "/", "description", "the host that served this document", "paths", paths,
                      "components", components(), "security", "token");
 }

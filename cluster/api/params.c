@@ -29,12 +29,12 @@ const struct api_method_entry *api_find_machine_method(const char *name)
 
 static const char *const type_names[] = {
     [API_STRING] = "a string",
-    [API_INTEGER] = "a whole number",
+    [API_INTEGER] = "an integer",
     [API_BOOLEAN] = "true or false",
     [API_OBJECT] = "an object",
     [API_STRINGS] = "a list of strings",
     [API_OBJECTS] = "a list of objects",
-    [API_INTEGERS] = "a list of whole numbers",
+    [API_INTEGERS] = "a list of integers",
     [API_NUMBER] = "a number",
 };
 
@@ -110,7 +110,7 @@ static int params_check_number(const struct api_field *field, int64_t number, st
     params_format_limit(field, field->min, min);
     if (!field->max)
         return error_set(err, EINVAL, "\"%s\" must be at least %s", field->name, min);
-    return error_set(err, EINVAL, "\"%s\" must be from %s to %s", field->name, min,
+    return error_set(err, EINVAL, "\"%s\" must be between %s and %s", field->name, min,
                      params_format_limit(field, field->max, max));
 }
 
@@ -120,7 +120,7 @@ static int check_string(const struct api_field *field, const json_t *value, stru
     if (field->values && !has_value(field->values, json_string_value(value)))
         return error_set(err, EINVAL, "\"%s\" must be one of %s", field->name, field->values);
     if (field->max && (length < field->min || length > field->max))
-        return error_set(err, EINVAL, "\"%s\" must have %" PRId64 " to %" PRId64 " characters",
+        return error_set(err, EINVAL, "\"%s\" must be %" PRId64 " to %" PRId64 " characters long",
                          field->name, field->min, field->max);
     return 0;
 }
@@ -160,8 +160,8 @@ static int unknown_param(const struct api_method_entry *method, const char *name
     char known[300] = "";
     for (const struct api_field *field = method->params; field && field->name; field++)
         text_list_add(known, sizeof(known), ", ", "%s", field->name);
-    return error_set(err, EINVAL, "%s has no parameter \"%.64s\" (%s%s)", method->name, name,
-                     known[0] ? "it has " : "it has none", known);
+    return error_set(err, EINVAL, "%s: unknown parameter \"%.64s\" (%s%s)", method->name, name,
+                     known[0] ? "valid parameters: " : "this method takes no parameters", known);
 }
 
 int api_check_params(const struct api_method_entry *method, const json_t *params, struct error *err)
@@ -170,7 +170,7 @@ int api_check_params(const struct api_method_entry *method, const json_t *params
     json_t *value;
     for (const struct api_field *field = method->params; field && field->name; field++)
         if (!field->optional && !json_object_get(params, field->name))
-            return error_set(err, EINVAL, "\"%s\" is missing", field->name);
+            return error_set(err, EINVAL, "missing required parameter \"%s\"", field->name);
     json_object_foreach ((json_t *)(uintptr_t)params, name, value) {
         const struct api_field *field = find_param(method, name);
         int r = field ? check_value(field, value, err) : unknown_param(method, name, err);

@@ -28,7 +28,8 @@ int reach_machine(struct api_call *call, const struct machine_entry *entry, json
     const struct owner_record *owner = &entry->owner;
     if (owner->stage != OWNER_STARTED || owner->offline) {
         json_decref(question);
-        return api_refuse(call, EBUSY, "'%s' is on no host (`ferry vm explain %s`)",
+        return api_refuse(call, EBUSY,
+                          "'%s' isn't assigned to a host. For details, run: ferry vm explain %s",
                           entry->machine.name, entry->machine.name);
     }
     json_object_set_new(question, "machine", json_string(entry->uuid));
@@ -40,7 +41,7 @@ int reach_logs(struct api_call *call, const struct machine_entry *entry, json_t 
     const char *host = owner_last_host(&entry->owner);
     if (!host[0]) {
         json_decref(question);
-        return api_refuse(call, EBUSY, "'%s' hasn't run yet (`ferry vm explain %s`)",
+        return api_refuse(call, EBUSY, "'%s' hasn't run yet. For details, run: ferry vm explain %s",
                           entry->machine.name, entry->machine.name);
     }
     json_object_set_new(question, "machine", json_string(entry->uuid));

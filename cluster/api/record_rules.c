@@ -85,7 +85,7 @@ static int record_rules_check_growth(struct api_call *call, const char *before, 
         length <= record_rules_length(before))
         return 0;
     return error_refuse(&call->err, "too-large", EFBIG,
-                        "the description of a tenant's machine can't be larger than %d KiB",
+                        "machine configuration is too large (maximum for tenants: %d KiB)",
                         TENANT_TEXT_LIMIT >> 10);
 }
 
@@ -107,9 +107,10 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
             continue;
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
-                          "writing to '%s' would destroy a disk of '%s'%s. Use a copy or ',ro', or "
-                          "remove the disk from that machine",
-                          path, other->machine.name, ran ? ", which is based on that file" : "");
+                          "writing to '%s' would corrupt a disk used by '%s'%s. Use a copy, add "
+                          "',ro', or remove the disk from that machine",
+                          path, other->machine.name,
+                          ran ? ", which needs it as a backing file" : "");
     }
     api_all_end(call, &own);
     return r;
@@ -143,7 +144,7 @@ static int record_rules_check_not_deleted(struct api_call *call, const char *pat
     for (size_t i = 0; i < call->view.machine_count && !r; i++) {
         const struct tombstone_record *tombstone = &call->view.machines[i].tombstone;
         if (tombstone->mod && tombstone_deletes_path(tombstone, path))
-            r = error_set(&call->err, EBUSY, "'%s' is being deleted with its machine", path);
+            r = error_set(&call->err, EBUSY, "'%s' is being deleted along with its machine", path);
     }
     api_all_end(call, &own);
     return r;
@@ -205,7 +206,7 @@ static int record_rules_check_config(struct api_call *call, const char *before_t
     auto_spec struct machine_spec before = {0}, after = {0};
     if (machine_spec_parse(&before, before_text, NULL) == -ENOMEM ||
         machine_spec_parse(&after, after_text, NULL) == -ENOMEM)
-        return error_set(&call->err, EINVAL, "the machine's description can't be read");
+        return error_set(&call->err, EINVAL, "cannot read the machine configuration");
     int r = record_rules_check_growth(call, before_text, after_text);
     if (!r && call->caller->tenant[0] && before_text)
         r = api_blame_caller(call, record_rules_check_difference(call, &before, &after));
@@ -239,7 +240,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     const struct machine_record *before = &entry->machine, *after = &put->value.machine;
     if (!api_sees(call, after->tenant) ||
         (before->mod && strcmp(before->tenant, after->tenant) != 0))
-        return error_set(&call->err, EPERM, "a machine's tenant can't be changed");
+        return error_set(&call->err, EPERM, "moving a machine to another tenant is not allowed");
     // Only edited texts are checked, so that a machine that breaks a newer rule can still be
     // stopped and migrated.
     const bool is_edited = !record_rules_same_text(before->config_text, after->config_text) ||

@@ -128,15 +128,15 @@ void remote_accept(struct remote *remote, struct connection *connection,
     char text[200];
     if (!remote->started) {
         stream_refuse(connection, "refused", "wrong-state",
-                      "this ferryd is starting or stopping: try again");
+                      "ferryd is starting up or shutting down. Try again");
         return;
     }
     if (refusal) {
         if (subject->name[0])
-            snprintf(text, sizeof(text), "the certificate of '%s' isn't accepted: %s",
-                     subject->name, refusal);
+            snprintf(text, sizeof(text), "the certificate for '%s' was rejected: %s", subject->name,
+                     refusal);
         else
-            snprintf(text, sizeof(text), "no certificate of this cluster was shown");
+            snprintf(text, sizeof(text), "no certificate from this cluster was presented");
         stream_refuse(connection, "refused", "not-allowed", text);
         return;
     }
@@ -145,11 +145,11 @@ void remote_accept(struct remote *remote, struct connection *connection,
         return;
     }
     if (!share_allows(REMOTE_CLIENTS_MAX, remote->count, remote_count_of(remote, subject), 1)) {
-        log_warning("%s '%s' at %s was refused: too many connections",
+        log_warning("rejected %s '%s' at %s: too many connections",
                     subject->client ? "client" : "host", subject->name,
                     connection_peer_address(connection));
         stream_refuse(connection, "refused", "busy",
-                      "there are too many client connections: try again later");
+                      "too many client connections. Try again later");
         return;
     }
     struct remote_client *client = make_client(remote, connection, subject);
@@ -159,7 +159,7 @@ void remote_accept(struct remote *remote, struct connection *connection,
     }
     if (remote_connect_client(remote, client, connection))
         stream_refuse(connection, "refused", "busy",
-                      "this ferryd can't serve more clients now: try again later");
+                      "ferryd can't accept more clients right now. Try again later");
 }
 
 // ---- start and stop ----
@@ -177,7 +177,7 @@ static void check_certificates(uv_timer_t *timer)
     LIST_FOREACH_SAFE (client, &remote->clients, link, next) {
         const char *fault = remote->fault(remote->context, &client->subject);
         if (fault) {
-            log_info("%s at %s: disconnected: its certificate isn't accepted any more: %s",
+            log_info("%s at %s: disconnected: certificate is no longer valid: %s",
                      client->caller.name, client->caller.peer_address, fault);
             bridge_end(client->bridge, fault);
         }

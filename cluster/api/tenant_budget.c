@@ -52,8 +52,8 @@ static int tenant_budget_refuse(const char *tenant, const char *what,
                                 const struct token_bucket *bucket, struct error *err)
 {
     return error_refuse(err, "busy", EDQUOT,
-                        "tenant '%s' has %s in a short time: try again in %" PRIu64 " s", tenant,
-                        what, (uint64_t)(token_bucket_wait_ns(bucket) / NSEC_PER_SEC + 1));
+                        "rate limit exceeded for tenant '%s' (%s). Try again in %" PRIu64 " s",
+                        tenant, what, (uint64_t)(token_bucket_wait_ns(bucket) / NSEC_PER_SEC + 1));
 }
 
 int tenant_budget_check(struct tenant_budgets *budgets, const char *tenant, uint64_t now_ns,
@@ -69,9 +69,9 @@ int tenant_budget_check(struct tenant_budgets *budgets, const char *tenant, uint
     if (!budget)
         r = error_set(err, ENOMEM, "out of memory");
     else if (!token_bucket_allows(&budget->bytes, now_ns))
-        r = tenant_budget_refuse(tenant, "written too many bytes", &budget->bytes, err);
+        r = tenant_budget_refuse(tenant, "too much data written", &budget->bytes, err);
     else if (!token_bucket_allows(&budget->changes, now_ns))
-        r = tenant_budget_refuse(tenant, "made too many changes", &budget->changes, err);
+        r = tenant_budget_refuse(tenant, "too many changes", &budget->changes, err);
     pthread_mutex_unlock(&budgets->lock);
     return r;
 }

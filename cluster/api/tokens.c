@@ -171,8 +171,8 @@ static int look_up(struct token_cache *cache, const char *id, bool may_ask,
     return answers || found
                ? 0
                : error_set(err, EAGAIN,
-                           "this token can't be checked now, because the store doesn't answer or "
-                           "has no majority (`ferry cluster status` on a host)");
+                           "cannot verify the token: the cluster store isn't responding or has no "
+                           "quorum. For details, run this on a host: ferry cluster status");
 }
 
 // ---- checking ----
@@ -205,7 +205,7 @@ int api_token_check(const struct api *api, const char *text, bool may_ask,
     }
     if (!known || !token.mod || !has_secret(&token, text + prefix + TOKEN_ID_SIZE) ||
         api_role_parse(token.role, &role))
-        return error_set(err, EPERM, "this token isn't valid (any more)");
+        return error_set(err, EPERM, "invalid or revoked token");
     if (clock_realtime_ns() / NSEC_PER_SEC > token.ends)
         return error_set(err, EPERM, "this token has expired");
     *caller = (struct api_caller){.api = api, .role = role};
@@ -243,10 +243,9 @@ static int check_request(struct api_call *call, const char *name, const char *te
                          enum api_role role)
 {
     if (name && !name_is_free(name))
-        return api_refuse(call, EINVAL, "'%.60s' is not a name for a token: a name has " NAME_RULE,
-                          name);
+        return api_refuse(call, EINVAL, "invalid token name '%.60s': expected " NAME_RULE, name);
     if (role > call->caller->role)
-        return api_refuse(call, EPERM, "you can't grant more rights than you have: you are %s",
+        return api_refuse(call, EPERM, "cannot grant a role higher than your own (%s)",
                           api_role_name(call->caller->role));
     return tenant[0] ? api_check_tenant(call, tenant) : 0;
 }
@@ -276,10 +275,9 @@ static int commit_token(struct api_call *call, const char *id, const struct toke
         return 0;
     case CHANGE_REFUSED:
         return error_set(&call->err, EAGAIN,
-                         "the tenant '%s' was changed by another request: try again",
-                         token->tenant);
+                         "tenant '%s' was modified by another request. Try again", token->tenant);
     default:
-        return error_prefix(&call->err, "it isn't known whether the token was created");
+        return error_prefix(&call->err, "the token may or may not have been created");
     }
 }
 
@@ -303,9 +301,11 @@ int api_cluster_token_create(struct api_call *call)
     if (!r)
         r = api_each_token(&call->records, count_token, &creation, &call->err);
     if (!r && creation.count >= TOKENS_LIMIT)
-        r = error_set(&call->err, EDQUOT, "there are %d tokens already: revoke some", TOKENS_LIMIT);
+        r = error_set(&call->err, EDQUOT,
+                      "too many tokens (maximum: %d). Revoke unused tokens first", TOKENS_LIMIT);
     if (!r && tenant[0] && creation.tenant_count >= TOKENS_TENANT_LIMIT)
-        r = api_refuse(call, EDQUOT, "the tenant has %d tokens already: revoke some",
+        r = api_refuse(call, EDQUOT,
+                       "too many tokens for this tenant (maximum: %d). Revoke unused tokens first",
                        TOKENS_TENANT_LIMIT);
     if (!r && random_bytes(random, sizeof(random)))
         r = error_set(&call->err, EIO, "getrandom() failed");
@@ -314,7 +314,7 @@ int api_cluster_token_create(struct api_call *call)
     hex_format(random, 8, id);
     hex_format(random + 8, SECRET_SIZE, secret);
     if (!secret_digest(secret, token.digest))
-        return error_set(&call->err, EIO, "computing SHA-256 failed");
+        return error_set(&call->err, EIO, "cannot compute a SHA-256 digest");
     snprintf(token.name, sizeof(token.name), "%s", name ? name : id);
     snprintf(token.role, sizeof(token.role), "%s", api_role_name(role));
     snprintf(token.tenant, sizeof(token.tenant), "%s", tenant);
@@ -391,12 +391,13 @@ int api_cluster_token_revoke(struct api_call *call)
             return r;
         if (change->put_count &&
             record_client_commit(&call->records, change, &revision, &call->err) != CHANGE_COMMITTED)
-            return error_prefix(&call->err, "it isn't known whether the token was revoked");
+            return error_prefix(&call->err, "the token may or may not have been revoked");
         found = found || change->put_count;
     } while (change->put_count == REVOKED_AT_ONCE);
     if (found)
         return 0;
-    return error_refuse(&call->err, "not-found", ENOENT,
-                        "there is no token with the name or ID '%.60s' (`ferry cluster token ls`)",
-                        revocation.which);
+    return error_refuse(
+        &call->err, "not-found", ENOENT,
+        "token '%.60s' not found. To list names and IDs, run: ferry cluster token ls",
+        revocation.which);
 }

@@ -272,7 +272,8 @@ static int heartbeat_serve(struct heartbeat *heartbeat, int link)
     int r = heartbeat->listener < 0 ? 0 : sleeper_add(&heartbeat->sleeper, heartbeat->listener);
     heartbeat_greet(heartbeat, link);
     if (!r)
-        r = sleeping_thread_start(&heartbeat->renewer, renewer_main, heartbeat, "renewals", &err);
+        r = sleeping_thread_start(&heartbeat->renewer, renewer_main, heartbeat,
+                                  "the lease renewal thread", &err);
     for (bool is_needed = !r; is_needed;) {
         pthread_mutex_lock(&heartbeat->lock);
         heartbeat_serve_ferryd(heartbeat);

@@ -149,7 +149,7 @@ static int heartbeat_link_start_process(struct heartbeat_link *link,
                                         struct error *err)
 {
     char program[PATH_MAX];
-    int r = own_program_find(HEARTBEAT_PROGRAM, "keeps this host's lease", program, err);
+    int r = own_program_find(HEARTBEAT_PROGRAM, "renews this host's lease", program, err);
     if (r)
         return r;
     auto_close int listener = socket(AF_UNIX, LINK_TYPE, 0);
@@ -160,10 +160,10 @@ static int heartbeat_link_start_process(struct heartbeat_link *link,
         (bind(listener, (const struct sockaddr *)address, sizeof(*address)) &&
          bind(listener, (const struct sockaddr *)address, sizeof(sa_family_t))) ||
         listen(listener, LOCAL_SOCKET_BACKLOG))
-        return error_set_errno(err, errno, "listening at '%s'", address->sun_path);
+        return error_set_errno(err, errno, "cannot listen on '%s'", address->sun_path);
     const char *const arguments[] = {program, link->data, link->runtime_dir, NULL};
     r = program_start(arguments, other_end, listener, -1, &link->child);
-    return r ? error_set_errno(err, -r, "starting '%s'", program) : 0;
+    return r ? error_set_errno(err, -r, "cannot start '%s'", program) : 0;
 }
 
 static void *heartbeat_link_thread_main(void *link)
@@ -177,12 +177,12 @@ static int heartbeat_link_start(struct heartbeat_link *link, const struct sockad
 {
     int ends[2], r = 0;
     if (socketpair(AF_UNIX, LINK_TYPE, 0, ends))
-        return error_set_errno(err, errno, "creating a socket for the heartbeat");
+        return error_set_errno(err, errno, "cannot create the heartbeat socket");
     if (link->runtime_dir)
         r = heartbeat_link_start_process(link, address, ends[1], err);
     else if (pthread_create(&link->thread, NULL, heartbeat_link_thread_main,
                             (void *)(intptr_t)ends[1]))
-        r = error_set(err, EAGAIN, "the heartbeat's thread can't be started");
+        r = error_set(err, EAGAIN, "cannot start the heartbeat thread");
     if (r || link->runtime_dir)
         close(ends[1]);
     if (r)
@@ -201,22 +201,21 @@ int heartbeat_link_open(struct heartbeat_link *link, const struct heartbeat_setu
     if (link->runtime_dir) {
         if (snprintf(address.sun_path, sizeof(address.sun_path), "%s/" HEARTBEAT_SOCKET,
                      link->runtime_dir) >= (int)sizeof(address.sun_path))
-            return error_set(err, ENAMETOOLONG, "the runtime directory's path is too long");
+            return error_set(err, ENAMETOOLONG, "the runtime directory path is too long");
         if (heartbeat_link_adopt(link, &address, setup))
             return 0;
     }
     if (!heartbeat_link_end(link))
         return error_set(err, EBUSY,
-                         "an earlier " HEARTBEAT_PROGRAM
-                         " of this host is running where ferryd can't stop it, for example in "
-                         "another container: stop that process");
+                         "cannot stop this host's previous " HEARTBEAT_PROGRAM
+                         " process, which may be running in another container. Stop it manually");
     int r = heartbeat_link_start(link, &address, err);
     if (r || heartbeat_link_await_greeting(link, START_MS))
         return r;
     heartbeat_link_end(link);
     return error_set(err, EPROTO,
-                     HEARTBEAT_PROGRAM " doesn't start, or has another version than ferryd: if "
-                                       "ferry was upgraded, restart ferryd");
+                     HEARTBEAT_PROGRAM " failed to start or doesn't match ferryd's version. If you "
+                                       "upgraded ferry, restart ferryd");
 }
 
 // ---- messages ----

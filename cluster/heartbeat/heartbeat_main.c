@@ -27,7 +27,7 @@ int main(int argc, char **argv)
     struct flock lock = {.l_type = F_WRLCK, .l_start = HEARTBEAT_LOCK_BYTE, .l_len = 1};
     char path[PATH_MAX];
     if (argc != 3) {
-        fprintf(stderr, HEARTBEAT_PROGRAM ": only ferryd starts this program\n");
+        fprintf(stderr, HEARTBEAT_PROGRAM ": this program can only be started by ferryd\n");
         return EINVAL;
     }
     setsid(); // signals from ferryd's terminal aren't for this process

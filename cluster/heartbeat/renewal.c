@@ -155,8 +155,8 @@ static bool is_own_renewal(const struct registration *registration,
 
 static int refuse_copy(const struct registration *registration, const char *what, struct error *err)
 {
-    return error_set(err, ENOTUNIQ, "another computer %s as host '%s', with a copy of its disk",
-                     what, registration->host);
+    return error_set(err, ENOTUNIQ, "another system %s as host '%s' from a copy of its disk", what,
+                     registration->host);
 }
 
 // After a boot: waits until the last incarnation has been silent for the length of its lease.
@@ -179,12 +179,12 @@ static int await_lease(struct registration *registration, const struct renewal_r
     }
     // A few renewals of the last boot may have been delayed for a long time.
     if (registration->late_renewals >= RENEWALS_OF_COPY)
-        return refuse_copy(registration, "runs", err);
+        return refuse_copy(registration, "is running", err);
     if (now >= registration->renewed_at + settings->lease_ns)
         return 0;
     return error_set(err, EAGAIN,
-                     "this host has rebooted or its data directory was moved, so it waits until "
-                     "its last lease is over (%lu s)",
+                     "this host rebooted or its data directory was moved; waiting for its previous "
+                     "lease to expire (%lu s)",
                      settings->lease_ns / 1000000000);
 }
 
@@ -303,8 +303,8 @@ static int renewal_await_last_boot(struct registration *registration,
     if (r || is_over)
         return r;
     return error_set(err, EAGAIN,
-                     "this host has booted, and waits until the other hosts report that they don't "
-                     "confirm its last boot. If that lasts, see `ferry cluster status`");
+                     "this host rebooted and is waiting for the other hosts to stop confirming its "
+                     "previous boot. If this persists, run: ferry cluster status");
 }
 
 // Keeps the incarnation after a restart of ferryd. This clears a revocation, because a lease is
@@ -341,16 +341,16 @@ int renewal_register(struct registration *registration, const struct host_status
     if (known && replaces && !status->fenced)
         return error_set(
             err, EEXIST,
-            "the name '%s' belongs to another host, which isn't known to be dead. This host will "
-            "replace it once it counts as dead. To keep both hosts, join under another name",
+            "the name '%s' is in use by a host that may still be alive. This host will replace it "
+            "once it is considered dead. To keep both, join with a different name",
             host);
     // A later incarnation that this process doesn't know of belongs to another computer.
     bool replaced =
         registration->incarnation && !same_boot && status->incarnation > registration->incarnation;
     if (known && !replaces && (replaced || !is_own_renewal(registration, last)))
-        return refuse_copy(registration, "has run", err);
+        return refuse_copy(registration, "previously ran", err);
     if (registration->is_stalled && (status->revoked || status->fenced))
-        return error_set(err, EAGAIN, "its agent hangs, or can't read the store");
+        return error_set(err, EAGAIN, "the agent is hung or can't read the store");
     if (known && !status->fenced && same_boot)
         return renewal_keep_incarnation(registration, status, change);
     int r = known && !status->fenced

@@ -84,7 +84,7 @@ static enum change_outcome renewer_verify(struct record_client *records,
         return r == -ENODATA ? CHANGE_COMMITTED : CHANGE_UNKNOWN;
     if (found.owner_mod == newest->owner_mod && found.owner_epoch == newest->owner_epoch)
         return CHANGE_COMMITTED;
-    error_set(err, EUCLEAN, "the store has lost the start of machine %s", newest->uuid);
+    error_set(err, EUCLEAN, "the store lost the record that machine %s was started", newest->uuid);
     return CHANGE_REFUSED;
 }
 
@@ -126,7 +126,7 @@ static int renewer_explain_refusal(struct record_client *records, const struct r
     if (!r)
         r = record_client_get(records, RECORD_RENEWAL, sent->host, &last, err);
     if (!r && renewal_was_overtaken(sent, &status.value.host_status, &last.value.renewal)) {
-        error_set(err, EAGAIN, "an earlier renewal has arrived late");
+        error_set(err, EAGAIN, "a previous lease renewal arrived late");
         *outcome = CHANGE_UNKNOWN;
     }
     return r;

@@ -29,7 +29,7 @@ int image_context_open(struct image_context *context, const json_t *cluster,
                     &context->host, "address", &context->address, "store", &records->local,
                     "certificate", &records->certificate, "key", &records->key, "ca",
                     &records->ca) != 0)
-        return error_set(err, EINVAL, "the request doesn't say how to reach the cluster");
+        return error_set(err, EINVAL, "the request is missing the cluster connection details");
     signal(SIGPIPE, SIG_IGN); // peers may disconnect at any time
     return tls_credentials_load(&context->credentials, tls_source(records->certificate),
                                 tls_source(records->key), tls_source(records->ca), err);
@@ -88,7 +88,7 @@ int image_records_write(struct record_client *records, enum record_kind kind, co
         change_remove(&change, kind, name);
     enum change_outcome outcome = record_client_commit(records, &change, &revision, err);
     if (outcome == CHANGE_REFUSED)
-        return error_set(err, ESTALE, "another host has just changed the records of the image");
+        return error_set(err, ESTALE, "another host just modified the image's records");
     if (outcome == CHANGE_COMMITTED)
         return 0;
     return err->code ? -err->code : -EAGAIN;
@@ -234,8 +234,8 @@ static int image_context_publish_list(struct image_context *context, const struc
     free(list.entries);
     if (about->list[0] && strcmp(about->list, digest) != 0)
         return error_set(err, EBADMSG,
-                         "the image %.12s has other contents here than in the cluster: remove the "
-                         "wrong copy (ferry image rm)",
+                         "image %.12s differs between this host and the cluster. Remove the "
+                         "incorrect copy with `ferry image rm`",
                          image->digest);
     if (about->list[0])
         return 0;
@@ -254,7 +254,7 @@ static int image_context_publish_alone(struct image_context *context, const stru
     if (!r)
         r = image_context_announce(context, image, name, &copy, &record, err);
     if (!r && !record.value.mod)
-        r = error_set(err, ESTALE, "another host has just removed the image's record");
+        r = error_set(err, ESTALE, "another host just removed the image's record");
     if (!r)
         r = image_context_publish_list(context, image, &record, err);
     if (r == -EBADMSG && copy.mod)

@@ -46,7 +46,7 @@ struct image_driver {
 static void image_runner_fail(struct image_runner *runner, const char *reason)
 {
     if (runner->pause_ns == 4 * RETRY_NS) // log once, and not for brief failures such as elections
-        log_warning("this host's images (%s): %s", runner->task, reason);
+        log_warning("image task '%s' failed: %s", runner->task, reason);
     runner->pause_ns = runner->pause_ns ? 2 * runner->pause_ns : RETRY_NS;
     if (runner->pause_ns > runner->longest_pause_ns)
         runner->pause_ns = runner->longest_pause_ns;
@@ -221,7 +221,7 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
     driver->directories = (struct file_watch){.paths = {driver->images, driver->names}};
     driver->changes = inotify_init1(IN_NONBLOCK | IN_CLOEXEC);
     int r = driver->cluster ? sleeping_thread_start(&driver->thread, image_driver_run, driver,
-                                                    "starting the image thread", err)
+                                                    "the image thread", err)
                             : error_set(err, ENOMEM, "out of memory");
     if (r) {
         image_driver_free(driver);

@@ -153,8 +153,8 @@ static bool fetch_link_note(struct fetch_link *link, enum peer_state state)
 static int fetch_link_fail(int answer, struct error *err)
 {
     return answer == IMAGE_MISSING
-               ? error_set(err, ENOENT, "it doesn't have the image")
-               : error_set_errno(err, answer < 0 ? -answer : EPROTO, "receiving");
+               ? error_set(err, ENOENT, "image not found")
+               : error_set_errno(err, answer < 0 ? -answer : EPROTO, "cannot receive the image");
 }
 
 static int fetch_link_get_list(struct fetch_link *link, struct error *err)
@@ -173,7 +173,7 @@ static int fetch_link_get_list(struct fetch_link *link, struct error *err)
     if (r != IMAGE_LIST)
         r = fetch_link_fail(r, err);
     else if (length != size || !piece_list_is_valid(&list, fetch->request->about->list))
-        r = error_set(err, EBADMSG, "it has sent a wrong list of pieces");
+        r = error_set(err, EBADMSG, "received an invalid piece list");
     else
         r = 0;
     pthread_mutex_lock(&fetch->lock);
@@ -215,13 +215,14 @@ static int fetch_link_take(struct fetch_link *link, uint32_t index, struct error
     if (r != IMAGE_PIECE)
         r = fetch_link_fail(r, err);
     else if (!piece_list_verify(&fetch->arriving.list, index, link->buffer, length))
-        r = error_set(err, EBADMSG, "it has sent a wrong piece");
+        r = error_set(err, EBADMSG, "received a corrupt image piece");
     else
         r = 0;
     int unwritten = r ? 0 : arriving_image_write(&fetch->arriving, index, link->buffer, length);
     pthread_mutex_lock(&fetch->lock);
     if (unwritten)
-        error_set_errno(&fetch->fault, -unwritten, "writing to '%s'", fetch->context->store->path);
+        error_set_errno(&fetch->fault, -unwritten, "cannot write to '%s'",
+                        fetch->context->store->path);
     if (r || unwritten) {
         fetch->wanted[index / 8] |= (uint8_t)(1 << index % 8);
         fetch->wanted_count++;
@@ -468,7 +469,7 @@ static int fetch_finish(struct fetch *fetch, struct image *image, struct error *
         return -err->code;
     }
     if (!fetch->arriving.list.entries || fetch->have < about->pieces)
-        return error_set(err, EHOSTUNREACH, "no host sends the image '%s'%s%.400s",
+        return error_set(err, EHOSTUNREACH, "cannot fetch image '%s' from any host%s%s",
                          about->name[0] ? about->name : fetch->request->digest,
                          fetch->refusal.code ? ": " : "", fetch->refusal.message);
     snprintf(record.image.digest, sizeof(record.image.digest), "%s", fetch->request->digest);
@@ -484,7 +485,7 @@ int image_fetch(struct image_context *context, const struct image_fetch_request 
 {
     const uint32_t count = request->about->pieces;
     if (count > PIECES_LIMIT || !image_digest_is_valid(request->digest))
-        return error_set(err, EINVAL, "the record of the image %.12s is invalid", request->digest);
+        return error_set(err, EINVAL, "invalid record for image %.12s", request->digest);
     auto_free struct fetch *fetch = malloc(sizeof(*fetch));
     auto_free uint8_t *have = calloc(1, (size_t)count + 1);
     auto_free uint8_t *wanted = calloc(1, count / 8 + 1);

@@ -335,7 +335,7 @@ static int image_server_check(const struct image_server *server, const struct tl
 {
     const char *digest = json_string_value(json_object_get(question, "digest"));
     if (subject->client)
-        return error_set(err, EPERM, "only hosts may ask for images");
+        return error_set(err, EPERM, "only hosts can request images");
     if (!server)
         return error_set(err, ENOTSUP, "this host has no images");
     if (json_integer_value(json_object_get(question, "version")) != IMAGE_WIRE_VERSION)
@@ -343,7 +343,7 @@ static int image_server_check(const struct image_server *server, const struct tl
                          IMAGE_WIRE_VERSION);
     return digest && image_digest_is_valid(digest)
                ? 0
-               : error_set(err, EINVAL, "an image is named by the 64 digits of its digest");
+               : error_set(err, EINVAL, "invalid image digest: expected 64 hex digits");
 }
 
 int image_server_accept(struct image_server *server, const struct tls_subject *subject,
@@ -355,7 +355,7 @@ int image_server_accept(struct image_server *server, const struct tls_subject *s
         return r;
     struct image_sender *sender = calloc(1, sizeof(*sender));
     if (!sender || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, pair) != 0) {
-        r = error_set_errno(err, errno, "a connection for an image");
+        r = error_set_errno(err, errno, "cannot accept an image transfer connection");
         free(sender);
         return r;
     }
@@ -373,7 +373,7 @@ int image_server_accept(struct image_server *server, const struct tls_subject *s
     }
     image_sender_free(sender);
     close(pair[0]);
-    return error_refuse(err, "busy", EBUSY, "too many image transfer connections are open");
+    return error_refuse(err, "busy", EBUSY, "too many image transfer connections");
 }
 
 struct image_server *image_server_create(bool (*migrates)(void *context, const char *host),

@@ -25,7 +25,7 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
     struct tls_subject subject;
     struct host_port endpoint;
     if (!host_port_parse(address, &endpoint))
-        return error_set(err, EINVAL, "it has no address for other hosts");
+        return error_set(err, EINVAL, "the host has no advertised address");
     int r = tls_stream_dial(stream, endpoint.host, endpoint.port, credentials, PROTOCOL_STREAM,
                             deadline, err);
     if (r)
@@ -33,13 +33,13 @@ int image_wire_dial(struct tls_stream **stream, const struct tls_credentials *cr
     // Verify the peer's name, so that no host is blamed for wrong pieces from another host.
     if (!tls_session_subject((*stream)->session, &subject) || subject.client ||
         strcmp(subject.name, host) != 0)
-        r = error_set(err, EPERM, "another computer answers at %s", address);
+        r = error_set(err, EPERM, "a different host responded at %s", address);
     json_auto_t *question = json_pack("{s:s, s:i, s:s}", "what", "image", "version",
                                       IMAGE_WIRE_VERSION, "digest", digest);
     if (!r) {
         r = stream_request(*stream, question, deadline, err);
         if (r == -ECONNREFUSED)
-            error_prefix(err, "the request was refused");
+            error_prefix(err, "the request was rejected");
     }
     if (r) {
         tls_stream_close(*stream);
@@ -91,6 +91,6 @@ json_t *image_wire_ask_status(const struct tls_credentials *credentials, const c
         status = json_loadb(text, length, 0, NULL);
     tls_stream_close(stream);
     if (!status)
-        error_set(err, EBADMSG, "its answer is missing or malformed");
+        error_set(err, EBADMSG, "missing or malformed response");
     return status;
 }

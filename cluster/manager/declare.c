@@ -12,16 +12,16 @@ static int check_machine(const struct record_view *view, const struct owner_reco
                          const char *name, struct error *err)
 {
     if (owner->stage == OWNER_NONE)
-        return error_set(err, EBUSY, "'%s' is on no host: there is nothing to declare dead", name);
+        return error_set(err, EBUSY, "cannot declare '%s' dead: it isn't assigned to a host", name);
     if (!record_view_owner_is_over(view, owner) && !owner->unseen)
         return error_set(err, EBUSY,
-                         "host '%s' of '%s' is alive, or not yet silent for long enough to count "
-                         "as dead (`ferry cluster hosts`)",
+                         "host '%s', which runs '%s', is alive or hasn't been unresponsive long "
+                         "enough to be declared dead (see `ferry cluster hosts`)",
                          owner->host, name);
     if (!owner->unbounded)
         return error_set(err, EBUSY,
-                         "'%s' has a deadline, so it has stopped, and starts on another host by "
-                         "itself (`ferry vm explain %s`)",
+                         "'%s' already stopped when its deadline expired and will fail over "
+                         "automatically. For details, run: ferry vm explain %s",
                          name, name);
     return 0;
 }
@@ -39,8 +39,8 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     if (strcmp(old->host, seen->host) != 0 || old->incarnation != seen->incarnation ||
         old->epoch != seen->epoch)
         return error_refuse(err, "wrong-state", ESTALE,
-                            "'%s' was started or taken over since you checked it (now: host '%s', "
-                            "epoch %lu): check it again",
+                            "'%s' has started or failed over since you last checked (now on host "
+                            "'%s', epoch %lu). Check its state again",
                             name, old->host, old->epoch);
     change_clear(change);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
@@ -84,7 +84,8 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
     const struct host_entry *host = record_view_host(view, seen->host);
     if (!host || !host->status.mod)
         return error_refuse(err, "not-found", ENOENT,
-                            "there is no host '%s' (`ferry cluster hosts`)", seen->host);
+                            "host '%s' not found. To list hosts, run: ferry cluster hosts",
+                            seen->host);
     const struct host_status_record *old = &host->status;
     // The declaration is about the host that had this name before the restore.
     if (!old->fenced && restored_host_is_missing(view, host) &&
@@ -94,13 +95,13 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
     }
     if (!old->fenced && !declare_is_needed(view, host))
         return error_set(err, EBUSY,
-                         "host '%s' is alive, or not yet silent for long enough to count as dead: "
-                         "switch it off first",
+                         "host '%s' is alive or hasn't been unresponsive long enough to be "
+                         "declared dead. Power it off first",
                          seen->host);
     if (old->incarnation != seen->incarnation)
-        return error_refuse(err, "wrong-state", ESTALE,
-                            "host '%s' has come back since you checked it: check it again",
-                            seen->host);
+        return error_refuse(
+            err, "wrong-state", ESTALE,
+            "host '%s' has reconnected since you last checked. Check its state again", seen->host);
     if (old->declared_dead && !old->awaited)
         return 1;
     change_clear(change);

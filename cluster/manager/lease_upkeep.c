@@ -23,8 +23,8 @@ int lease_upkeep_begin_times(const struct record_view *view, const struct settin
     const struct host_entry *old = lease_upkeep_find_old_version(view);
     if (old)
         return error_set(err, EBUSY,
-                         "host '%s' runs a version of ferry that can't change the lease's times: "
-                         "upgrade or remove that host first",
+                         "the ferry version on host '%s' doesn't support changing lease timeouts. "
+                         "Upgrade or remove that host first",
                          old->name);
     settings->lease_ns = MAX(settings->lease_ns, wanted->lease_ns);
     settings->deadline_ns = MIN(settings->deadline_ns, wanted->deadline_ns);
@@ -81,8 +81,8 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
         return 1;
     if (host_health_of(host).takes_machines)
         return error_set(err, EBUSY,
-                         "ferryd on host '%s' answers, so its machines needn't be stopped: "
-                         "`ferry cluster drain %s` migrates them",
+                         "ferryd on host '%s' is responding, so you don't need to stop its "
+                         "machines. To migrate them, run: ferry cluster drain %s",
                          host->name, host->name);
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
     struct host_status_record *status =

@@ -568,7 +568,7 @@ static void place_machine(struct manager *manager, struct record_view *view,
         return;
     if (manager->restart.waits)
         snprintf(reason, sizeof(reason),
-                 "the cluster was stopped, and waits until its hosts have booted (or for `ferry "
+                 "the cluster was stopped and is waiting for its hosts to boot (or for `ferry "
                  "cluster start`)");
     if (manager->restart.waits || !manager->place(manager->opaque, view, entry, host, reason)) {
         // Release a machine without a deadline now, while its host is declared dead. That flag is
@@ -611,8 +611,8 @@ static void report_lost(struct record_view *view, struct machine_entry *entry,
 {
     char reason[RECORD_TEXT_SIZE];
     snprintf(reason, sizeof(reason),
-             "host '%s' doesn't answer, and the machine has no deadline, so it may still run "
-             "there: run `ferry vm declare-dead` if it has stopped",
+             "host '%s' isn't responding. The machine has no deadline and may still be running. If "
+             "it's definitely off, run `ferry vm declare-dead`",
              entry->owner.host);
     manager_report_state(view, entry, "lost", reason, changes);
 }
@@ -791,7 +791,8 @@ static void manager_gather_groups(struct manager *manager, const struct record_v
     const unsigned count = manager->gather(manager->opaque, view, requests, limit);
     for (unsigned i = 0; i < count; i++)
         loads_add_request(view, record_view_machine(view, requests[i].id), requests[i].to,
-                          "a strict rule keeps it with other machines", next_change(changes, view));
+                          "a strict rule requires it to run with other machines",
+                          next_change(changes, view));
 }
 
 // ---- after a restore ----

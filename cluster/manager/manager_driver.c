@@ -87,10 +87,11 @@ static void log_change(const struct change *change)
     for (unsigned i = 0; i < change->put_count; i++) {
         const struct change_put *put = &change->puts[i];
         if (put->key.kind == RECORD_HOST_STATUS)
-            log_warning("manager: host '%s' was silent for too long and is fenced", put->key.name);
+            log_warning("manager: fenced host '%s', which was unresponsive for too long",
+                        put->key.name);
         if (put->key.kind == RECORD_OWNER && !put->remove &&
             put->value.owner.stage == OWNER_ASSIGNED)
-            log_info("manager: machine %s is assigned to host '%s'", put->key.name,
+            log_info("manager: assigned machine %s to host '%s'", put->key.name,
                      put->value.owner.host);
     }
 }
@@ -176,7 +177,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
         return;
     bool own = view->manager.mod && strcmp(view->manager.instance, driver->instance) == 0;
     if (own != atomic_load(&driver->leads))
-        log_info("manager: this host %s", own ? "is the manager" : "isn't the manager any more");
+        log_info("manager: this host %s", own ? "is now the manager" : "is no longer the manager");
     atomic_store(&driver->leads, own);
     shared_view_set_follower(driver->shared, FOLLOWS_ALL, own ? &driver->thread.sleeper : NULL);
     if (!own || driver->operations_rereads != driver->shared->rereads)
@@ -256,8 +257,7 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     if (!driver->changes)
         return error_set(err, ENOMEM, "out of memory");
     open_operations_init(&driver->operations);
-    int r = sleeping_thread_start(&driver->thread, manager_main, driver,
-                                  "starting the manager's thread", err);
+    int r = sleeping_thread_start(&driver->thread, manager_main, driver, "the manager thread", err);
     if (r) {
         free(driver->changes);
         return r;

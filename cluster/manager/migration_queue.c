@@ -94,7 +94,7 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
 {
     const char *hosts[] = {from, to};
     if (queue->under_way >= MIGRATIONS_PER_CLUSTER) {
-        snprintf(reason, RECORD_TEXT_SIZE, "%u migrations are under way, which is the limit",
+        snprintf(reason, RECORD_TEXT_SIZE, "reached the limit on concurrent migrations (%u)",
                  queue->under_way);
         return false;
     }
@@ -103,8 +103,7 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
         if (!count || *count < MIGRATIONS_PER_HOST)
             continue;
         snprintf(reason, RECORD_TEXT_SIZE,
-                 "%u migrations from or to host '%s' are under way, which is the limit", *count,
-                 hosts[i]);
+                 "reached the limit on concurrent migrations (%u) for host '%s'", *count, hosts[i]);
         return false;
     }
     return true;

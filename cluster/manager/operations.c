@@ -54,7 +54,7 @@ static bool runs(const struct record_view *view, const struct machine_entry *ent
 static struct operation_status say_state(const struct machine_entry *entry)
 {
     const struct state_record *state = &entry->state;
-    return operations_say(OPERATION_RUNNING, "%s%s%.170s", state->mod ? state->state : "pending",
+    return operations_say(OPERATION_RUNNING, "%s%s%s", state->mod ? state->state : "pending",
                           state->reason[0] ? ": " : "", state->reason);
 }
 
@@ -116,7 +116,7 @@ static struct operation_status operations_check_power(const struct record_view *
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     if (!is_killed && machine_record_ends_guest(machine) && has_state(view, entry, "hung"))
         return operations_say(OPERATION_FAILED,
-                              "%.130s. The request still applies if the process answers again",
+                              "%s. The request will take effect if the process recovers",
                               entry->state.reason);
     struct operation_status status = machine->desired == DESIRED_RUNNING
                                          ? operations_check_start(view, entry)
@@ -126,8 +126,8 @@ static struct operation_status operations_check_power(const struct record_view *
     if (status.state == OPERATION_DONE && strcmp(operation->method, "vm.restore") == 0 &&
         entry->owner.restore_has_booted)
         snprintf(status.text, sizeof(status.text),
-                 "the guest booted from the restored disks, because the snapshot has no memory, "
-                 "or the machine's size, devices or read-only disks changed");
+                 "the guest booted from the restored disks because the snapshot doesn't include "
+                 "memory, or the machine's size, devices or read-only disks changed");
     return status;
 }
 
@@ -158,22 +158,22 @@ static struct operation_status operations_check_migration(const struct record_vi
     if (strcmp(owner->host, to) == 0 && !owner->offline && owner->kept_epoch &&
         operations_has_booted_since(owner, operation))
         return operations_say(OPERATION_FAILED,
-                              "the guest has lost its memory, and boots again on '%s': see `ferry "
-                              "vm logs --vmm`",
+                              "the guest's memory state was lost, so it is rebooting on '%s' (see "
+                              "`ferry vm logs --vmm`)",
                               to);
     if (strcmp(owner->host, to) == 0)
         return runs(view, entry)
                    ? done()
-                   : operations_say(OPERATION_RUNNING, "the machine continues on '%s'", to);
+                   : operations_say(OPERATION_RUNNING, "the machine is resuming on '%s'", to);
     if (migration_is_under_way(owner) && strcmp(migration->target, to) == 0)
-        return operations_say(OPERATION_RUNNING, "%s%s%.150s",
+        return operations_say(OPERATION_RUNNING, "%s%s%s",
                               migration_stage_describe(migration->stage),
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
-        return operations_say(OPERATION_RUNNING, "the machine waits for its migration to '%s'", to);
+        return operations_say(OPERATION_RUNNING, "the machine is waiting to migrate to '%s'", to);
     return operations_say(
         OPERATION_CANCELLED,
-        "the request was withdrawn, the machine has stopped, or the target couldn't start it");
+        "the request was canceled, the machine stopped, or it failed to start on the destination");
 }
 
 // A machine that another cluster has taken is deleted here, and its tombstone says why.
@@ -216,9 +216,10 @@ static struct operation_status operations_end_drain(const struct record_view *vi
         if (operations_drain_has_rebooted(&view->machines[i], drain))
             text_list_add(names, sizeof(names), ", ", "%s", view->machines[i].machine.name);
     if (names[0])
-        snprintf(status.text, sizeof(status.text),
-                 "the host is empty, but these machines have lost their memory, and boot again: %s",
-                 names);
+        snprintf(
+            status.text, sizeof(status.text),
+            "the host is drained, but these machines lost their memory state and are rebooting: %s",
+            names);
     return status;
 }
 
@@ -232,9 +233,9 @@ static struct operation_status check_drain(const struct record_view *view,
     if (!left)
         return operations_end_drain(view, operation);
     if (!host || !host->host.draining)
-        return operations_say(OPERATION_CANCELLED, "the host isn't drained any more");
-    struct operation_status status = operations_say(OPERATION_RUNNING, "%u of %u machines are left",
-                                                    left, left > all ? left : all);
+        return operations_say(OPERATION_CANCELLED, "the host is no longer draining");
+    struct operation_status status = operations_say(
+        OPERATION_RUNNING, "%u of %u machines remaining", left, left > all ? left : all);
     status.percent = left < all ? (int)(100 * (all - left) / all) : 0;
     return status;
 }

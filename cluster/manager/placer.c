@@ -504,7 +504,7 @@ bool placer_place(struct placement *placement, const struct record_view *view,
     const struct owner_record *owner = &entry->owner;
     struct placement_decision decision;
     if (placement_decide(placement, entry->uuid, &decision)) {
-        snprintf(reason, RECORD_TEXT_SIZE, "its description or its rules can't be read");
+        snprintf(reason, RECORD_TEXT_SIZE, "cannot read its configuration or placement rules");
         return false;
     }
     if (!decision.host) {

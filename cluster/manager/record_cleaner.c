@@ -86,7 +86,7 @@ static void sum_usage(struct record_cleaner *cleaner)
         r = record_client_visit(&cleaner->records, RECORD_USAGE_MONTH, "", oldest, 0, remove_month,
                                 &round, &err);
     if (r && r != -EAGAIN && !is_over(cleaner))
-        log_warning("usage can't be added to the monthly total: %s", err.message);
+        log_warning("cannot update the monthly usage total: %s", err.message);
 }
 
 static void trim_audit(struct record_cleaner *cleaner, enum record_kind kind, unsigned keep)
@@ -96,7 +96,7 @@ static void trim_audit(struct record_cleaner *cleaner, enum record_kind kind, un
     while (r > 0 && !is_over(cleaner))
         r = record_client_trim(&cleaner->records, kind, keep, &err);
     if (r < 0 && r != -EAGAIN)
-        log_warning("old audit log entries can't be removed: %s", err.message);
+        log_warning("cannot remove old audit log entries: %s", err.message);
 }
 
 static void play_round(struct record_cleaner *cleaner)
@@ -120,7 +120,7 @@ static void *cleaner_main(void *opaque)
 int record_cleaner_start(struct record_cleaner *cleaner, struct error *err)
 {
     return sleeping_thread_start(&cleaner->thread, cleaner_main, cleaner,
-                                 "starting the record cleaner's thread", err);
+                                 "the record cleaner thread", err);
 }
 
 void record_cleaner_stop(struct record_cleaner *cleaner)

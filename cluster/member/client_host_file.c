@@ -57,7 +57,7 @@ int client_host_file_load(struct client_host_file *file, const char *directory, 
     *file = (struct client_host_file){.id = 0};
     FILE *in = fopen(path, "re");
     if (!in)
-        return error_set_errno(err, errno, "'%s' can't be read", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     good = fgets(line, sizeof(line), in) && strncmp(line, head, sizeof(head) - 1) == 0 &&
            line[sizeof(head) - 1] == '\n';
     while (good && fgets(line, sizeof(line), in))
@@ -66,8 +66,8 @@ int client_host_file_load(struct client_host_file *file, const char *directory, 
     if (good && cluster && file->id && file->count)
         return 0;
     return error_set(err, EINVAL,
-                     "'%s' is damaged, or from a newer version: `ferry cluster remove` this host, "
-                     "and let it join again with an empty directory",
+                     "'%s' is corrupt or from a newer version of ferry. Remove this host with "
+                     "`ferry cluster remove`, then rejoin with an empty data directory",
                      path);
 }
 

@@ -91,7 +91,7 @@ static void handover_pass_leadership(struct member *member)
     if (successor == RAFT_NONE || raft_transfer_leadership(member->raft, successor))
         return;
     member->handover.transfer_again = member->ticks + member_ticks_of(member, RETRY_SECONDS);
-    log_info("passing the leadership to member %016lx, because %s", successor,
+    log_info("transferring leadership to member %016lx because %s", successor,
              own == OUTLOOK_DISK_FULL ? "the disk is full" : "this host is drained");
 }
 

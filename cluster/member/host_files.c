@@ -22,9 +22,9 @@ int member_write_tls_file(const char *directory, const char *name, const char *t
     char path[PATH_MAX];
     int n = snprintf(path, sizeof(path), "%s/tls", directory);
     if (n < 0 || (size_t)n >= sizeof(path))
-        return error_set(err, ENAMETOOLONG, "'%s': the path is too long", directory);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", directory);
     if (mkdir(path, 0700) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "'%s' can't be created", path);
+        return error_set_errno(err, errno, "cannot create '%s'", path);
     return host_file_write(path, name, text, err);
 }
 

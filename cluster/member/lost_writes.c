@@ -19,19 +19,20 @@ void lost_writes_stop_member(struct member *member, const char *what)
     struct error err = {0};
     char text[512];
     snprintf(text, sizeof(text),
-             "its disk has forgotten %s: an older copy was restored, or the disk lost writes",
+             "this member lost %s. Its disk was restored from an older copy or dropped writes",
              what);
     // Without the file, a restarted member would detect the loss again, but it might vote before
     // that.
     if (host_file_write(member->options.directory, MARKER_FILE, text, &err))
         log_error("%s", err.message);
-    member_end(member, EUCLEAN,
-               "%s. Other members rely on that data, so this member must not continue: remove it "
-               "from the cluster (`ferry cluster store members remove %016" PRIx64
-               "`, or `ferry cluster remove` for a host), empty '%s', and let it join again as a "
-               "new member. If it was the only voter, restore the cluster from a backup "
-               "instead (`ferry cluster restore`)",
-               text, member->id, member->options.directory);
+    member_end(
+        member, EUCLEAN,
+        "%s. Other members rely on that data, so it isn't safe to continue. Remove this member "
+        "(`ferry cluster store members remove %016" PRIx64
+        "`, or `ferry cluster remove` for a host), empty '%s', and rejoin as a new member. If it "
+        "was the only voter, restore the cluster from a backup instead, with `ferry cluster "
+        "restore`",
+        text, member->id, member->options.directory);
 }
 
 int lost_writes_check(const char *directory, struct error *err)
@@ -42,10 +43,9 @@ int lost_writes_check(const char *directory, struct error *err)
         return 0;
     return error_set(
         err, EUCLEAN,
-        "the member in '%s' must not start again: its disk has lost data that other "
-        "members rely on ('%s' has the details). Remove it from the cluster (`ferry "
-        "cluster store members remove`, or `ferry cluster remove` for a host), empty the "
-        "directory, and let it join again as a new member",
+        "cannot start the member in '%s': its disk lost data that other members rely on (see "
+        "'%s'). Remove it from the cluster (`ferry cluster store members remove`, or `ferry "
+        "cluster remove` for a host), empty the directory, and rejoin as a new member",
         directory, path);
 }
 
@@ -142,7 +142,8 @@ bool lost_writes_take_frame(struct member *member, uint64_t from, const uint8_t 
                  member->loaded.index + 1, index, from);
     else if (term > member->loaded.term)
         snprintf(what, sizeof(what),
-                 "term %" PRIu64 ", in which member %016" PRIx64 " had heard from it, and its vote",
+                 "its vote and its record of term %" PRIu64 ", which member %016" PRIx64
+                 " had already seen",
                  term, from);
     else
         return true;

@@ -33,7 +33,7 @@ void member_end(struct member *member, int error, const char *format, ...)
     vsnprintf(text, sizeof(text), format, args);
     va_end(args);
     if (error)
-        log_error("member stops: %s", text);
+        log_error("stopping this member: %s", text);
     else
         log_info("%s", text);
     member->stopped = true;
@@ -52,7 +52,7 @@ void member_log_refusal(struct member *member, const struct connection *connecti
     // Refused connections must not fill the log.
     if (member->ticks < member->refusal_logged)
         return;
-    log_info("%s at %s was turned away: %s", whom, connection_peer_address(connection), reason);
+    log_info("rejected %s from %s: %s", whom, connection_peer_address(connection), reason);
     member->refusal_logged = member->ticks + member_ticks_of(member, 1);
 }
 
@@ -68,27 +68,26 @@ static int member_check_address(const char *address, struct error *err)
     if (!address || (strncmp(address, "unix:", 5) == 0 && address[5]) ||
         host_port_parse(address, &endpoint))
         return 0;
-    return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT or unix:PATH",
-                     address);
+    return error_set(err, EINVAL, "invalid address '%s': expected HOST:PORT or unix:PATH", address);
 }
 
 int member_options_check(const struct member_options *o, struct error *err)
 {
     if (!name_is_valid(o->name))
-        return error_set(err, EINVAL, "'%s': a name has " NAME_RULE, o->name);
+        return error_set(err, EINVAL, "invalid name '%s': expected " NAME_RULE, o->name);
     if (o->heartbeat_ns < 10 * NSEC_PER_MSEC || o->election_min_ns < 2 * o->heartbeat_ns ||
         o->election_max_ns < o->election_min_ns || o->election_max_ns > 3600 * NSEC_PER_SEC)
         return error_set(err, EINVAL,
-                         "timeouts: the heartbeat interval must be at least 10ms, and the election "
-                         "timeout at least twice as long");
+                         "the heartbeat interval must be at least 10ms, and the election timeout "
+                         "must be at least twice that");
     if ((!o->listen_peer && o->desired_role != DESIRED_ROLE_CLIENT) || o->listen_client_count == 0)
         return error_set(err, EINVAL,
-                         "an address for peers (--listen-peer) and one for clients are needed");
+                         "a peer address (--listen-peer) and a client address are required");
     const char *peer = o->advertise_peer ? o->advertise_peer : o->listen_peer;
     if ((peer && strlen(peer) >= MEMBER_ADDRESS_SIZE) ||
         strlen(o->advertise_client ? o->advertise_client : o->listen_client[0]) >=
             MEMBER_ADDRESS_SIZE)
-        return error_set(err, EINVAL, "an address is too long");
+        return error_set(err, EINVAL, "address too long");
     int r = member_check_address(o->listen_peer, err);
     for (unsigned i = 0; !r && i < o->listen_client_count; i++)
         r = member_check_address(o->listen_client[i], err);
@@ -97,7 +96,7 @@ int member_options_check(const struct member_options *o, struct error *err)
     for (unsigned i = 0; !r && i < o->try_peer_count; i++)
         r = strlen(o->try_peers[i]) < MEMBER_ADDRESS_SIZE
                 ? member_check_address(o->try_peers[i], err)
-                : error_set(err, EINVAL, "an address is too long");
+                : error_set(err, EINVAL, "address too long");
     return r ? r : member_check_address(o->advertise_client, err);
 }
 
@@ -131,15 +130,14 @@ static int open_files(struct member *member, struct error *err)
         return 0;
     }
     if (mkdir(member->options.directory, 0700) < 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "directory '%s' can't be created",
+        return error_set_errno(err, errno, "cannot create directory '%s'",
                                member->options.directory);
     int r = files_posix_open(&member->files, member->options.directory);
     if (r == -EWOULDBLOCK)
-        return error_set(err, EWOULDBLOCK, "directory '%s': another process uses it",
+        return error_set(err, EWOULDBLOCK, "directory '%s' is in use by another process",
                          member->options.directory);
     if (r)
-        return error_set_errno(err, -r, "directory '%s' can't be opened",
-                               member->options.directory);
+        return error_set_errno(err, -r, "cannot open directory '%s'", member->options.directory);
     member->own_files = true;
     return 0;
 }
@@ -159,7 +157,7 @@ static int create_data(struct member *member, struct error *err)
     if (o->bootstrap)
         return member_bootstrap(member, err);
     return error_set(err, ENOENT,
-                     "directory '%s' holds no member yet: create a cluster or join one",
+                     "directory '%s' has no member data. Create or join a cluster first",
                      o->directory);
 }
 
@@ -187,7 +185,7 @@ static int start_loop(struct member *member, struct error *err)
         code = uv_timer_init(member->loop, &member->timer);
     member->timer_open = code == 0;
     if (code)
-        return error_set(err, -code, "event loop: %s", uv_strerror(code));
+        return error_set(err, -code, "cannot set up the event loop: %s", uv_strerror(code));
     member->timer.data = member;
     member->connections.peer_name = member->options.tls_name;
     member->ticks_at_once = 1;
@@ -248,7 +246,7 @@ static int forget_joining(const struct member_options *options, struct error *er
     char path[PATH_MAX];
     snprintf(path, sizeof(path), "%s/joining", options->directory);
     if (unlink(path) != 0 && errno != ENOENT)
-        return error_set_errno(err, errno, "'%s' can't be removed", path);
+        return error_set_errno(err, errno, "cannot remove '%s'", path);
     return 0;
 }
 
@@ -314,8 +312,8 @@ int member_start(struct member **out, uv_loop_t *loop, const struct member_optio
         return r;
     }
     *out = member;
-    log_info("member %016" PRIx64 " '%s': clients at %s", member->id, member->self.name,
-             options->listen_client[0]);
+    log_info("member %016" PRIx64 " '%s': listening for clients on %s", member->id,
+             member->self.name, options->listen_client[0]);
     return 0;
 }
 

@@ -86,7 +86,7 @@ static int create_first_data(const struct member *member, const json_t *etcd,
     options.segment_bytes = member->options.segment_bytes;
     int r = create_first_machine(founder, ca, etcd != NULL, &machine);
     if (r)
-        return error_set_errno(err, -r, "the store's initial keys can't be created");
+        return error_set_errno(err, -r, "cannot create the store's initial keys");
     r = etcd ? etcd_create(member->options.directory, etcd, identity->cluster, identity->member,
                            machine, err)
              : raft_backend_create(&options, identity, first, machine, err);
@@ -134,7 +134,7 @@ static int obtain_id(struct member *member, const char *secret, struct error *er
 {
     char line[128], digest[SECRET_DIGEST_SIZE], text[160];
     if (!secret_digest(secret, digest))
-        return error_set(err, EIO, "computing SHA-256 failed");
+        return error_set(err, EIO, "cannot compute a SHA-256 digest");
     bool same =
         bounded_read_file(line, sizeof(line), "%s/joining", member->options.directory) > 17 &&
         strncmp(line + 17, digest, sizeof(digest) - 1) == 0;
@@ -178,12 +178,12 @@ static int take_members(struct member *member, struct byte_reader *answer,
     member->is_client_host = true;
     for (unsigned i = 0; i < count; i++) {
         if (!member_record_read(answer, &other))
-            return error_set(err, EBADMSG, "the answer is malformed");
+            return error_set(err, EBADMSG, "malformed response");
         client_host_file_add(file, other.client);
         if (other.id == member->self.id)
             member->is_client_host = false;
     }
-    return answer->failed ? error_set(err, EBADMSG, "the answer is malformed") : 0;
+    return answer->failed ? error_set(err, EBADMSG, "malformed response") : 0;
 }
 
 // Reads the issued certificate and the CA's certificate.
@@ -194,7 +194,7 @@ static int bootstrap_take_certificate(struct member *member, struct byte_reader 
     const uint8_t *own = byte_reader_blob(answer, 2 * CERTIFICATE_TEXT_MAX, &own_length);
     const uint8_t *ca = byte_reader_blob(answer, CERTIFICATE_TEXT_MAX, &ca_length);
     if (!own || !ca)
-        return error_set(err, EBADMSG, "the answer is malformed");
+        return error_set(err, EBADMSG, "malformed response");
     auto_free char *own_text = strndup((const char *)own, own_length);
     auto_free char *ca_text = strndup((const char *)ca, ca_length);
     return own_text && ca_text
@@ -212,7 +212,7 @@ static int take_etcd(struct member *member, struct byte_reader *answer,
     const uint8_t *text = byte_reader_blob(answer, ETCD_LOCATION_MAX, &length);
     json_auto_t *location = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
     if (!location)
-        return error_set(err, EBADMSG, "the answer is malformed");
+        return error_set(err, EBADMSG, "malformed response");
     struct etcd_file file;
     int r = etcd_file_take(&file, location, member->options.directory, err);
     memcpy(file.cluster, cluster->cluster, sizeof(file.cluster));
@@ -250,14 +250,14 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
     if (!r)
         status = bootstrap_send_request(member, client, secret, request.certificate, &answer, err);
     if (!r && status == STORE_DENIED)
-        r = error_set(err, EACCES, "the token is wrong, used already, or expired");
+        r = error_set(err, EACCES, "the token is invalid, expired or already used");
     else if (!r && status == STORE_UNKNOWN)
-        r = error_set(
-            err, EAGAIN,
-            "no answer from %s: try again with the same token (it stays valid for this host)",
-            address);
+        r = error_set(err, EAGAIN,
+                      "no response from %s. Try again with the same token, which is still valid "
+                      "for this host",
+                      address);
     else if (!r && status == STORE_MEMBERS_ENOUGH)
-        r = error_set(err, EBUSY, "%s: join as a client host (--role client)",
+        r = error_set(err, EBUSY, "%s. To join as a client host, pass --role client",
                       store_status_text(status));
     else if (!r && status == STORE_INVALID && member->self.desired_role == DESIRED_ROLE_CLIENT)
         r = error_set(err, EPROTONOSUPPORT,
@@ -292,12 +292,12 @@ int member_join(struct member *member, struct error *err)
     if (!at && strchr(o->join, ':'))
         return error_set(
             err, EINVAL,
-            "'%s': the token is missing: `ferry cluster token` prints the whole command", o->join);
+            "missing token in '%s'. To print the full join command, run: ferry cluster token",
+            o->join);
     if (!at)
-        return error_set(err, EINVAL, "'%s': the address to join is missing: TOKEN@HOST:PORT",
-                         o->join);
+        return error_set(err, EINVAL, "missing address in '%s': expected TOKEN@HOST:PORT", o->join);
     if (!strchr(at, ':'))
-        return error_set(err, EINVAL, "'%s' has no port: TOKEN@HOST:PORT is needed", at + 1);
+        return error_set(err, EINVAL, "missing port in '%s': expected TOKEN@HOST:PORT", at + 1);
     size_t length = (size_t)(at - o->join);
     int r = o->own_tls ? store_token_split(o->join, length, secret, pin, err)
                        : store_token_parse(o->join, length, o->tls_ca, secret, err);

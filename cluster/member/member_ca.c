@@ -85,10 +85,10 @@ static void member_ca_work(uv_work_t *request)
         snprintf(path, sizeof(path), "%s/tls/ca.key", member->options.directory);
         member->ca->failed = unlink(path) != 0 && errno != ENOENT ? -errno : 0;
         if (member->ca->failed)
-            error_set_errno(&err, errno, "'%s' can't be removed", path);
+            error_set_errno(&err, errno, "cannot remove '%s'", path);
     }
     if (member->ca->failed)
-        log_warning("the CA's key: %s", err.message);
+        log_warning("cannot update the CA key file: %s", err.message);
 }
 
 static void member_ca_worked(uv_work_t *request, int status)
@@ -106,7 +106,7 @@ static void member_ca_worked(uv_work_t *request, int status)
     member->ca->no_voter_since = member->ticks;
     if (!member->stopping && !member->stopped)
         report_held(member);
-    log_info("the CA's key is %s this host's disk", wrote ? "on" : "no longer on");
+    log_info("the CA key is %s this host's disk", wrote ? "on" : "no longer on");
 }
 
 static void start_work(struct member *member)
@@ -130,7 +130,7 @@ static void member_ca_take_key(struct member *member, const void *bytes, size_t 
         return;
     }
     if (text)
-        log_warning("another member sent a key that isn't the CA's");
+        log_warning("received an incorrect CA key from another member");
     forget_text(&text);
 }
 
@@ -145,11 +145,11 @@ int member_ca_load(struct member *member, struct error *err)
     snprintf(path, sizeof(path), "%s/tls/ca.key", member->options.directory);
     ssize_t n = bounded_read_file(text, sizeof(text), "%s", path);
     if (n < 0)
-        return n == -ENOENT ? 0 : error_set_errno(err, (int)-n, "'%s' can't be opened", path);
+        return n == -ENOENT ? 0 : error_set_errno(err, (int)-n, "cannot open '%s'", path);
     if (certificate_key_is_of(member->options.tls_ca, text))
         member->ca->key = strdup(text);
     else
-        log_warning("'%s' isn't the key of the CA in %s: requesting the key from another voter",
+        log_warning("key '%s' doesn't match the CA in %s; requesting the key from another voter",
                     path, member->options.tls_ca);
     explicit_bzero(text, sizeof(text));
     return 0;
@@ -202,8 +202,8 @@ enum store_status member_ca_sign(struct member *member, const char *request, uin
     certificate_pair_free(&ca);
     if (!r)
         return STORE_OK;
-    log_info("a certificate for %s '%s': %s", subject->client ? "client" : "host", subject->name,
-             err.message);
+    log_info("cannot issue a certificate for %s '%s': %s", subject->client ? "client" : "host",
+             subject->name, err.message);
     return err.code == EBADMSG ? STORE_INVALID : STORE_BUSY;
 }
 // NOLINTEND(clang-analyzer-core.StackAddressEscape)

@@ -250,7 +250,7 @@ static void client_closed(void *owner, struct connection *connection, const char
     struct member *member = client->member;
     // Log the reason only if the connection ended before its first request.
     if (!client->asked)
-        member_log_refusal(member, connection, "a client", reason);
+        member_log_refusal(member, connection, "a client connection", reason);
     member_clients_client_free(client);
 }
 
@@ -293,20 +293,20 @@ static void client_ready(void *owner, struct connection *connection)
 {
     struct client *client = owner;
     struct member *member = client->member;
-    const char *fault = "it shows no certificate of this cluster";
+    const char *fault = "no certificate for this cluster was presented";
     client->has_subject = connection_subject(connection, &client->subject);
     if (client->has_subject)
         fault = member_certificate_fault(member, &client->subject);
     if (!fault && connection_speaks(connection, PROTOCOL_CONTROL) &&
         subject_is_client_host(&client->subject))
-        fault = "a client host may only access the store";
+        fault = "client hosts can only access the store";
     if (!fault)
         connection_identified(connection);
     if (connection_speaks(connection, PROTOCOL_CONTROL) ||
         connection_speaks(connection, PROTOCOL_STREAM)) {
         struct tls_subject subject = client->subject;
         if (fault)
-            member_log_refusal(member, connection, "a client's certificate", fault);
+            member_log_refusal(member, connection, "a client certificate", fault);
         member_clients_client_free(client);
         // A user who reads a console or a log may pause for any time.
         connection_limit_silence(connection, MEMBER_CLIENT_SILENCE_SECONDS * NSEC_PER_SEC, true);
@@ -316,11 +316,11 @@ static void client_ready(void *owner, struct connection *connection)
     if (!client->has_subject)
         return; // a host that is joining
     if (!fault && client->subject.client && member->options.hosts_only)
-        fault = "it is a client's, and only valid for `ferry vm` and `ferry cluster`";
+        fault = "client certificates are only valid for `ferry vm` and `ferry cluster`";
     if (!fault && subject_is_client_host(&client->subject)) {
         connection_delay_probes(connection, HOST_PROBE_SECONDS);
         if (!client_host_count_connection(client)) {
-            client_end(client, "its host has too many connections");
+            client_end(client, "too many connections from the same host");
             return;
         }
     }
@@ -328,7 +328,7 @@ static void client_ready(void *owner, struct connection *connection)
     if (!fault)
         connection_limit_frames(connection, CONNECTION_FRAME_MAX);
     if (fault)
-        member_log_refusal(member, connection, "a client's certificate", fault);
+        member_log_refusal(member, connection, "a client certificate", fault);
 }
 
 // A long poll: the empty answer is sent when the access lists no longer match the client host's
@@ -477,7 +477,7 @@ static bool limit_clients(struct member *member, const struct client *new)
             (!idlest || is_idler(client, idlest)))
             idlest = client;
     if (idlest)
-        client_end(idlest, "there are too many clients, and this client was idle the longest");
+        client_end(idlest, "too many clients, and this one was idle the longest");
     return idlest != NULL;
 }
 
@@ -526,7 +526,7 @@ void member_client_accept(uv_stream_t *listener, int status)
     member->clients->count++;
     // Clients on this host are never refused.
     if (connection_is_remote(client->connection) && !limit_clients(member, client))
-        client_end(client, "there are too many clients");
+        client_end(client, "too many clients");
 }
 
 static void member_clients_end_unauthenticated(struct member *member)
@@ -541,7 +541,7 @@ static void member_clients_end_unauthenticated(struct member *member)
             client->since = member->ticks; // this member caused the delay, so restart the timeout
         if (is_unauthenticated(client) &&
             member->ticks - client->since > member_ticks_of(member, seconds))
-            client_end(client, "it didn't authenticate or join in time");
+            client_end(client, "timed out waiting for it to authenticate or join");
     }
 }
 
@@ -567,7 +567,7 @@ static void member_clients_check_access(struct member *member, bool leads, bool 
                 : NULL;
         if (!fault)
             continue;
-        member_log_refusal(member, client->connection, "a client's certificate", fault);
+        member_log_refusal(member, client->connection, "a client certificate", fault);
         client_end(client, fault);
     }
     member_peers_check_access(member);

@@ -181,7 +181,7 @@ static void peer_closed(void *owner, struct connection *connection, const char *
 {
     struct peer *peer = owner;
     if (peer->up)
-        log_info("member %016" PRIx64 " at %s: connection lost: %s", peer->id, peer->address,
+        log_info("lost connection to member %016" PRIx64 " at %s: %s", peer->id, peer->address,
                  reason);
     peer_down(peer, reason);
     peer->is_refused_by_tls = connection && connection_tls_has_failed(connection);
@@ -213,12 +213,11 @@ static void member_peers_log_refusal(const struct peer *peer, const uint8_t *pay
     uint8_t why = byte_reader_u8(&r);
     uint64_t id = byte_reader_u64(&r);
     if (why == REFUSED_VERSION)
-        log_warning(
-            "the cluster uses commands that this version of ferry doesn't know: install the "
-            "version that the other members run");
+        log_warning("the cluster uses commands that this version of ferry doesn't support. Install "
+                    "the same version as the other members");
     else if (why == REFUSED_ID)
-        log_warning("the address %s of member %016" PRIx64 " is now used by member %016" PRIx64
-                    ": if the old member's disk was lost, remove that member",
+        log_warning("address %s moved from member %016" PRIx64 " to member %016" PRIx64
+                    ". If the old member's disk was lost, remove that member",
                     peer->address, peer->id, id);
     else
         log_warning("the member at %s belongs to another cluster", peer->address);
@@ -246,7 +245,7 @@ static void member_peers_identify(struct peer *peer, struct connection *connecti
     struct peer *known = member_peer_find(member, id);
     if (id == member->id || (known && (known->up || known->own_peer[0])))
         return; // it has reported its address itself
-    log_info("member %016" PRIx64 " is at %s", id, peer->address);
+    log_info("found member %016" PRIx64 " at %s", id, peer->address);
     set_address(member, id, peer->address);
     known = member_peer_find(member, id);
     if (known)
@@ -310,7 +309,7 @@ static void report_copy(struct member *member, struct peer *peer,
     peer->copy.last = 0; // wait as long again before the next report
     snprintf(address, sizeof(address), "%s", connection_peer_address(connection));
     address[strrchr(address, ':') ? strrchr(address, ':') - address : 0] = 0; // strip the port
-    log_warning("'%s' exists twice: %s has a copy of its disk and was refused", record.name,
+    log_warning("rejected a duplicate of '%s': %s is running from a copy of its disk", record.name,
                 address);
     if (member->options.copied)
         member->options.copied(member->options.context, record.name, address);
@@ -325,7 +324,7 @@ static void take_copy_refusal(struct peer *peer)
         return;
     snprintf(
         what, sizeof(what),
-        "another computer runs as '%s', with a copy of its disk, according to the member at %s",
+        "another system is running as '%s' from a copy of its disk (reported by the member at %s)",
         member->self.name, peer->address);
     host_copy_found(member->options.directory, what, &err);
     member_end(member, ENOTUNIQ, "%s", err.message);
@@ -381,7 +380,7 @@ static void peer_dial(struct peer *peer)
     if (peer->connection)
         connection_limit_silence(peer->connection, silence_limit(member), false);
     else
-        peer_down(peer, "the address can't be used");
+        peer_down(peer, "unusable address");
 }
 
 // Gives up an attempt to connect that takes too long. TCP retransmits its SYN with exponential
@@ -396,7 +395,7 @@ static void give_up_late_dial(struct peer *peer)
     if (peer->up || (member->ticks - peer->dialled) * member->tick_ns <= limit)
         return;
     connection_close(peer->connection);
-    peer_down(peer, "no answer");
+    peer_down(peer, "no response");
 }
 
 void member_peer_send(struct member *member, const struct raft_message *message)
@@ -488,7 +487,7 @@ static void inbound_closed(void *owner, struct connection *connection, const cha
 {
     struct inbound *inbound = owner;
     if (!inbound->id && connection)
-        member_log_refusal(inbound->member, connection, "a caller at the port for members", reason);
+        member_log_refusal(inbound->member, connection, "a peer connection", reason);
     LIST_REMOVE(inbound, link);
     free(inbound);
 }
@@ -517,7 +516,7 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
     if (inbound->id || !member_hello_decode(&hello, payload, length))
         return false;
     if (!member_is_who(member, inbound->connection, hello.from)) {
-        member_log_refusal(member, inbound->connection, "a caller at the port for members",
+        member_log_refusal(member, inbound->connection, "a peer connection",
                            "its certificate belongs to another host");
         return false;
     }
@@ -537,13 +536,13 @@ static bool member_peers_take_hello(struct inbound *inbound, const uint8_t *payl
         why = REFUSED_VERSION;
     else if (fault) {
         // A refused certificate stays refused, whichever member id the hello claims.
-        member_log_refusal(member, inbound->connection, "a caller at the port for members", fault);
+        member_log_refusal(member, inbound->connection, "a peer connection", fault);
         return false;
     } else if (member_hello_is_too_old(&hello)) {
         why = REFUSED_VERSION;
-        member_log_refusal(
-            member, inbound->connection, "a member",
-            "its ferry is too old: upgrade all hosts to 0.4.0 first, one version at a time");
+        member_log_refusal(member, inbound->connection, "a member connection",
+                           "its ferry version is too old. Upgrade all hosts to 0.4.0 first, one "
+                           "version at a time");
     } else if (is_copy(member, hello.from, hello.run)) {
         why = REFUSED_COPY;
         report_copy(member, member_peer_find(member, hello.from), inbound->connection);
@@ -597,8 +596,8 @@ static bool take_hash(struct inbound *inbound, struct peer *peer, const uint8_t 
         lost_writes_note_durable(&peer->lost_writes, index);
     if (!member_hash_matches(member, index, chain))
         member_end(member, EIO,
-                   "the store differs from that of member %016" PRIx64 " as of entry %" PRIu64
-                   ": remove one of the two members and let it join again",
+                   "this member's store diverged from member %016" PRIx64 " as of entry %" PRIu64
+                   ". Remove one of the two members and have it rejoin",
                    inbound->id, index);
     return true;
 }
@@ -655,7 +654,7 @@ static void member_peers_end_unauthenticated(struct member *member)
     LIST_FOREACH_SAFE (inbound, &member->peers->inbound, link, next) {
         if (!inbound->id &&
             member->ticks - inbound->since > member_ticks_of(member, MEMBER_AUTHENTICATION_SECONDS))
-            inbound_end(inbound, "it didn't authenticate in time");
+            inbound_end(inbound, "authentication timed out");
     }
 }
 
@@ -678,7 +677,7 @@ void member_peers_check_access(struct member *member)
             inbound->removed_since = member->ticks + 1;
         else if (member->ticks - inbound->removed_since >
                  member_ticks_of(member, MEMBER_AUTHENTICATION_SECONDS))
-            inbound_end(inbound, "its member was removed");
+            inbound_end(inbound, "the member was removed");
     }
 }
 

@@ -370,9 +370,9 @@ static bool member_raft_apply_entry(struct member *member, const struct raft_ent
     if (r) {
         member_end(member, -r,
                    r == -EPROTONOSUPPORT
-                       ? "entry %lu holds a command that this version of ferry doesn't know: "
-                         "install the version that the other members run"
-                       : "entry %lu can't be applied",
+                       ? "entry %lu contains a command that this version of ferry doesn't support. "
+                         "Install the same version as the other members"
+                       : "cannot apply entry %lu",
                    entry->index);
         return false;
     }
@@ -435,7 +435,7 @@ static bool begin_write(struct member *member, const struct raft_write *write)
     if (!r)
         r = wal_thread_submit(member->wal_thread, batch);
     if (r) {
-        member_end(member, -r, "appending to the write-ahead log failed");
+        member_end(member, -r, "cannot append to the write-ahead log");
         return false;
     }
     member->driver->write_number = write->number;
@@ -527,8 +527,8 @@ void member_wal_events(struct member *member)
         } else if (event.error) {
             wal_batch_abandon(event.batch);
             member_end(member, -event.error,
-                       "the log can't be written: %s. What the disk holds now is unknown, so this "
-                       "member stops",
+                       "cannot write to the log: %s. The on-disk state is unknown, so it isn't "
+                       "safe to continue",
                        strerror(-event.error));
         } else if (wal_batch_installs(event.batch, &last)) {
             member_snapshot_install(member, event.batch, last);
@@ -606,8 +606,7 @@ static void raise_version(struct member *member)
     store_command_set_version(&command, version);
     if (member_propose(member, &command, NULL) == STORE_OK) {
         member->driver->version_asked = version;
-        log_info("all members support version %u of the store's commands: switching to it",
-                 version);
+        log_info("switching to store command version %u, which all members now support", version);
     }
 }
 

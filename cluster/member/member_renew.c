@@ -49,7 +49,7 @@ static bool member_renew_is_due(struct member *member)
     if (!member->renewal->known) {
         if (tls_file_subject(tls_source(member->options.tls_certificate), &member->renewal->subject,
                              &err)) {
-            log_warning("renewing this host's certificate: %s", err.message);
+            log_warning("cannot renew this host's certificate: %s", err.message);
             return false;
         }
         member->renewal->known = true;
@@ -67,7 +67,7 @@ static void member_renew_work(uv_work_t *request)
     member->renewal->failed = member_write_tls_file(member->options.directory, "host.pem",
                                                     member->renewal->writing, &err);
     if (member->renewal->failed)
-        log_warning("renewing this host's certificate: %s", err.message);
+        log_warning("cannot renew this host's certificate: %s", err.message);
 }
 
 static void member_renew_worked(uv_work_t *request, int status)
@@ -81,7 +81,7 @@ static void member_renew_worked(uv_work_t *request, int status)
         return;
     member->renewal->known = false;
     if (member_reload_tls(member, &err))
-        log_warning("renewing this host's certificate: %s", err.message);
+        log_warning("cannot renew this host's certificate: %s", err.message);
     else
         log_info("this host's certificate was renewed");
 }
@@ -92,8 +92,8 @@ static void member_renew_take(struct member *member, const char *certificate)
     if (member->renewal->working || !certificate)
         return;
     if (!certificate_is_for(o->tls_ca, certificate, o->tls_key)) {
-        log_warning("renewing this host's certificate: the new certificate isn't signed by the "
-                    "cluster's CA, or doesn't match the private key");
+        log_warning("cannot renew this host's certificate: the new one isn't signed by the cluster "
+                    "CA or doesn't match the private key");
         return;
     }
     member->renewal->writing = strdup(certificate);
@@ -125,7 +125,7 @@ static void member_renew_ask(struct member *member)
     struct error err = {0};
     auto_free char *request = NULL;
     if (certificate_request_for(member->options.tls_key, member->self.name, &request, &err)) {
-        log_warning("renewing this host's certificate: %s", err.message);
+        log_warning("cannot renew this host's certificate: %s", err.message);
         return;
     }
     auto_free char *certificate = member_renew_make(member, member->id, request);

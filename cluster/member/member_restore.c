@@ -23,9 +23,9 @@ static int decode_machine(const void *bytes, size_t length, struct state_machine
             r = finished;
     }
     if (r == -EPROTONOSUPPORT)
-        return error_set(err, EPROTONOSUPPORT, "the snapshot is from another version of ferry");
+        return error_set(err, EPROTONOSUPPORT, "the snapshot is from a different version of ferry");
     if (r)
-        return error_set_errno(err, -r, "the snapshot can't be read");
+        return error_set_errno(err, -r, "cannot read the snapshot");
     return 0;
 }
 
@@ -121,7 +121,7 @@ int member_restore(const char *directory, const json_t *etcd, const struct membe
     else if (!r)
         r = write_log(directory, machine, &identity, err);
     if (r && !err->code)
-        error_set_errno(err, -r, "directory '%s' can't be created from the snapshot", directory);
+        error_set_errno(err, -r, "cannot create directory '%s' from the snapshot", directory);
     state_machine_destroy(machine);
     return r;
 }

@@ -126,7 +126,7 @@ void member_snapshot_written(struct member *member, const struct wal_event *even
         member->snapshots->size = 0; // the next snapshot doesn't wait for the log to grow
         if (event->error == -ECANCELED)
             return;
-        log_warning("writing a snapshot failed: %s; retrying later", strerror(-event->error));
+        log_warning("cannot write a snapshot: %s; will retry", strerror(-event->error));
         // Each attempt reads the whole store, and a full disk may stay full.
         member->snapshots->again = member->ticks + member_ticks_of(member, AGAIN_SECONDS);
         return;
@@ -193,14 +193,14 @@ int member_snapshot_load(const struct wal *wal, struct raft_position last, uint3
     wal_snapshot_reader_free(reader);
     if (r == -EPROTONOSUPPORT)
         return error_set(err, EPROTONOSUPPORT,
-                         "the cluster uses commands that this version of ferry doesn't know: "
-                         "install the version that the other members run");
+                         "the cluster uses commands that this version of ferry doesn't support. "
+                         "Install the same version as the other members");
     if (r == -EBADMSG || r == -EIO)
         return error_set(err, -r,
-                         "snapshot 'snap-%016lx-%016lx' is damaged (wrong checksum or invalid "
-                         "contents): remove this member and let a new member join instead",
+                         "snapshot 'snap-%016lx-%016lx' is corrupt (bad checksum or invalid "
+                         "contents). Remove this member and add a new one",
                          last.index, last.term);
-    return r ? error_set_errno(err, -r, "the snapshot of entry %lu can't be used", last.index) : 0;
+    return r ? error_set_errno(err, -r, "cannot load the snapshot at entry %lu", last.index) : 0;
 }
 
 static void decode_work(uv_work_t *work)
@@ -224,7 +224,7 @@ static void decode_done(uv_work_t *work, int status)
         wal_batch_abandon(batch);
         if (!s->decode_error)
             state_machine_destroy(s->decoded);
-        member_end(member, EIO, "a received snapshot can't be used");
+        member_end(member, EIO, "cannot load the received snapshot");
         return;
     }
     filter_index_clear(&member->filter_index);
@@ -232,7 +232,7 @@ static void decode_done(uv_work_t *work, int status)
     member->state_machine = s->decoded;
     member->state_machine->system_changed = true;
     member_pending_skipped(member, s->decode_position);
-    log_info("installed a snapshot that ends with entry %lu", s->decode_position.index);
+    log_info("installed a snapshot up to entry %lu", s->decode_position.index);
     member_written(member, batch);
 }
 
@@ -247,5 +247,5 @@ void member_snapshot_install(struct member *member, struct wal_batch *batch,
     s->decode_position = last;
     s->decode.data = member;
     if (uv_queue_work(member->loop, &s->decode, decode_work, decode_done))
-        member_end(member, ENOMEM, "a received snapshot can't be decoded");
+        member_end(member, ENOMEM, "cannot decode the received snapshot");
 }

@@ -116,7 +116,8 @@ static bool record_addresses(struct member *member, const struct member_record *
     snprintf(record.client, sizeof(record.client), "%s", client);
     bool proposed = membership_replace_record(member, &record);
     if (proposed)
-        log_info("member '%s' has new addresses: %s, for clients %s", record.name, peer, client);
+        log_info("member '%s' has new addresses: %s (peer), %s (client)", record.name, peer,
+                 client);
     return proposed;
 }
 
@@ -356,7 +357,7 @@ void membership_reconcile(struct member *member)
     // If the change is refused (busy, not ready), the next tick tries again.
     struct raft_position position;
     if (raft_propose_configuration(member->raft, plan.desired, plan.count, &position) == 0)
-        log_info("changing the members: %u voters of %u", plan.voters, plan.count);
+        log_info("changing membership: %u of %u members will vote", plan.voters, plan.count);
 }
 
 // Reads one new role from the request, and encodes the member's record with it.

@@ -81,7 +81,7 @@ static int start_wal_thread(struct member *member, struct error *err)
     int r =
         code ? 0 : wal_thread_start(&member->wal_thread, member->wal, notify_of_wal_event, member);
     if (r)
-        return error_set_errno(err, -r, "the log's threads can't be started");
+        return error_set_errno(err, -r, "cannot start the write-ahead log threads");
     int descriptor = code ? -1 : wal_thread_descriptor(member->wal_thread);
     if (descriptor >= 0) {
         code = uv_poll_init(member->loop, &member->wal_poll, descriptor);
@@ -90,7 +90,7 @@ static int start_wal_thread(struct member *member, struct error *err)
         if (!code)
             code = uv_poll_start(&member->wal_poll, UV_READABLE, wal_became_readable);
     }
-    return code ? error_set(err, -code, "event loop: %s", uv_strerror(code)) : 0;
+    return code ? error_set(err, -code, "cannot set up the event loop: %s", uv_strerror(code)) : 0;
 }
 
 static void raft_backend_find_in_entry(struct member *member, const struct raft_entry *entry)
@@ -132,7 +132,7 @@ static int raft_backend_find_peers(struct member *member, struct error *err)
             storage->release(storage->context);
         next += count;
     }
-    return r ? error_set_errno(err, -r, "reading the store's log") : 0;
+    return r ? error_set_errno(err, -r, "cannot read the store's log") : 0;
 }
 
 static int raft_backend_start(struct member *member, struct error *err)
@@ -151,7 +151,8 @@ static int raft_backend_start(struct member *member, struct error *err)
     if (r)
         return r;
     member_peers_try_given(member);
-    log_info("member %016" PRIx64 " '%s': peers at %s", member->id, member->self.name, address);
+    log_info("member %016" PRIx64 " '%s': listening for peers on %s", member->id, member->self.name,
+             address);
     return 0;
 }
 
@@ -414,7 +415,7 @@ static json_t *raft_backend_describe_member(struct member *member,
         match = json_integer((json_int_t)peer.match);
     json_t *problems = json_array();
     if (handover_disk_is_full(member, record->id))
-        json_array_append_new(problems, json_string("the disk of its data directory is full"));
+        json_array_append_new(problems, json_string("its data directory is out of disk space"));
     json_array_append_new(problems, member_peer_describe_failure(member, record));
     return json_pack("{s:s, s:o, s:b, s:o}", "role", role, "match", match, "alive",
                      is_self || member_peer_is_heard(member, record->id), "problems", problems);

@@ -10,7 +10,7 @@ int raft_backend_create(const struct wal_options *options, const struct wal_iden
     byte_writer_init(&payload);
     int r = state_machine_encode(machine, &payload);
     if (r)
-        error_set_errno(err, -r, "the first snapshot can't be created");
+        error_set_errno(err, -r, "cannot create the initial snapshot");
     else
         r = wal_create(options, identity, first, payload.data, payload.length, err);
     byte_writer_free(&payload);

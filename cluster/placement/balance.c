@@ -432,17 +432,17 @@ static void balance_describe_obstacles(const unsigned obstacles[OBSTACLES], char
     static const char *const texts[OBSTACLES] = {
         [OBSTACLE_EXCLUDED] = "excluded by --balance off",
         [OBSTACLE_RESTS] = "moved less than an hour ago",
-        [OBSTACLE_RULES] = "placement allows no other host",
+        [OBSTACLE_RULES] = "no other eligible host",
         [OBSTACLE_TARGETS] = "no healthy host is known to have enough idle CPUs and memory",
         [OBSTACLE_DISKS] = "copying local disks would take longer than the overload has lasted",
-        [OBSTACLE_CAPACITY] = "a move would use up the room for a failure",
+        [OBSTACLE_CAPACITY] = "migrating would use up failover capacity",
     };
     for (unsigned i = 0; i < OBSTACLES; i++)
         if (obstacles[i])
             text_list_add(out, size, "; ", "%s (%u machine%s)", texts[i], obstacles[i],
                           obstacles[i] == 1 ? "" : "s");
     if (!out[0])
-        snprintf(out, size, "no machine uses enough to make a difference");
+        snprintf(out, size, "no machine is busy enough to be worth moving");
 }
 
 static void balance_describe_symptom(const struct balance_host *host, char out[BALANCE_TEXT_SIZE])
@@ -452,11 +452,11 @@ static void balance_describe_symptom(const struct balance_host *host, char out[B
     for (unsigned i = 0; i < load->machine_count; i++)
         waited += load->machines[i].waited;
     if (load_lacks_memory(load))
-        snprintf(out, BALANCE_TEXT_SIZE, "host '%s' waits for memory %u %% of the time",
+        snprintf(out, BALANCE_TEXT_SIZE, "host '%s' is stalled on memory %u%% of the time",
                  host->known->name, load->memory_stalls / 10);
     else
-        snprintf(out, BALANCE_TEXT_SIZE, "guests on host '%s' wait for a CPU %u %% of the time",
-                 host->known->name,
+        snprintf(out, BALANCE_TEXT_SIZE,
+                 "guests on host '%s' are waiting for a CPU %u%% of the time", host->known->name,
                  (unsigned)(100 * waited / MAX(load_demand(load) - load->others, 1)));
 }
 
@@ -467,7 +467,8 @@ static int balance_relieve(struct planner *b, const struct balance_host *host)
     *overload = (struct balance_overload){.host = host->known->name};
     balance_describe_symptom(host, overload->symptom);
     if (host->is_changing) {
-        snprintf(overload->obstacle, sizeof(overload->obstacle), "a machine is leaving already");
+        snprintf(overload->obstacle, sizeof(overload->obstacle),
+                 "a machine is already migrating away");
         return 0;
     }
     b->refused_count = 0;
@@ -482,7 +483,7 @@ static int balance_relieve(struct planner *b, const struct balance_host *host)
         moves += (unsigned)r;
     }
     if (!moves && obstacles[OBSTACLES] && !b->refused_count)
-        snprintf(overload->obstacle, sizeof(overload->obstacle), "other hosts come first");
+        snprintf(overload->obstacle, sizeof(overload->obstacle), "other hosts take priority");
     else if (!moves)
         balance_describe_obstacles(obstacles, overload->obstacle, sizeof(overload->obstacle));
     return 0;
@@ -566,7 +567,7 @@ static int balance_refill(struct planner *b, struct balance_host *to)
 {
     const unsigned before = b->plan->move_count;
     char reason[BALANCE_TEXT_SIZE];
-    snprintf(reason, sizeof(reason), "an operator refills host '%s'", to->known->name);
+    snprintf(reason, sizeof(reason), "an operator is refilling host '%s'", to->known->name);
     b->refused_count = 0;
     while (to->known->healthy && !to->known->draining && balance_may_go_on(b)) {
         const struct balance_choice choice = balance_choose_refill(b, to);
@@ -575,16 +576,16 @@ static int balance_refill(struct planner *b, struct balance_host *to)
         if (balance_take(b, &choice, reason) < 0)
             return -ENOMEM;
     }
-    const char *obstacle = "no machine of a fuller host may move there";
+    const char *obstacle = "no machine on a fuller host is eligible";
     if (!to->known->healthy || to->known->is_last_resort)
-        obstacle = "it isn't healthy (`ferry cluster status`)";
+        obstacle = "it is unhealthy (see `ferry cluster status`)";
     else if (to->known->draining)
-        obstacle = "it is drained (`ferry cluster undrain`)";
+        obstacle = "it is drained (see `ferry cluster undrain`)";
     else if (b->refused_count)
-        obstacle = "a move would use up the room for a failure";
+        obstacle = "migrating would use up failover capacity";
     if (b->plan->move_count == before)
         snprintf(b->plan->refill_obstacle, sizeof(b->plan->refill_obstacle),
-                 "host '%s' gets no machines: %s", to->known->name, obstacle);
+                 "cannot move machines to host '%s': %s", to->known->name, obstacle);
     return 0;
 }
 

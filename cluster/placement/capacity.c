@@ -144,16 +144,16 @@ static const char *capacity_find_bond(const struct placement *p, const struct kn
                                       const struct known_host *host)
 {
     if (p->host_count == 1)
-        return "the cluster has no other host";
+        return "the cluster has no other hosts";
     if (m->only_on == host->word)
-        return "it may only run on this host";
+        return "it can only run on this host";
     if (m->tie)
         return placement_word_text(p, m->tie);
     if (m->disks_on == host->word)
-        return "only this host has its disks";
+        return "its disks are only on this host";
     if (m->traits.no_ha)
-        return "it has --no-ha";
-    return m->traits.is_unbounded ? "its host hasn't confirmed yet that it can fail over" : NULL;
+        return "it uses --no-ha";
+    return m->traits.is_unbounded ? "its host hasn't yet confirmed that it can fail over" : NULL;
 }
 
 // Turns a machine that runs into one that has to boot.
@@ -210,7 +210,7 @@ static bool capacity_restart_machine(struct placement *p, struct known_machine *
     stranded->lacks_capacity = capacity_is_lacking(&decision);
     if (m->at)
         snprintf(stranded->reason, sizeof(stranded->reason),
-                 "the pool '%s' doesn't work on host '%s', and no other host fits",
+                 "pool '%s' is failing on host '%s', and no other host fits",
                  capacity_find_failed_pool(p, m), m->at->name);
     else
         placement_summary(&decision, stranded->reason, sizeof(stranded->reason));

@@ -471,30 +471,29 @@ static const struct {
     const char *name, *of_many, *of_one; // `of_one` is NULL if it equals `of_many`
 } reasons[PLACEMENT_REASONS] = {
     [PLACEMENT_FITS] = {"fits", "fit", "fits"},
-    [PLACEMENT_UNHEALTHY] = {"unhealthy", "don't answer", "doesn't answer"},
+    [PLACEMENT_UNHEALTHY] = {"unhealthy", "aren't responding", "isn't responding"},
     [PLACEMENT_DRAINING] = {"draining", "are draining", "is draining"},
-    [PLACEMENT_OTHER_HOST] =
-        {"other-host", "excluded (the machine is there already, or is bound to another host)",
-         NULL},
-    [PLACEMENT_LABELS] = {"labels", "lack a label", "lacks a label"},
+    [PLACEMENT_OTHER_HOST] = {"other-host",
+                              "excluded (the machine is already there or bound to another host)",
+                              NULL},
+    [PLACEMENT_LABELS] = {"labels", "are missing a label", "is missing a label"},
     [PLACEMENT_POOLS] = {"pools", "are " PHRASE_MISSING_POOL, "is " PHRASE_MISSING_POOL},
-    [PLACEMENT_DISKS] = {"disks", "can't get the machine's disks, which are on another host", NULL},
+    [PLACEMENT_DISKS] = {"disks", "can't access the machine's disks on another host", NULL},
     // 0.4.0 looks for "proved to share" in a pending machine's reason.
-    [PLACEMENT_STORAGE] = {"storage", "haven't proved to share the storage of the disks",
-                           "hasn't proved to share the storage of the disks"},
+    [PLACEMENT_STORAGE] = {"storage", "haven't been proved to share the disks' storage",
+                           "hasn't been proved to share the disks' storage"},
     [PLACEMENT_PINNED] =
-        {"pinned", "may not have a file or NIC that pins the machine (see `ferry vm explain`)",
+        {"pinned", "may be missing a file or NIC that pins the machine (see `ferry vm explain`)",
          NULL},
-    [PLACEMENT_SPACE] = {"space", "lack space for the disks", "lacks space for the disks"},
-    [PLACEMENT_NETS] = {"nets", "lack a network", "lacks a network"},
+    [PLACEMENT_SPACE] = {"space", "have too little disk space", "has too little disk space"},
+    [PLACEMENT_NETS] = {"nets", "are missing a network", "is missing a network"},
     [PLACEMENT_CPU_MODEL] = {"cpu-model", "have an incompatible CPU or no KVM",
                              "has an incompatible CPU or no KVM"},
-    [PLACEMENT_CPUS] = {"cpus", "lack CPUs", "lacks CPUs"},
-    [PLACEMENT_MEMORY] = {"memory", "lack memory", "lacks memory"},
+    [PLACEMENT_CPUS] = {"cpus", "have too few CPUs", "has too few CPUs"},
+    [PLACEMENT_MEMORY] = {"memory", "have too little memory", "has too little memory"},
     [PLACEMENT_CLAIMED] = {"in-use", "already run a machine with the same port or tap",
                            "already runs a machine with the same port or tap"},
-    [PLACEMENT_COMPANIONS] = {"companions", "can't also take the machines that must run with it",
-                              NULL},
+    [PLACEMENT_COMPANIONS] = {"companions", "can't fit the machines that must run with it", NULL},
     [PLACEMENT_AWAY] = {"away", "are excluded by a rule", "is excluded by a rule"},
     [PLACEMENT_WITH] = {"with", "don't satisfy a \"with\" rule", "doesn't satisfy a \"with\" rule"},
 };
@@ -513,7 +512,7 @@ char *placement_summary(const struct placement_decision *d, char *out, size_t si
                           d->rejected[i] == 1 && reasons[i].of_one ? reasons[i].of_one
                                                                    : reasons[i].of_many);
     if (d->host)
-        snprintf(out, size, "goes to %s", d->host);
+        snprintf(out, size, "best host: %s", d->host);
     else
         snprintf(out, size, PHRASE_NO_HOST ": %s", d->hosts ? why : "the cluster has no hosts");
     return out;
@@ -527,20 +526,21 @@ static void explain_capacity(const struct placement *p, const struct known_host 
     uint64_t cpus, memory;
     find_free(h, q->machine, &cpus, &memory);
     if (reason == PLACEMENT_CPUS && q->machine->cpus > h->cpus) {
-        snprintf(out, size, "CPUs: needs %u, the host has %u", q->machine->cpus, h->cpus);
+        snprintf(out, size, "not enough CPUs: needs %u, host has %u", q->machine->cpus, h->cpus);
     } else if (reason == PLACEMENT_CPUS) {
-        snprintf(out, size, "CPUs: needs %u, %" PRIu64 ".%03u of %" PRIu64 " are free",
+        snprintf(out, size, "not enough CPUs: needs %u, %" PRIu64 ".%03u of %" PRIu64 " free",
                  q->machine->cpus, cpus / 1000, (unsigned)(cpus % 1000), h->cpu_capacity / 1000);
     } else if (reason == PLACEMENT_MEMORY) {
-        snprintf(out, size, "memory: needs %s, %s of %s is free",
+        snprintf(out, size, "not enough memory: needs %s, %s of %s free",
                  units_format_size(q->machine->memory, wanted, sizeof(wanted)),
                  units_format_size(memory, free_text, sizeof(free_text)),
                  units_format_size(h->memory_capacity, all, sizeof(all)));
     } else if (h->misfit) {
-        snprintf(out, size, "must be with %s, which doesn't fit here",
+        snprintf(out, size, "must run with %s, which doesn't fit here",
                  placement_word_text(p, h->misfit));
     } else {
-        snprintf(out, size, "can't also take its companions: %" PRIu64 " CPUs and %s in all",
+        snprintf(out, size,
+                 "can't fit the machine's whole group: needs %" PRIu64 " CPUs and %s in total",
                  q->machine->cpus + h->need.cpus / 1000,
                  units_format_size(q->machine->memory + h->need.memory, wanted, sizeof(wanted)));
     }
@@ -553,16 +553,16 @@ static void explain_disks(const struct placement *p, const struct known_host *h,
     const struct known_space *space = pool ? spaces_find(&h->space, pool) : NULL;
     char wanted[32], free_text[32];
     if (space)
-        snprintf(out, size, "space: its disks need %s in the pool '%s', %s is free",
+        snprintf(out, size, "not enough disk space: needs %s in pool '%s', %s free",
                  units_format_size(spaces_find(&m->copies, pool)->bytes, wanted, sizeof(wanted)),
                  name, units_format_size(find_free_space(space), free_text, sizeof(free_text)));
     else if (pool)
         snprintf(out, size,
-                 "its disks are on %s, and the pool '%s' here takes no copies: it must be a local "
-                 "directory",
+                 "its disks are on %s and can't be copied to pool '%s', which isn't a local "
+                 "directory on this host",
                  from, name);
     else
-        snprintf(out, size, "its disks are only on %s, and can't be copied now", from);
+        snprintf(out, size, "its disks are only on %s and can't be copied right now", from);
 }
 
 static void explain_cpu(const struct known_host *h, const struct known_machine *m, char *out,
@@ -571,19 +571,21 @@ static void explain_cpu(const struct known_host *h, const struct known_machine *
     const struct cpu_profile *needs = &m->processor.profile, *has = &h->processor.profile;
     if (h->processor.lacks_kvm) {
         snprintf(out, size,
-                 "it had no usable KVM when its ferryd started: run `ferry doctor` there");
+                 "KVM was unavailable when ferryd started. Run `ferry doctor` on that host");
         return;
     }
     switch (cpu_profile_compare(needs, has)) {
     case CPU_OTHER_VENDOR:
-        snprintf(out, size, "its CPU is from %s, and the machine's from %s", has->vendor,
+        snprintf(out, size, "its CPU vendor is %s, but the machine requires %s", has->vendor,
                  needs->vendor);
         break;
     case CPU_LACKS_FEATURE:
-        snprintf(out, size, "its CPU lacks '%s'", cpu_profile_missing_feature(needs, has)->name);
+        snprintf(out, size, "its CPU doesn't support '%s'",
+                 cpu_profile_missing_feature(needs, has)->name);
         break;
     case CPU_NARROW_ADDRESSES:
-        snprintf(out, size, "its CPU has physical addresses of %u bits, and the machine needs %u",
+        snprintf(out, size,
+                 "its CPU supports %u physical address bits, but the machine requires %u",
                  has->address_bits, needs->address_bits);
         break;
     case CPU_OTHER_FREQUENCY:
@@ -591,7 +593,7 @@ static void explain_cpu(const struct known_host *h, const struct known_machine *
                  has->tsc_khz, needs->tsc_khz);
         break;
     case CPU_FITS:
-        snprintf(out, size, "its CPU differs from the one on which the machine was started");
+        snprintf(out, size, "its CPU differs from the one the machine was started on");
         break;
     }
 }
@@ -605,7 +607,7 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_LABELS:
     case PLACEMENT_POOLS:
     case PLACEMENT_NETS:
-        snprintf(out, size, "lacks the %s '%s'",
+        snprintf(out, size, "missing %s '%s'",
                  reason == PLACEMENT_LABELS  ? "label"
                  : reason == PLACEMENT_POOLS ? "pool"
                                              : "net",
@@ -622,10 +624,9 @@ static void explain_rejection(const struct placement *p, const struct known_host
             placement_word_text(p, q->machine->tie));
         break;
     case PLACEMENT_STORAGE:
-        snprintf(
-            out, size,
-            "hasn't proved to share the storage of the disks with %s (`ferry cluster storage`)",
-            placement_word_text(p, q->machine->storage_on));
+        snprintf(out, size,
+                 "not verified to share the disks' storage with %s (see `ferry cluster storage`)",
+                 placement_word_text(p, q->machine->storage_on));
         break;
     case PLACEMENT_CPU_MODEL:
         explain_cpu(h, q->machine, out, size);
@@ -645,17 +646,17 @@ static void explain_rejection(const struct placement *p, const struct known_host
                      h->claimed->at.first, h->claimed->at.last);
         break;
     case PLACEMENT_AWAY:
-        snprintf(out, size, "must be away from %s", placement_word_text(p, h->away));
+        snprintf(out, size, "must be kept away from %s", placement_word_text(p, h->away));
         break;
     case PLACEMENT_WITH:
         lacking = unmet ? q->machine->rules[__builtin_ctz(unmet)].value : h->absent;
-        snprintf(out, size, "must be with %s, which isn't here", placement_word_text(p, lacking));
+        snprintf(out, size, "must run with %s, which isn't here", placement_word_text(p, lacking));
         break;
     case PLACEMENT_OTHER_HOST:
         if (q->machine->at == h)
-            snprintf(out, size, "it is here");
+            snprintf(out, size, "already on this host");
         else
-            snprintf(out, size, "may only be on %s", placement_word_text(p, q->machine->only_on));
+            snprintf(out, size, "can only run on %s", placement_word_text(p, q->machine->only_on));
         break;
     default:
         snprintf(out, size, "the host %s", reasons[reason].of_one);
@@ -680,7 +681,7 @@ static void decide_judge(const struct placement *p, const struct known_machine *
         [DOUBT_PARTIAL] = ", but only as a last resort: its whole group doesn't fit",
         [DOUBT_POOL] = ", but only as a last resort: a pool there is failing or full",
         [DOUBT_FILES] = ", but only as a last resort: it may not have the same disks",
-        [DOUBT_HAS_FAILED] = ", but only as a last resort: the machine has failed there",
+        [DOUBT_HAS_FAILED] = ", but only as a last resort: the machine failed there before",
     };
     snprintf(v->text, sizeof(v->text),
              "fits: %" PRId64 " (load %" PRId64 ", rules %" PRId64 ", near %" PRId64 ")%s",

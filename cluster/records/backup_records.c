@@ -162,17 +162,16 @@ struct verdict verdict_of_duty(const struct backup_duty *duty, uint64_t now_ms)
     if (!duty->is_due)
         return (struct verdict){0};
     if (duty->failure[0])
-        return verdict_make(VERDICT_STUCK, "the backup of '%s' has failed: %s", duty->name,
+        return verdict_make(VERDICT_STUCK, "the backup of '%s' failed: %s", duty->name,
                             duty->failure);
     // A first backup may take many intervals.
     if (duty->backup->job[0] && now_ms > duty->backup->begun_ms + times.every_ms + BACKUP_DAY_MS)
-        return verdict_make(VERDICT_STUCK, "the backup of '%s' on host '%s' doesn't end",
+        return verdict_make(VERDICT_STUCK, "the backup of '%s' on host '%s' is taking too long",
                             duty->name, duty->backup->host);
     if (!duty->backup->job[0] && good_ms &&
         now_ms >= backup_times_next(&times, good_ms) + times.every_ms)
-        return verdict_make(VERDICT_STUCK, "'%s' got no backup during a whole interval",
-                            duty->name);
-    return verdict_make(VERDICT_IN_PROGRESS, "the backup of '%s' is due", duty->name);
+        return verdict_make(VERDICT_STUCK, "'%s' missed a scheduled backup", duty->name);
+    return verdict_make(VERDICT_IN_PROGRESS, "'%s' is due for a backup", duty->name);
 }
 
 // ---- after the loss of a host ----

@@ -27,13 +27,13 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
     const json_t *strict = json_object_get(object, "strict");
     const json_t *weight = json_object_get(object, "weight");
     if (!whom || (with && away))
-        return error_set(err, EINVAL, "a rule needs either \"with\" or \"away\"");
+        return error_set(err, EINVAL, "a rule requires either \"with\" or \"away\"");
     if ((strict && !json_is_boolean(strict)) ||
         (weight && (!json_is_integer(weight) || json_integer_value(weight) < 1 ||
                     json_integer_value(weight) > 1000)))
         return error_set(err, EINVAL,
-                         "a rule's \"strict\" must be true or false, and its \"weight\" a number "
-                         "from 1 to 1000");
+                         "invalid rule: \"strict\" must be true or false, and \"weight\" must be "
+                         "between 1 and 1000");
     *rule = (struct placement_rule){
         .away = !with,
         .strict = !json_is_false(strict),
@@ -47,8 +47,9 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
         rule->value = whom + length;
         return 0;
     }
-    return error_set(err, EINVAL,
-                     "a rule names machine:NAME, label:LABEL, host:NAME or host-label:LABEL");
+    return error_set(
+        err, EINVAL,
+        "invalid rule: expected machine:NAME, label:LABEL, host:NAME or host-label:LABEL");
 }
 
 // ---- checking what a client has sent ----
@@ -68,7 +69,7 @@ static int constraints_check_keys(const json_t *placement, struct error *err)
         const bool is_priority = strcmp(key, "priority") == 0;
         const bool is_balance = strcmp(key, "balance") == 0;
         if (is_priority && !constraints_is_priority(value))
-            return error_set(err, EINVAL, "\"priority\" must be a whole number from %d to %d",
+            return error_set(err, EINVAL, "\"priority\" must be an integer from %d to %d",
                              -PRIORITY_LIMIT, PRIORITY_LIMIT);
         if (is_balance && !json_is_boolean(value))
             return error_set(err, EINVAL, "\"balance\" must be true or false");
@@ -78,7 +79,7 @@ static int constraints_check_keys(const json_t *placement, struct error *err)
         for (size_t i = 0; i < sizeof(known) / sizeof(known[0]); i++)
             found = found || strcmp(key, known[i]) == 0;
         if (!found)
-            return error_set(err, EINVAL, "\"placement\": unknown key \"%.40s\"", key);
+            return error_set(err, EINVAL, "unknown key \"%.40s\" in \"placement\"", key);
         int r = strcmp(key, "rules") ? word_list_check(value, key, err) : 0;
         if (r)
             return r;
@@ -125,7 +126,7 @@ int constraints_check(const json_t *placement, const struct machine_config *conf
     if (r)
         return r;
     if (rules && (!json_is_array(rules) || json_array_size(rules) > PLACEMENT_RULES_LIMIT))
-        return error_set(err, EINVAL, "\"rules\" must be a list of at most %d",
+        return error_set(err, EINVAL, "\"rules\" must be a list of at most %d rules",
                          PLACEMENT_RULES_LIMIT);
     json_array_foreach (rules, i, one) {
         if (read_rule(one, &rule, err))

@@ -152,13 +152,13 @@ static const char *inbound_find_obstacle(const struct machine_entry *entry,
 {
     const struct migration_record *migration = &entry->owner.migration;
     if (!agreed)
-        return "the target cluster no longer accepts machines from this cluster";
+        return "the destination cluster no longer accepts machines from this cluster";
     if (entry->machine.desired != DESIRED_RUNNING)
-        return "the machine was stopped in the target cluster";
+        return "the machine was stopped in the destination cluster";
     if (!target || !target->status.mod ||
         incarnation_is_over(&target->status, migration->target_incarnation))
-        return "the target host is lost";
-    return migration->stage == MIGRATION_INCOMING ? NULL : "the target has received nothing";
+        return "the destination host was lost";
+    return migration->stage == MIGRATION_INCOMING ? NULL : "the destination received no data";
 }
 
 enum cross_cluster_decision inbound_decide(const struct record_view *view,

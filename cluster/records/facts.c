@@ -54,13 +54,14 @@ int word_list_check(const json_t *array, const char *what, struct error *err)
     if (!array)
         return 0;
     if (!json_is_array(array) || json_array_size(array) > FACTS_WORDS_LIMIT)
-        return error_set(err, EINVAL, "\"%s\" must be a list of at most %d words", what,
+        return error_set(err, EINVAL, "\"%s\" must be a list of at most %d strings", what,
                          FACTS_WORDS_LIMIT);
     json_array_foreach (array, i, one) {
         if (!word_is_valid(json_string_value(one)))
-            return error_set(err, EINVAL,
-                             "\"%s\": a word is 1 to %d characters without spaces or commas", what,
-                             FACTS_WORD_SIZE - 1);
+            return error_set(
+                err, EINVAL,
+                "each entry in \"%s\" must be 1 to %d characters, with no spaces or commas", what,
+                FACTS_WORD_SIZE - 1);
     }
     return 0;
 }
@@ -74,7 +75,7 @@ int facts_append(json_t *facts, const char *key, json_t *value, struct error *er
         list = json_object_get(facts, key);
     if (list && json_array_size(list) >= FACTS_WORDS_LIMIT) {
         json_decref(value);
-        return error_set(err, EINVAL, "more than %d %s", FACTS_WORDS_LIMIT, key);
+        return error_set(err, EINVAL, "too many %s (maximum: %d)", key, FACTS_WORDS_LIMIT);
     }
     return json_array_append_new(list, value) ? error_set(err, ENOMEM, "out of memory") : 0;
 }
@@ -82,14 +83,14 @@ int facts_append(json_t *facts, const char *key, json_t *value, struct error *er
 int facts_add_label(json_t *facts, const char *text, struct error *err)
 {
     if (!word_is_valid(text))
-        return error_set(err, EINVAL, "'%s' is not a label", text);
+        return error_set(err, EINVAL, "invalid label '%s'", text);
     return facts_append(facts, "labels", json_string(text), err);
 }
 
 int facts_add_net(json_t *facts, const char *text, struct error *err)
 {
     if (!word_is_valid(text))
-        return error_set(err, EINVAL, "'%s' is not the name of a network", text);
+        return error_set(err, EINVAL, "invalid network name '%s'", text);
     return facts_append(facts, "nets", json_string(text), err);
 }
 
@@ -101,19 +102,20 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
     if (equals && equals - text <= NAME_LIMIT)
         snprintf(name, sizeof(name), "%.*s", (int)(equals - text), text);
     if (!name_is_valid(name))
-        return error_set(err, EINVAL, "'%s': a pool is NAME=/DIRECTORY or NAME=TYPE:WHERE", text);
+        return error_set(err, EINVAL,
+                         "invalid pool '%s': expected NAME=/DIRECTORY or NAME=TYPE:WHERE", text);
     if (strcmp(name, "rbd") == 0)
         return error_set(err, EINVAL,
-                         "'%s': no pool can have this name, because rbd:POOL/IMAGE is a Ceph image",
+                         "invalid pool '%s': the name is reserved for Ceph images (rbd:POOL/IMAGE)",
                          text);
     // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): without '=', the name is empty
     size_t length = strlen(equals + 1);
     bool local = length > 6 && strcmp(equals + 1 + length - 6, ",local") == 0;
     if (length >= sizeof(where))
-        return error_set(err, ENAMETOOLONG, "'%s': the path is too long", text);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", text);
     snprintf(where, sizeof(where), "%.*s", (int)(local ? length - 6 : length), equals + 1);
     if (pool_parse(where, &pool, err))
-        return error_prefix(err, "pool '%s'", name);
+        return error_prefix(err, "invalid pool '%s'", name);
     pool.is_shared = !local;
     return facts_append(facts, "pools", pool_to_json(&pool, name), err);
 }
@@ -123,7 +125,8 @@ int facts_set_ratio(json_t *facts, const char *key, const char *text, struct err
     char *end;
     double ratio = strtod(text, &end);
     if (end == text || *end || !(ratio >= 0.1 && ratio <= 100))
-        return error_set(err, EINVAL, "'%s': a ratio is a number from 0.1 to 100", text);
+        return error_set(err, EINVAL, "invalid ratio '%s': expected a number from 0.1 to 100",
+                         text);
     return json_object_set_new(facts, key, json_integer((json_int_t)(ratio * 1000 + 0.5))) == 0
                ? 0
                : error_set(err, ENOMEM, "out of memory");
@@ -188,7 +191,7 @@ int facts_add_cpu(json_t *facts, struct error *err)
     free(line);
     fclose(file);
     if (!features)
-        return error_set(err, ENODATA, "'/proc/cpuinfo' doesn't name the processor's features");
+        return error_set(err, ENODATA, "no CPU flags found in '/proc/cpuinfo'");
     snprintf(id, sizeof(id), "%s-%d-%d-%d-%016llx", vendor, family, model, stepping,
              (unsigned long long)hash);
     int r = facts_add_cpu_model(facts, features);
@@ -216,12 +219,12 @@ int facts_resolve(const json_t *facts, const char *path, char out[PATH_MAX], str
     size_t length = pool_name_length(path);
     const char *directory = json_field_text(facts_find_pool(facts, path), "path");
     if (length && leaves_pool(path + length + 1))
-        return error_set(err, EINVAL, "'%s': the path must stay in the pool", path);
+        return error_set(err, EINVAL, "path '%s' points outside the pool", path);
     if (length && !directory[0])
-        return error_set(err, ENOENT, "'%s': this host has no pool of that name", path);
+        return error_set(err, ENOENT, "cannot resolve '%s': pool not found on this host", path);
     const int n = length ? snprintf(out, PATH_MAX, "%s/%s", directory, path + length + 1)
                          : snprintf(out, PATH_MAX, "%s", path);
-    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", path);
+    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "path '%s' is too long", path);
 }
 
 bool facts_pool_has_copies(const json_t *pool)

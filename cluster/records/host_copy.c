@@ -70,9 +70,10 @@ static int host_copy_refuse(const char *directory, const char *what, struct erro
 {
     return error_set(
         err, ENOTUNIQ,
-        "%s. A host must not exist twice, because its machines could run twice. For a new host, "
-        "empty '%s' and let it join the cluster. If this computer replaces the other computer, "
-        "which will never start with this data again, remove '%s/" COMPUTER "' and start ferryd",
+        "%s. Duplicate hosts aren't allowed because their machines could run twice" HOST_COPY_ADVICE
+        ", empty '%s' and join the cluster. If it replaces the original, and "
+        "the original will never start with this data again, remove '%s/" COMPUTER
+        "' and start ferryd",
         what, directory, directory);
 }
 
@@ -89,18 +90,16 @@ int host_copy_check(const char *directory, struct error *err)
     if (known && !computer_is_same(&own, &last))
         return host_copy_refuse(
             directory,
-            "the data of this host belong to another computer: this disk is a copy, or "
-            "was moved here",
-            err);
+            "this host's data belongs to another system: the disk was cloned or moved here", err);
     if (known && strcmp(own.dmi, last.dmi) == 0 && strcmp(own.machine, last.machine) == 0)
         return 0;
     if (!known && unlinkat(AT_FDCWD, starts, 0) != 0 && errno != ENOENT)
-        return error_set_errno(err, errno, "removing '%s'", starts);
+        return error_set_errno(err, errno, "cannot remove '%s'", starts);
     snprintf(text, sizeof(text), "dmi %s\nmachine %s\n", own.dmi, own.machine);
     // A host with a full disk must be able to start.
     int r = replace_file_in(directory, COMPUTER, text, 0600);
     if (r)
-        log_warning("'%s/" COMPUTER "' can't be written: %s", directory, strerror(-r));
+        log_warning("cannot write '%s/" COMPUTER "': %s", directory, strerror(-r));
     return 0;
 }
 
@@ -154,7 +153,7 @@ uint64_t host_starts_begin(struct host_starts *starts, const char *directory, ui
     if (!r)
         r = replace_file_in(directory, STARTS, text, 0600);
     if (r) {
-        log_warning("'%s/" STARTS "' can't be written: %s", directory, strerror(-r));
+        log_warning("cannot write '%s/" STARTS "': %s", directory, strerror(-r));
         return seen;
     }
     *starts = next;

@@ -19,6 +19,9 @@
 
 #include "base/error.h"
 
+// Starts the recovery advice in a refusal. The advice is only safe to show in full.
+#define HOST_COPY_ADVICE ". To add this system as a new host"
+
 // Returns 0 if this computer may use the directory, and records the computer in the file
 // "computer". The directory must exist.
 int host_copy_check(const char *directory, struct error *err);

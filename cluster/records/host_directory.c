@@ -17,7 +17,7 @@
 int host_file_write(const char *directory, const char *name, const char *text, struct error *err)
 {
     int r = replace_file_in(directory, name, text, 0600);
-    return r ? error_set_errno(err, -r, "'%s/%s' can't be written", directory, name) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/%s'", directory, name) : 0;
 }
 
 bool host_file_exists(const char *directory, const char *name)
@@ -32,9 +32,9 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
     char path[PATH_MAX];
     int n = snprintf(path, sizeof(path), "%s/%s", directory, name);
     if (n < 0 || (size_t)n >= sizeof(path))
-        return error_set_errno(err, ENAMETOOLONG, "'%s/%s' can't be removed", directory, name);
+        return error_set_errno(err, ENAMETOOLONG, "cannot remove '%s/%s'", directory, name);
     if (unlink(path) < 0 && errno != ENOENT)
-        return error_set_errno(err, errno, "'%s' can't be removed", path);
+        return error_set_errno(err, errno, "cannot remove '%s'", path);
     return 0;
 }
 
@@ -45,7 +45,7 @@ int host_name_read(const char *directory, char name[NAME_LIMIT + 1], struct erro
     FILE *file = n < 0 || (size_t)n >= sizeof(path) ? NULL : fopen(path, "re");
     name[0] = 0;
     if (!file)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot read '%s'", path);
     if (!fgets(name, NAME_LIMIT + 1, file))
         name[0] = 0;
     fclose(file);
@@ -95,10 +95,10 @@ static int host_directory_remove_files(const char *directory, const char *folder
 {
     char path[PATH_MAX];
     if (snprintf(path, sizeof(path), "%s/%s", directory, folder) >= (int)sizeof(path))
-        return error_set_errno(err, ENAMETOOLONG, "'%s/%s' can't be read", directory, folder);
+        return error_set_errno(err, ENAMETOOLONG, "cannot read '%s/%s'", directory, folder);
     auto_free char **names = directory_names(AT_FDCWD, path);
     if (!names)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s' can't be read", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot read '%s'", path);
     for (char **name = names; *name; name++) {
         int r = !is_own || is_own(*name) ? host_file_remove(path, *name, err) : 0;
         if (r)

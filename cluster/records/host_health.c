@@ -46,17 +46,17 @@ const char *host_health_describe(const struct host_entry *host, char text[HOST_P
     const size_t size = HOST_PROBLEM_SIZE;
     text[0] = 0;
     if (condition == HOST_SILENT)
-        text_list_add(text, size, "; ", "it doesn't renew its lease");
+        text_list_add(text, size, "; ", "it isn't renewing its lease");
     if (condition >= HOST_SILENT)
         return text;
     if (about->unattended)
-        text_list_add(text, size, "; ", "ferryd is dead or hangs");
+        text_list_add(text, size, "; ", "ferryd is down or hung");
     else if (about->stalled)
-        text_list_add(text, size, "; ", "ferryd hangs, or can't read the store");
+        text_list_add(text, size, "; ", "ferryd is hung or can't read the store");
     if (about->disk_full)
-        text_list_add(text, size, "; ", "the disk of ferryd's data directory is full");
+        text_list_add(text, size, "; ", "ferryd's data directory is out of disk space");
     if (about->failed_pools[0])
-        text_list_add(text, size, "; ", "pools that fail or are full: %s", about->failed_pools);
+        text_list_add(text, size, "; ", "failing or full pools: %s", about->failed_pools);
     return text;
 }
 

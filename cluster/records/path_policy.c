@@ -276,8 +276,9 @@ int path_policy_add_directory(json_t *facts, const char *text, struct error *err
     while (length > 1 && path[length - 1] == '/')
         length--;
     if (!path || role == TRUST_LOCAL || *path != '/' || length >= PATH_MAX)
-        return error_set(err, EINVAL,
-                         "'%s': expected operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]", text);
+        return error_set(
+            err, EINVAL,
+            "invalid value '%s': expected operator=/DIRECTORY[,ro] or admin=/DIRECTORY[,ro]", text);
     json_t *offer = json_pack("{s:s, s:s%, s:b}", "role", trust_level_names[role], "path", path,
                               length, "read_only", read_only);
     return facts_append(facts, "directories", offer, err);
@@ -308,15 +309,16 @@ void path_policy_protect(json_t *facts, const char *file)
         const json_t *directory = json_array_get(directories, i);
         if (!contains(directory, whole))
             continue;
-        log_error("host-dir: '%s' isn't offered, because it contains '%s': name a directory that "
-                  "has only files for machines",
+        log_error("host-dir: ignoring '%s' because it contains '%s'. Use a directory that only "
+                  "contains machine files",
                   json_string_value(json_object_get(directory, "path")), file);
         json_array_remove(directories, i);
     }
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         if (!whole || !contains(pool, whole))
             continue;
-        log_error("host-pool: clients can't use '%s', because it contains '%s': move that file",
+        log_error("host-pool: clients can't use '%s' because it contains '%s'. Move that file out "
+                  "of the pool",
                   json_string_value(json_object_get(pool, "name")), file);
         json_object_set_new(pool, "closed", json_true());
     }
@@ -326,11 +328,11 @@ void path_policy_protect(json_t *facts, const char *file)
 static int confine(const char *directory, const char *file, char out[PATH_MAX], struct error *err)
 {
     if (fnmatch("?(*/)..?(/*)", file, FNM_EXTMATCH) == 0)
-        return error_set(err, EPERM, "'%.60s': the path must stay in the offered directory", file);
+        return error_set(err, EPERM, "path '%.60s' points outside the allowed directory", file);
     if (path_is_reserved(file) || strstr(file, STORAGE_MARKER_NAME))
-        return error_set(err, EPERM, "'%.60s': this file name is reserved for ferry", file);
+        return error_set(err, EPERM, "file name '%.60s' is reserved for ferry", file);
     if (snprintf(out, PATH_MAX, "%s/%s", directory, file) >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "'%.60s...' is too long", file);
+        return error_set(err, ENAMETOOLONG, "path '%.60s...' is too long", file);
     return (int)strlen(directory);
 }
 
@@ -342,15 +344,15 @@ static int resolve_volume(const json_t *facts, const json_t *pool, const char *n
     const char *volume = name + pool_name_length(name) + 1;
     if (json_is_true(json_object_get(pool, "closed")))
         return error_set(err, EPERM,
-                         "'%.60s': clients can't use this pool here, because it contains a private "
-                         "key (see ferryd's log)",
+                         "cannot use '%.60s': the pool is closed to clients on this host because "
+                         "it contains a private key (see the ferryd log)",
                          name);
     int r = facts_resolve(facts, name, out, err);
     if (r || !json_object_get(pool, "type"))
         return r ? r : confine(json_string_value(json_object_get(pool, "path")), volume, out, err);
     for (const char *at = volume; *at; at++)
         if (!isalnum((unsigned char)*at) && !strchr("+_.-", *at))
-            return error_set(err, EPERM, "'%s' is not the name of a volume in a pool", name);
+            return error_set(err, EPERM, "invalid volume name '%s'", name);
     return 0;
 }
 
@@ -359,19 +361,20 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
 {
     if (use == USE_REACH)
         return error_set(err, EPERM,
-                         "only an administrator can let a guest reach '%.60s' (\"allow\"), because "
-                         "it includes hosts, link-local addresses or metadata services",
+                         "only an administrator can add '%.60s' to \"allow\", because it includes "
+                         "hosts, link-local addresses or metadata services",
                          name);
     const char *slash = strrchr(name, '/');
     if (use == USE_TAP || use == USE_SOCKET || *name != '/')
-        return error_set(
-            err, EPERM,
-            "'%.60s': only users of a host may use this (run `ferry vm create` on the host)", name);
-    return error_set(err, EPERM,
-                     "'%.70s': this host doesn't offer it%s to the role %s (ferryd.conf: "
-                     "host-dir = %s=%.*s)",
-                     name, use == USE_WRITE ? " for writing" : "", trust_level_names[trust],
-                     trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
+        return error_set(err, EPERM,
+                         "'%.60s' is only available to the host's local users. Run `ferry vm "
+                         "create` on the host",
+                         name);
+    return error_set(
+        err, EPERM,
+        "'%.70s' isn't available%s to the %s role on this host (ferryd.conf: host-dir = %s=%.*s)",
+        name, use == USE_WRITE ? " for writing" : "", trust_level_names[trust],
+        trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
 }
 
 // Returns the length of the directory to which `out` is confined, 0, or -errno with a message.

@@ -18,8 +18,7 @@ static int quota_check_number(const char *key, const json_t *value, struct error
 {
     if (json_is_null(value) || (json_is_integer(value) && json_integer_value(value) >= 0))
         return 0;
-    return error_set(err, EINVAL, "the limit \"%.60s\" must be a non-negative number, or null",
-                     key);
+    return error_set(err, EINVAL, "limit \"%.60s\" must be a non-negative number or null", key);
 }
 
 static int check_labels(const json_t *labels, struct error *err)
@@ -34,7 +33,7 @@ static int check_labels(const json_t *labels, struct error *err)
                          LABELS_LIMIT);
     json_object_foreach ((json_t *)(uintptr_t)labels, label, value) {
         if (!word_is_valid(label))
-            return error_set(err, EINVAL, "'%.60s' is not a label", label);
+            return error_set(err, EINVAL, "invalid label '%.60s'", label);
         if (quota_check_number(label, value, err))
             return -err->code;
     }
@@ -59,7 +58,7 @@ static int quota_check_agreement(const char *key, const json_t *value, struct er
     if (json_is_null(value) || (text && (is_path ? text[0] == '/' : name_is_valid(text))))
         return 0;
     return error_set(err, EINVAL, "\"%s\" must be %s", key,
-                     is_path ? "an absolute path" : "a name, which has " NAME_RULE);
+                     is_path ? "an absolute path" : "a name of " NAME_RULE);
 }
 
 static bool quota_is_agreement(const char *key)
@@ -86,7 +85,7 @@ int quota_check_limits(const json_t *limits, struct error *err)
         else if (known)
             r = quota_check_number(key, value, err);
         else
-            r = error_set(err, EINVAL, "there is no limit \"%.60s\"", key);
+            r = error_set(err, EINVAL, "unknown limit \"%.60s\"", key);
         if (r)
             return r;
     }
@@ -231,8 +230,8 @@ static int quota_compare(const struct comparison *c, struct error *err)
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
         return error_refuse(err, "quota", EDQUOT,
-                            "the limit of tenant '%s' for %s is %s: its other machines have %s, "
-                            "and this machine needs %s (`ferry cluster tenant show %s`)",
+                            "quota exceeded for tenant '%s' (%s: limit %s, other machines use %s, "
+                            "requested %s). For details, run: ferry cluster tenant show %s",
                             c->tenant, strcmp(key, "cpus") == 0 ? "vCPUs" : key,
                             format(key, most, texts[0], sizeof(texts[0])),
                             format(key, others, texts[1], sizeof(texts[1])),
@@ -259,8 +258,8 @@ static int quota_check(const struct record_view *view, const char *uuid,
     int r = quota_compare(&comparison, err);
     if (!r && unknown && !was_unknown && json_object_get(limits, "disk"))
         r = error_refuse(err, "quota", EDQUOT,
-                         "tenant '%s' has a limit for disks, so the size of each disk must be "
-                         "known: give --disk-size, or size= with --disk",
+                         "tenant '%s' has a disk quota, so every disk needs a known size. Pass "
+                         "--disk-size, or add size= to --disk",
                          after->tenant);
     return r;
 }
@@ -274,8 +273,8 @@ int quota_reserve(const struct record_view *view, const char *uuid,
     const struct tenant_entry *tenant = record_view_tenant(view, name);
     if (!tenant)
         return error_set(err, ENOENT,
-                         "there is no tenant '%s' (`ferry cluster tenant set %s` creates it)", name,
-                         name);
+                         "tenant '%s' not found. To create it, run: ferry cluster tenant set %s",
+                         name, name);
     json_auto_t *limits = quota_limits(view, name);
     const struct machine_entry *before = record_view_machine(view, uuid);
     int r = json_object_size(limits) ? quota_check(view, uuid, before, after, limits, err) : 0;

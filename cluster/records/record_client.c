@@ -447,7 +447,7 @@ int record_client_read_owner(struct record_client *records, const char *uuid,
     r = record_client_read_keys(records, keys, count, view, err);
     const struct machine_entry *entry = r ? NULL : record_view_machine(view, uuid);
     if (!r && (entry ? entry->owner.mod : 0) != first.value.mod)
-        return error_set(err, EAGAIN, "the machine's record is being changed");
+        return error_set(err, EAGAIN, "the machine's record is being updated");
     return r;
 }
 
@@ -693,7 +693,7 @@ static int change_encode(const struct change *change, struct encoded_change *enc
             continue;
         encoded->values[i] = record_encode(put->key.kind, &put->value, now);
         if (!encoded->values[i])
-            return error_set(err, ENOMEM, "out of memory, or a value that isn't JSON");
+            return error_set(err, ENOMEM, "cannot encode a record: out of memory or invalid JSON");
         encoded->ops[i].value = store_string(encoded->values[i]);
     }
     return 0;

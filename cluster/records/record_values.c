@@ -35,11 +35,11 @@ const char *migration_stage_describe(enum migration_stage stage)
 {
     static const char *const texts[] = {
         [MIGRATION_NONE] = "",
-        [MIGRATION_RESERVED] = "the target gets ready",
-        [MIGRATION_INCOMING] = "the target waits for the machine",
-        [MIGRATION_SWITCHING] = "the machine is being copied",
-        [MIGRATION_DONE] = "the target takes over",
-        [MIGRATION_ABORTED] = "the machine stays on its host",
+        [MIGRATION_RESERVED] = "preparing the destination",
+        [MIGRATION_INCOMING] = "the destination is ready",
+        [MIGRATION_SWITCHING] = "transferring the machine",
+        [MIGRATION_DONE] = "the destination is taking over",
+        [MIGRATION_ABORTED] = "the machine remains on the source host",
     };
     return texts[stage];
 }
@@ -52,8 +52,8 @@ void migration_abort(struct migration_record *migration, const char *reason)
 
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
-    message_format(text, size, "its migration to '%s' failed: %s", migration->target,
-                   migration->reason[0] ? migration->reason : "see the log of ferryd on its host");
+    message_format(text, size, "migration to '%s' failed: %s", migration->target,
+                   migration->reason[0] ? migration->reason : "see the ferryd log on its host");
 }
 
 const char *desired_state_name(enum desired_state state)
@@ -595,7 +595,7 @@ static json_t *encode_fields(const struct field *fields, const void *base)
 
 static int invalid_field(const struct field *field, struct error *err)
 {
-    return error_set(err, EBADMSG, "the field '%s' is missing or invalid", field->name);
+    return error_set(err, EBADMSG, "missing or invalid field '%s'", field->name);
 }
 
 static int decode_text(const struct field *field, const char *text, char *at, struct error *err)
@@ -721,7 +721,7 @@ static int decode_cleanup(struct cleanup_hosts *left, const json_t *object, stru
     if (!left || !array)
         return 0;
     if (!json_is_array(array) || json_array_size(array) > CLEANUP_HOSTS_LIMIT)
-        return error_set(err, EBADMSG, "the field 'left' is invalid");
+        return error_set(err, EBADMSG, "invalid field 'left'");
     json_array_foreach (array, i, one) {
         int r = decode_fields(cleanup_host_fields, one, &left->hosts[i], err);
         if (r)
@@ -782,7 +782,7 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
         *text = json_dumps(part, JSON_COMPACT | JSON_SORT_KEYS);
         if (!*text) {
             record_free(kind, value);
-            return error_set(err, EBADMSG, "'%s' can't be read", owned_texts[i].field);
+            return error_set(err, EBADMSG, "cannot read '%s'", owned_texts[i].field);
         }
     }
     return 0;
@@ -886,7 +886,7 @@ int record_decode(enum record_kind kind, struct store_bytes bytes, union record_
     if (!json_is_integer(version) || json_integer_value(version) < FORMAT_VERSION ||
         json_integer_value(version) > newest_format(kind))
         r = error_set(err, EPROTONOSUPPORT,
-                      "this version of ferry doesn't know the record's format: upgrade this host");
+                      "unsupported record format. Upgrade ferry on this host");
     if (!r)
         r = decode_fields(kind_fields[kind], object, value, err);
     if (!r)

@@ -27,26 +27,26 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
     const uint64_t million = 1000000, limit = UINT64_C(1000000000) * 3600 * 24;
     if (s->drift_ppm >= million || s->lease_ns > limit || s->deadline_ns > limit ||
         s->stop_ns > limit || s->renew_ns == 0)
-        return error_set(err, EINVAL, "a timeout of the cluster is out of range");
+        return error_set(err, EINVAL, "a cluster timeout is out of range");
     // In nanoseconds, rounded to the safe side. A day fits into 64 bits.
     uint64_t stopped =
         s->deadline_ns / (million - s->drift_ppm) * million + 2 * million + s->stop_ns;
     uint64_t fenced = s->lease_ns / (million + s->drift_ppm) * million;
     if (stopped >= fenced)
         return error_set(err, EINVAL,
-                         "a machine could still run when its host is declared dead: the lease "
-                         "(%lu ms) must be longer than deadline (%lu ms) and stop time (%lu ms) "
-                         "together, with clocks %u ppm apart",
+                         "the lease (%lu ms) must be longer than the deadline (%lu ms) plus the "
+                         "stop time (%lu ms), allowing for %u ppm of clock drift. Otherwise, a "
+                         "machine could still be running when its host is declared dead",
                          s->lease_ns / million, s->deadline_ns / million, s->stop_ns / million,
                          s->drift_ppm);
     if (s->renew_ns > s->deadline_ns / 2)
         return error_set(err, EINVAL,
-                         "one lost renewal would already stop machines: the renewal "
-                         "interval must be at most half the deadline");
+                         "the renewal interval must be at most half the deadline, or a single "
+                         "missed renewal would stop machines");
     if (s->lease_ns < 4 * election_max_ns)
         return error_set(err, EINVAL,
-                         "an election could take as long as a lease: the lease must be at least "
-                         "four times the longest election timeout (%lu ms)",
+                         "the lease must be at least four times the maximum election timeout (%lu "
+                         "ms), or it could expire during an election",
                          election_max_ns / million);
     return 0;
 }
@@ -76,9 +76,9 @@ int settings_check_failsafe(const struct settings_record *s, struct error *err)
     if (3 * renew + answers <= deadline)
         return 0;
     return error_set(err, EINVAL,
-                     "machines would stop before other hosts can confirm their host (failsafe "
-                     "mode): with a deadline of %lu ms the renewal interval can be at most %lu ms, "
-                     "and with an interval of %lu ms the deadline must be at least %lu ms",
+                     "machines would stop before failsafe mode could confirm their host. Either "
+                     "keep the %lu ms deadline and lower the renewal interval to %lu ms or less, "
+                     "or keep the %lu ms interval and raise the deadline to at least %lu ms",
                      deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew,
                      3 * renew + answers);
 }

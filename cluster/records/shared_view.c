@@ -160,7 +160,7 @@ static int shared_view_take_frame(struct shared_view *shared, struct watch_frame
     while (!r && watch_frame_next(&frame, &kv))
         r = shared_view_take_event(shared, frame.kind, &kv, err);
     if (frame.bytes.failed)
-        r = error_set(err, EBADMSG, "the store has sent an event that can't be decoded");
+        r = error_set(err, EBADMSG, "malformed event from the cluster store");
     shared->resumes = r ? 0 : RESUMES_MAX;
     shared->silent_since = clock_boottime_ns();
     if (!r)
@@ -184,7 +184,7 @@ static int take_changes(struct shared_view *shared, struct error *err)
     // A member that has lost its power doesn't close the connection.
     if (shared->view.revision < shared->asked &&
         clock_boottime_ns() >= shared->silent_since + ANSWER_NS)
-        return error_set(err, ETIMEDOUT, "store: the watch doesn't answer");
+        return error_set(err, ETIMEDOUT, "the store watch isn't responding");
     return 0;
 }
 
@@ -207,7 +207,7 @@ static int shared_view_replace(struct shared_view *shared, struct fresh_view *fr
     // host has already seen would appear to be undone.
     if (!r && fresh->view.revision < old.view.revision &&
         fresh->view.settings.generation == old.view.settings.generation)
-        r = error_set(err, EAGAIN, "store: its revision has gone backwards");
+        r = error_set(err, EAGAIN, "the store revision went backward");
     if (!r) {
         pthread_rwlock_wrlock(&shared->lock);
         shared->view = fresh->view;
@@ -269,7 +269,7 @@ static int fresh_view_take_filtered(struct fresh_view *fresh, struct watch_frame
             r = record_view_take(&fresh->migrations, &kv, err);
     }
     if (!r && frame->bytes.failed)
-        r = error_set(err, EBADMSG, "the store has sent records that can't be decoded");
+        r = error_set(err, EBADMSG, "cannot decode records from the store");
     return r;
 }
 
@@ -374,7 +374,7 @@ static void learn_time(struct shared_view *shared)
                        clock_realtime_ns() / NSEC_PER_MSEC);
     long error = shared->clock.error_ms;
     if (error && !atomic_load(&shared->clock_error))
-        log_warning("this host's clock is %ld s %s that of most hosts: set it (timedatectl)",
+        log_warning("this host's clock is %ld s %s most other hosts. Correct it with timedatectl",
                     labs(error) / 1000, error > 0 ? "ahead of" : "behind");
     atomic_store(&shared->clock_error, error);
     atomic_store(&shared->clock_offset, shared->clock.offset_ms);
@@ -627,8 +627,8 @@ int shared_view_start(struct shared_view *shared, const struct record_client *re
                       struct error *err)
 {
     shared_view_init(shared, records);
-    return sleeping_thread_start(&shared->thread, follow_store, shared,
-                                 "starting the thread that watches the store", err);
+    return sleeping_thread_start(&shared->thread, follow_store, shared, "the store watcher thread",
+                                 err);
 }
 
 void shared_view_stop(struct shared_view *shared)
@@ -695,7 +695,7 @@ static int await_present(struct shared_view *shared, struct record_client *recor
 {
     uint64_t revision, limit;
     if (!shared->thread.running)
-        return error_set(err, EBUSY, "this ferryd isn't watching the store");
+        return error_set(err, EBUSY, "ferryd isn't watching the store");
     if (all)
         shared_view_follow_all(shared);
     int r = record_client_revision(records, &revision, err);
@@ -714,8 +714,7 @@ static int await_present(struct shared_view *shared, struct record_client *recor
     while (!r && (!shared->through || shared->through < revision || (all && !shared->has_all)))
         r = wait_condition(&shared->progressed, &shared->progress, limit) ? 0 : -ETIMEDOUT;
     pthread_mutex_unlock(&shared->progress);
-    return r ? error_set(err, EBUSY, "this ferryd hasn't read the latest changes of the store yet")
-             : 0;
+    return r ? error_set(err, EBUSY, "ferryd hasn't caught up with the store yet") : 0;
 }
 
 static int shared_view_lock(struct shared_view *shared, struct record_client *records,
@@ -728,7 +727,7 @@ static int shared_view_lock(struct shared_view *shared, struct record_client *re
     lock(&shared->lock);
     if (all && shared->is_filtered) {
         pthread_rwlock_unlock(&shared->lock);
-        return error_set(err, EBUSY, "this ferryd hasn't read all records of the store yet");
+        return error_set(err, EBUSY, "ferryd is still loading records from the store");
     }
     *view = shared->view;
     return 0;

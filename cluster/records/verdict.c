@@ -77,15 +77,16 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     if (!tie)
         return (struct verdict){0};
     if (is_down && !is_gone && (tie->class == RESOURCE_LOCAL || tie->kind & RESOURCES_DATA))
-        return verdict_make(VERDICT_STUCK,
-                            "its disks are only on host '%s', which is down: keep its local pools "
-                            "if you reinstall it, or run `ferry cluster declare-dead %s`",
-                            holder, holder);
+        return verdict_make(
+            VERDICT_STUCK,
+            "its disks are only on host '%s', which is down. Preserve the local pools if you "
+            "reinstall that host, or run `ferry cluster declare-dead %s`",
+            holder, holder);
     const bool may_adopt = tie->is_alone && tie->proof;
     const bool needs_backup = may_adopt || whereabouts_needs_backup(&where);
     if (!is_down && needs_backup)
         return verdict_make(VERDICT_STUCK,
-                            "its disks were only on host '%s', which was reinstalled: restore the "
+                            "its disks were only on host '%s', which was reinstalled. Restore the "
                             "disks and start the machine, or delete it",
                             holder);
     return verdict_make(
@@ -127,8 +128,8 @@ static struct verdict verdict_of_rules(const struct record_view *view,
     struct constraints constraints;
     if (machine->host[0] && !record_view_host(view, machine->host))
         return verdict_make(VERDICT_STUCK,
-                            "it is bound to host '%s', which isn't in the cluster: `ferry set %s "
-                            "--any-host`",
+                            "it is bound to host '%s', which isn't in the cluster. To unbind it, "
+                            "run `ferry set %s --any-host`",
                             machine->host, machine->name);
     // Few machines have a rule about a host, and parsing the rules of all would be slow.
     if (!machine->placement || !strstr(machine->placement, "\"host:") ||
@@ -138,8 +139,8 @@ static struct verdict verdict_of_rules(const struct record_view *view,
         const struct placement_rule *rule = &constraints.rules[i];
         if (rule->scope == PLACEMENT_HOST && !record_view_host(view, rule->value))
             verdict = verdict_make(VERDICT_STUCK,
-                                   "a rule names host '%s', which isn't in the cluster: change the "
-                                   "rules, or `ferry set %s --no-rules`",
+                                   "a placement rule refers to host '%s', which isn't in the "
+                                   "cluster. Change the rule, or run `ferry set %s --no-rules`",
                                    rule->value, machine->name);
     }
     constraints_free(&constraints);
@@ -159,9 +160,11 @@ static struct verdict verdict_of_unplaced(const struct record_view *view,
                                           const struct machine_entry *entry)
 {
     if (view->settings.held)
-        return verdict_make(VERDICT_STUCK, "the cluster was restored, and starts no machines yet");
+        return verdict_make(VERDICT_STUCK,
+                            "the cluster was restored and isn't starting machines yet");
     if (strcmp(entry->state.state, "pending") == 0)
-        return verdict_with_cause(VERDICT_STUCK, "it has no host", entry->state.reason);
+        return verdict_with_cause(VERDICT_STUCK, "it isn't assigned to a host",
+                                  entry->state.reason);
     if (entry->owner.failed_hosts[0])
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", entry->state.reason);
     return verdict_make(VERDICT_IN_PROGRESS, PHRASE_PLACING);
@@ -176,16 +179,16 @@ static struct verdict verdict_of_placed(const struct machine_entry *entry, const
     if (is_reported && entry->state.is_blocked)
         return verdict_make(VERDICT_STUCK, "%s", cause);
     if (strcmp(state, "lease-lost") == 0)
-        return verdict_make(VERDICT_STUCK, "it is paused, because its host has lost its lease");
+        return verdict_make(VERDICT_STUCK, "it is paused because its host lost its lease");
     if (strcmp(state, "running") == 0 || strcmp(state, "paused") == 0)
         return migration_is_under_way(owner)
-                   ? verdict_make(VERDICT_IN_PROGRESS, "it migrates to '%s'",
+                   ? verdict_make(VERDICT_IN_PROGRESS, "it is migrating to '%s'",
                                   owner->migration.target)
                    : (struct verdict){0};
     if (owner->failed_hosts[0] || (is_reported && entry->state.restarts >= FAILURES_OF_STUCK))
         return verdict_with_cause(VERDICT_STUCK, "it keeps failing", cause);
     if (strcmp(state, "failed") == 0)
-        return verdict_with_cause(VERDICT_IN_PROGRESS, "it has failed, and starts again", cause);
+        return verdict_with_cause(VERDICT_IN_PROGRESS, "it failed and is restarting", cause);
     return verdict_with_cause(VERDICT_IN_PROGRESS, PHRASE_STARTING, is_reported ? cause : "");
 }
 
@@ -199,21 +202,20 @@ static struct verdict verdict_of_process(const struct record_view *view,
     const char *state = machine_state_of(view, entry);
     if (owner->unseen || (is_over && !record_view_owner_has_stopped(view, owner)))
         return verdict_make(VERDICT_STUCK,
-                            "it has no deadline, and may still run on host '%s': run `ferry vm "
-                            "declare-dead` if it has stopped",
+                            "it has no deadline and may still be running on host '%s'. If you're "
+                            "sure it stopped, run `ferry vm declare-dead`",
                             owner->host);
     if (!is_over && condition == HOST_SILENT)
-        return verdict_make(VERDICT_UNKNOWN, "its host '%s' doesn't renew its lease", owner->host);
+        return verdict_make(VERDICT_UNKNOWN, "its host '%s' isn't renewing its lease", owner->host);
     if (!is_over && condition == HOST_UNMANAGED)
-        return verdict_make(VERDICT_UNKNOWN, "ferryd on its host '%s' is dead or hangs",
-                            owner->host);
+        return verdict_make(VERDICT_UNKNOWN, "ferryd on host '%s' is down or hung", owner->host);
     if (!is_over && strcmp(entry->state.state, "hung") == 0 &&
         strcmp(entry->state.host, owner->host) == 0)
         return verdict_make(VERDICT_STUCK, "%s", entry->state.reason);
     if (entry->tombstone.mod)
         return verdict_make(VERDICT_IN_PROGRESS, PHRASE_DELETING);
     if (host_is_cluster(owner->host) || owner->offline)
-        return verdict_make(VERDICT_IN_PROGRESS, "it migrates");
+        return verdict_make(VERDICT_IN_PROGRESS, "it is migrating");
     if (machine_is_given_up(entry))
         return verdict_make(
             VERDICT_STUCK,
@@ -239,7 +241,7 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
     if (entry->is_unreadable)
         return verdict_make(VERDICT_STUCK, UNREADABLE_REASON);
     if (!entry->machine.mod)
-        return verdict_make(VERDICT_IN_PROGRESS, "it is deleted, and hosts have to clean up");
+        return verdict_make(VERDICT_IN_PROGRESS, "it was deleted and is awaiting cleanup");
     const struct verdict process = verdict_of_process(view, entry);
     if (entry->tombstone.mod)
         return process;
@@ -252,8 +254,8 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
     if (process.kind == VERDICT_STUCK && entry->owner.restored && entry->owner.holder.host[0] &&
         entry->owner.stage != OWNER_NONE)
         return verdict_make(VERDICT_STUCK,
-                            "%s; if it has migrated after the cluster's backup, `ferry disk check "
-                            "--cluster` finds its disks",
+                            "%s. If it migrated after the cluster backup was taken, find its disks "
+                            "with `ferry disk check --cluster`",
                             process.reason);
     const struct verdict rules = verdict_of_rules(view, &entry->machine);
     if (rules.kind && verdict_is_bad(process.kind))

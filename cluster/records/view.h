@@ -10,7 +10,8 @@
 
 #include "cluster/records/records.h"
 
-#define UNREADABLE_REASON "its record is damaged, or needs a newer ferry (`ferry cluster status`)"
+#define UNREADABLE_REASON                                                                          \
+    "its record is corrupt or requires a newer ferry version (see `ferry cluster status`)"
 
 // A record that doesn't exist has `mod` 0.
 struct host_entry {

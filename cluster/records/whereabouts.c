@@ -550,8 +550,8 @@ struct tie_text whereabouts_explain(const struct whereabouts *where, const struc
         why = "is a socket on its host";
         strcpy(text.fix, "remove the device that uses it");
     } else if (tie->is_outside) {
-        why = "is on another mount or behind a link inside its pool";
-        strcpy(text.fix, "replace the link with the file itself");
+        why = "is on a separate mount or behind a symlink inside its pool";
+        strcpy(text.fix, "replace the symlink with the actual file");
     } else if (tie->is_alone || (tie->pool[0] && !whereabouts_pool_of(where->facts, tie->name))) {
         why = tie->is_alone ? "is in a pool that no other host is known to share"
                             : "is in a pool that its host no longer declares";

@@ -139,7 +139,7 @@ static int backup_worker_read_machine(struct backup_worker *worker, const json_t
     r = backup_make(&request, &worker->summary, err);
     return r && worker->gives_way
                ? error_set(err, EAGAIN,
-                           "the machine is starting, so the backup is incomplete: try again")
+                           "the backup was interrupted because the machine is starting. Try again")
                : r;
 }
 
@@ -158,7 +158,7 @@ static void backup_worker_omit_uncreated(struct backup_worker *worker)
             continue;
         json_array_append_new(
             worker->notes,
-            json_sprintf("disk%u is omitted, because it doesn't exist yet", disk->number));
+            json_sprintf("skipped disk%u because it doesn't exist yet", disk->number));
         machine_config_remove_disk(&op->config, i);
     }
 }
@@ -186,7 +186,7 @@ static int backup_worker_save_machine(struct backup_worker *worker, json_t *mach
                      json_field_text(options, "zone"), &op->config);
     snapshot_op_close(op);
     if (!r && keep[0] && backup_remove_old(&worker->target, rules, false, err))
-        r = error_prefix(err, "the backup is complete, but old backups weren't removed");
+        r = error_prefix(err, "the backup succeeded, but old backups couldn't be removed");
     return r;
 }
 
@@ -202,7 +202,7 @@ static int backup_worker_run(struct backup_worker *worker, struct error *err)
         return backup_worker_save_machine(worker, machine, err);
     if (rules)
         return backup_remove_old(&worker->target, rules, true, err)
-                   ? error_prefix(err, "removing old backups")
+                   ? error_prefix(err, "cannot remove old backups")
                    : 0;
     if (uuid_parse(json_field_text(worker->request, "subject"), &cluster))
         return error_set(err, EINVAL, "the cluster has no UUID");

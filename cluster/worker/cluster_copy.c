@@ -46,7 +46,7 @@ static void cluster_copy_show_progress(void *opaque, const char *step, uint64_t 
     if (!total || now - copying->printed_ns < 2 * NSEC_PER_SEC)
         return;
     copying->printed_ns = now;
-    printf("restores %s from the backup, %.0f %%\n", step, 100 * (double)done / (double)total);
+    printf("restoring %s from the backup, %.0f%%\n", step, 100 * (double)done / (double)total);
     fflush(stdout);
 }
 
@@ -63,8 +63,7 @@ static int cluster_copy_from_backup(void *opaque, int to, struct error *err)
         return -err->code;
     // Operators write descriptions, and only administrators may read the cluster's records.
     if (!copying->backup.record)
-        return error_set(err, EPERM,
-                         "the backup has a cluster's records, which no machine may get");
+        return error_set(err, EPERM, "a backup of cluster records can't be restored to a machine");
     struct free_space space; // filling up the pool would pause the other guests in it
     struct stat st;
     if (fstat(to, &st) == 0 && S_ISREG(st.st_mode) && free_space_measure(to, NULL, &space) == 0 &&
@@ -80,9 +79,9 @@ static int cluster_copy_from_path(const char *path, int to, struct error *err)
     struct stat st;
     auto_close int from = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
     if (from == -ENOENT)
-        return error_set(
-            err, ENOENT,
-            "the clone's template is gone, perhaps with the original: delete the clone");
+        return error_set(err, ENOENT,
+                         "the clone's template no longer exists (it may have been deleted with the "
+                         "original machine). Delete the clone");
     int r = 0;
     if (from < 0)
         r = from;
@@ -93,7 +92,7 @@ static int cluster_copy_from_path(const char *path, int to, struct error *err)
                                   .fd = to, .limit = (uint64_t)st.st_size, .will_sync = true});
     if (!r && ftruncate(to, st.st_size) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "copying the template's %s", basename(path)) : 0;
+    return r ? error_set_errno(err, -r, "cannot copy %s from the template", basename(path)) : 0;
 }
 
 // Only these files are deleted with the machine.
@@ -111,11 +110,11 @@ static int cluster_copy_write(struct copying *copying, const json_t *entry,
     const char *name = json_field_text(entry, "name"), *from = json_field_text(entry, "path");
     struct copied_file *file = &copying->files[copying->count];
     if (copying->count == FILES_LIMIT || !cluster_copy_allows_name(name))
-        return error_set(err, EINVAL, "\"image\": a copy can't have the file '%.40s'", name);
+        return error_set(err, EINVAL, "\"image\": file '%.40s' isn't allowed in a copy", name);
     const char *directory = cluster_copy_directory_of(copying->copy, entry);
     if (directory[0] != '/' ||
         snprintf(file->path, PATH_MAX, "%s/%s", directory, name) >= PATH_MAX - NAME_MAX)
-        return error_set(err, EINVAL, "\"image\": the file '%s' has an invalid directory", name);
+        return error_set(err, EINVAL, "\"image\": invalid directory for file '%s'", name);
     if (json_object_get(entry, "volume") || lstat(file->path, &(struct stat){0}) == 0)
         return 0;
     int r = pool_make_directory_of(file->path, machine, err)
@@ -125,7 +124,7 @@ static int cluster_copy_write(struct copying *copying, const json_t *entry,
     file->fd =
         path_open(file->unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
     if (file->fd < 0)
-        return error_set_errno(err, -file->fd, "making '%s'", file->unfinished);
+        return error_set_errno(err, -file->fd, "cannot create '%s'", file->unfinished);
     copying->count++;
     r = block_image_lock(file->fd, file->unfinished, false, err);
     if (r)
@@ -174,7 +173,7 @@ int cluster_copy_make(const json_t *copy, const json_t *volumes,
     char inside[PATH_MAX];
     if (directory[0] != '/' ||
         snprintf(inside, sizeof(inside), "%s/", directory) >= PATH_MAX - NAME_MAX)
-        return error_set(err, EINVAL, "\"image\": a copy needs a \"directory\"");
+        return error_set(err, EINVAL, "\"image\": a copy requires \"directory\"");
     auto_free struct copying *copying = calloc(1, sizeof(*copying));
     if (!copying)
         return error_set(err, ENOMEM, "out of memory");

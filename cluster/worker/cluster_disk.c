@@ -49,10 +49,13 @@ struct preparation {
 static void show_progress(const struct image_progress *progress, void *opaque)
 {
     static const char *const steps[] = {
-        [IMAGE_STEP_LOOK_UP] = "looks up",   [IMAGE_STEP_WAIT] = "waits for another download of",
-        [IMAGE_STEP_DOWNLOAD] = "downloads", [IMAGE_STEP_VERIFY] = "verifies",
-        [IMAGE_STEP_UNPACK] = "unpacks",     [IMAGE_STEP_CONVERT] = "converts",
-        [IMAGE_STEP_RECEIVE] = "receives",
+        [IMAGE_STEP_LOOK_UP] = "looking up",
+        [IMAGE_STEP_WAIT] = "waiting for another download of",
+        [IMAGE_STEP_DOWNLOAD] = "downloading",
+        [IMAGE_STEP_VERIFY] = "verifying",
+        [IMAGE_STEP_UNPACK] = "unpacking",
+        [IMAGE_STEP_CONVERT] = "converting",
+        [IMAGE_STEP_RECEIVE] = "receiving",
     };
     struct preparation *p = opaque;
     uint64_t now = clock_monotonic_ns();
@@ -64,9 +67,9 @@ static void show_progress(const struct image_progress *progress, void *opaque)
     p->step = progress->step;
     p->percent = percent;
     p->printed = now;
-    printf("%s the image %s", steps[progress->step], p->version.name);
+    printf("%s image %s", steps[progress->step], p->version.name);
     if (progress->total)
-        printf(", %u %%", percent);
+        printf(", %u%%", percent);
     putchar('\n');
     fflush(stdout);
 }
@@ -121,13 +124,13 @@ static int cluster_disk_write_seed(struct preparation *p, const char *path, stru
         .has_program = p->config.guest_program,
     };
     if (!seed.name || !name_is_valid(seed.name) || !seed.user || !seed_user_is_valid(seed.user))
-        return error_set(err, EINVAL, "\"image\": its \"seed\" must have \"name\" and \"user\"");
+        return error_set(err, EINVAL, "\"image\": \"seed\" requires \"name\" and \"user\"");
     auto_free const char **keys = list_keys(json_object_get(object, "keys"));
     auto_free char *data = encoded ? strdup(encoded) : NULL;
     size_t length = data ? strlen(data) : 0;
     int r = !keys || (encoded && !data) ? error_set(err, ENOMEM, "out of memory") : 0;
     if (!r && data && base64_decode((uint8_t *)data, &length) != 0)
-        r = error_set(err, EINVAL, "\"image\": \"user_data\" isn't Base64");
+        r = error_set(err, EINVAL, "\"image\": \"user_data\" isn't valid Base64");
     seed.keys = keys;
     seed.user_data = data;
     seed.user_data_length = length;
@@ -157,8 +160,8 @@ static int cluster_disk_copy_image(const struct preparation *p, const struct ima
     int r = from < 0 ? -errno : sparse_copy(from, &writer);
     if (!r && ftruncate(to, (off_t)size) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "copying the image '%s' to the machine's disk '%s'",
-                               p->version.name, p->config.disks[0].path)
+    return r ? error_set_errno(err, -r, "cannot copy image '%s' to disk '%s'", p->version.name,
+                               p->config.disks[0].path)
              : 0;
 }
 
@@ -174,8 +177,8 @@ static int make_disk(struct preparation *p, const struct image *image, uint64_t 
     auto_close int fd =
         path_open(unfinished, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW, 0600);
     if (fd < 0)
-        return error_set_errno(err, -fd, "making '%s'", unfinished);
-    printf("copies the image %s to the machine's disk\n", p->version.name);
+        return error_set_errno(err, -fd, "cannot create '%s'", unfinished);
+    printf("copying image %s to the machine's disk\n", p->version.name);
     fflush(stdout);
     r = block_image_lock(fd, unfinished, false, err);
     if (!r)
@@ -206,7 +209,7 @@ static int cluster_disk_read_config(struct preparation *p, json_t *object, struc
     if (r || !p->image)
         return r;
     if (!p->config.disk_count || p->config.disks[0].path[0] != '/')
-        return error_set(err, EINVAL, "the first disk of a machine from an image must be a file");
+        return error_set(err, EINVAL, "the first disk of an image-based machine must be a file");
     return 0;
 }
 
@@ -218,8 +221,8 @@ static int cluster_disk_prepare(struct preparation *p, const struct image *image
     const struct disk_config *seed = machine_config_find_seed(&p->config);
     if (!seed)
         return error_set(err, EINVAL,
-                         "a machine from an image needs its cloud-init seed as a disk: the file "
-                         "seed.iso beside its system disk");
+                         "an image-based machine requires a cloud-init seed disk (seed.iso, next "
+                         "to the system disk)");
     uint64_t wanted = (uint64_t)json_integer_value(json_object_get(p->image, "disk_size"));
     int r = new_machine_choose_size(image, wanted, size, err);
     if (!r)
@@ -380,7 +383,7 @@ static int cluster_disk_check_data(const struct machine_removal *removal, const 
         .is_requested = state == DISK_STATE_CURRENT &&
                         (!removal->has_departed || found.status == DISK_EVIDENCE_UNCLAIMED)};
     const char *refusal = disk_rules_refuse_replacement(&facts);
-    return refusal ? error_set(err, EPERM, "'%s' is not deleted: %s", path, refusal) : 0;
+    return refusal ? error_set(err, EPERM, "cannot delete '%s': %s", path, refusal) : 0;
 }
 
 static int cluster_disk_check_removal(const struct pool_removal *volumes, const char *path,
@@ -441,7 +444,7 @@ int cluster_disk_remove(json_t *made, struct error *err)
                                       .has_departed =
                                           json_is_true(json_object_get(made, "departed"))};
     if (uuid_parse(machine, &removal.volumes.machine))
-        return error_set(err, EINVAL, "'%s' is not a UUID", machine);
+        return error_set(err, EINVAL, "invalid UUID '%s'", machine);
     disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
     removal.expected.machine = removal.volumes.machine;
     int failed = cluster_disk_remove_snapshots(&removal, disks, err);

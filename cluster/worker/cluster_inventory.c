@@ -116,7 +116,7 @@ static void survey_scan_pool(struct survey *survey, const json_t *pool)
     auto_free char **names = directory < 0 ? NULL : directory_names(directory, ".");
     if (!names)
         json_array_append_new(survey->problems,
-                              json_sprintf("the pool '%s' can't be read: %s",
+                              json_sprintf("cannot read pool '%s': %s",
                                            json_field_text(pool, "name"), strerror(errno)));
     for (char **name = names; name && *name; name++) {
         char folder[NAME_MAX + 2];
@@ -177,7 +177,7 @@ static void survey_scan_volumes(struct survey *survey, const json_t *object)
         return;
     if (pool_from_json(object, &pool, &why) != 0 || pool.type->list(&pool, &visitor, &why) != 0)
         json_array_append_new(survey->problems,
-                              json_sprintf("the pool '%s' can't be read: %s", name, why.message));
+                              json_sprintf("cannot read pool '%s': %s", name, why.message));
 }
 
 static bool survey_is_for(const struct survey *survey, const char *action)
@@ -426,14 +426,15 @@ static void finding_check_current(const struct finding *f, struct error *problem
     const bool is_new = json_field_flag(f->use, "new");
     const struct disk_slot slot = {.number = disk.number, .is_new = is_new};
     if (f->is_missing)
-        error_set(problem, ENOENT, "the file is missing: is its file system mounted?");
+        error_set(problem, ENOENT, "the file is missing. Check that its file system is mounted");
     else if (!json_field_flag(f->use, "writes") || !finding_is_file(f))
         return;
     else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
              DISK_VERDICT_UNCLAIMABLE)
         error_set(problem, ESTALE, "%s",
-                  f->evidence.copy ? "the file is a copy that a migration left behind"
-                                   : "its '.epoch' file is missing, damaged or another machine's");
+                  f->evidence.copy
+                      ? "the file is a leftover copy from a migration"
+                      : "its '.epoch' file is missing, is corrupt or belongs to another machine");
     else
         managed_disk_check(&disk, &f->expected, is_new, problem);
 }
@@ -446,30 +447,31 @@ static void finding_check(const struct finding *f, struct error *problem)
         finding_check_current(f, problem);
     else if (finding_may_be_the_disk(f) && !f->expected.is_restored)
         error_set(problem, ESTALE,
-                  "the file may be the machine's disk itself: a pool that hosts share mustn't be "
-                  "'local'. If it is a copy, it can be removed after the machine's next start");
+                  "this may be the machine's actual disk (a shared pool must not be marked "
+                  "'local'). If it's a copy, you can remove it after the machine next starts");
     else if (finding_may_be_the_disk(f))
         error_set(problem, ESTALE,
-                  "the machine may have migrated here after the cluster's backup: if so, stop it, "
-                  "bind it to this host with `ferry set --host`, and start it");
+                  "the machine may have migrated here after the cluster backup was taken. If so, "
+                  "stop it, bind it to this host with `ferry set --host`, and start it");
     else if (f->has_snapshots && f->machine && !f->is_stranded &&
              f->facts.state == DISK_STATE_DETACHED)
-        error_set(
-            problem, ESTALE,
-            "snapshots were left behind, and the machine gets them back when it returns. Or they "
-            "have migrated, and this pool was too full to record that (see `ferry snapshot ls`)");
+        error_set(problem, ESTALE,
+                  "either these snapshots were left behind and will be available when the machine "
+                  "returns, or they were migrated and this pool was too full to record it (see "
+                  "`ferry snapshot ls`)");
     else if (f->facts.state == DISK_STATE_UNKNOWN && f->evidence.change == DISK_TOUCHED)
-        error_set(
-            problem, ESTALE,
-            "the copy was touched after its migration, and may have changed: remove or outdate it");
+        error_set(problem, ESTALE,
+                  "the copy may have been modified after the migration. Remove it or mark it as "
+                  "outdated");
     else if (f->facts.state == DISK_STATE_DIVERGED)
-        error_set(problem, ESTALE, "the copy may have data that the machine's disk lacks");
+        error_set(problem, ESTALE, "the copy may contain data that isn't on the machine's disk");
     else if (f->facts.state == DISK_STATE_UNKNOWN && finding_is_in_use(f))
-        error_set(problem, ESTALE, "its machine uses this disk under another path or pool name");
+        error_set(problem, ESTALE,
+                  "the machine uses this disk under a different path or pool name");
     else if (f->facts.state == DISK_STATE_UNKNOWN)
-        error_set(problem, ESTALE, "the cluster's records don't account for the file");
+        error_set(problem, ESTALE, "the cluster has no record of this file");
     else if (f->facts.state == DISK_STATE_INCOMPLETE && !f->facts.is_needed)
-        error_set(problem, ESTALE, "a migration has left the copy incomplete");
+        error_set(problem, ESTALE, "incomplete copy left over from a migration");
 }
 
 // Adds the names and the size of the snapshots to the description of their directory.
@@ -620,19 +622,22 @@ static int survey_find_unused(const struct survey *survey, struct finding *f, in
     if (r)
         return r;
     if (!entry || (f->has_snapshots && f->is_missing))
-        return error_set(err, ENOENT, "this host has no disk '%s' (ferry disk ls --cluster)", path);
+        return error_set(
+            err, ENOENT,
+            "disk '%s' not found on this host. To list disks, run: ferry disk ls --cluster", path);
     json_auto_t *users = finding_list_users(f, survey);
     if (finding_may_be_the_disk(f) ||
         (f->has_snapshots && survey_has_file(survey, f->machine, finding_may_be_the_disk)))
-        return error_set(err, EBUSY,
-                         "'%s' may need '%s' on this host: see `ferry disk check --cluster`",
-                         json_field_text(f->machine, "name"), path);
+        return error_set(
+            err, EBUSY,
+            "'%s' may still need '%s' on this host. For details, run: ferry disk check --cluster",
+            json_field_text(f->machine, "name"), path);
     if (f->facts.is_needed)
-        return error_set(err, EBUSY, "'%s' needs '%s': remove the disk from that machine first",
-                         json_array_size(users) ? json_string_value(json_array_get(users, 0)) : "?",
-                         path);
+        return error_set(
+            err, EBUSY, "machine '%s' is using '%s'. Remove the disk from that machine first",
+            json_array_size(users) ? json_string_value(json_array_get(users, 0)) : "?", path);
     if (f->machine && f->evidence.epoch > json_field_number(f->machine, "epoch") + 1)
-        return error_set(err, EAGAIN, "'%s' has just been used: check it again", path);
+        return error_set(err, EAGAIN, "'%s' was just used. Check its state again", path);
     return 0;
 }
 
@@ -668,11 +673,11 @@ static int survey_outdate(const struct survey *survey, json_t **result, struct e
     if (!f.use || !f.is_copy || f.facts.state == DISK_STATE_DETACHED ||
         f.facts.state == DISK_STATE_INCOMPLETE)
         return error_set(err, EINVAL,
-                         "'%s' isn't a copy of a disk that another host has: its state is '%s'",
-                         path, disk_state_names[f.facts.state]);
+                         "'%s' isn't a copy of a disk on another host (its state is '%s')", path,
+                         disk_state_names[f.facts.state]);
     if (!disk || f.expected.is_restored || !json_field_flag(f.machine, "alive"))
         return error_set(err, EBUSY,
-                         "nothing proves that host '%s' has a newer copy of '%s': start or restart "
+                         "cannot verify that host '%s' has a newer copy of '%s'. Start or restart "
                          "the machine there first",
                          f.expected.holder, path);
     const struct disk_label label = {
@@ -861,5 +866,5 @@ int cluster_inventory_ask(json_t *request, json_t **result, struct error *err)
         r = host_users_open(&host, json_field_text(request, "runtime_dir"), actions[i].flags, err);
         return r ? r : actions[i].run(&survey, result, err);
     }
-    return r ? r : error_set(err, EINVAL, "the request has no valid action");
+    return r ? r : error_set(err, EINVAL, "missing or invalid action in the request");
 }

@@ -49,7 +49,7 @@ int cluster_machine_read_image(const json_t *object, struct image_version *versi
         cluster_machine_take_text(object, "user", version->user, sizeof(version->user)))
         return 0;
     return error_set(err, EINVAL,
-                     "\"image\" must have \"name\", \"checksum\", \"url\" and \"user\"");
+                     "\"image\" requires \"name\", \"checksum\", \"url\" and \"user\"");
 }
 
 const json_t *cluster_machine_find_image(const json_t *images, const char *reference)
@@ -82,11 +82,10 @@ static int cluster_machine_check_name(const struct image_version *own, const jso
     if (!newest || !listed || newest == listed ||
         strcmp(json_field_text(json_object_get(listed, "version"), "name"), own->name) != 0)
         return 0;
-    return error_set(
-        err, EINVAL,
-        "'%s' is the image %.12s on this host, but the newer %.12s in the cluster: use "
-        "one of these digests, or import the newer image here, too",
-        own->name, digest, json_field_text(newest, "digest"));
+    return error_set(err, EINVAL,
+                     "image '%s' is ambiguous: this host has %.12s, but the cluster has the newer "
+                     "%.12s. Specify a digest, or import the newer image on this host",
+                     own->name, digest, json_field_text(newest, "digest"));
 }
 
 int cluster_machine_find_version(const char *reference, const json_t *images,
@@ -122,11 +121,11 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
             const char *name = json_string_value(json_object_get(pool, "name"));
             const char *type = json_string_value(json_object_get(pool, "type"));
             if (name && type && wanted && strcmp(name, wanted) == 0)
-                error_refuse(
-                    err, "invalid-params", EINVAL,
-                    "--pool: '%s' has the type '%s', but the disk of a machine from an image "
-                    "needs a directory (other disks can be there: --disk %s:20G)",
-                    name, type, name);
+                error_refuse(err, "invalid-params", EINVAL,
+                             "--pool: '%s' is of type '%s', but an image-based machine's system "
+                             "disk requires a directory pool. You can still use it for other "
+                             "disks: --disk %s:20G",
+                             name, type, name);
             if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))
                 json_array_append_new(names, json_string(name));
@@ -154,13 +153,13 @@ static int find_pool(const struct cluster_machine *machine, char *name, struct e
         snprintf(name, NAME_LIMIT + 1, "%s", json_string_value(json_array_get(names, 0)));
     else if (count)
         error_refuse(err, "invalid-params", EINVAL,
-                     "the cluster has %zu %s pools: choose one for the disk with --pool (`ferry "
-                     "cluster hosts` lists them)",
+                     "the cluster has %zu %s pools, so choose one with --pool. To list them, run: "
+                     "ferry cluster hosts",
                      count, shared ? "shared" : "local");
     else
         error_set(err, EINVAL,
-                  "no host has a pool for the disk: add `host-pool = NAME=/DIRECTORY[,local]` to "
-                  "ferryd.conf, and reload ferryd");
+                  "no host has a pool for the disk. Add `host-pool = NAME=/DIRECTORY[,local]` to "
+                  "ferryd.conf and reload ferryd");
     return -err->code;
 }
 
@@ -171,10 +170,9 @@ int cluster_machine_check_pool(const char *pool, struct error *err)
     const char *name = name_is_valid(basename(pool)) ? basename(pool) : "data";
     return error_refuse(
         err, "invalid-params", EINVAL,
-        "cannot use '%s' for --pool, which takes a pool's name. Add `host-pool = "
-        "%s=%s` to ferryd.conf on each host (append `,local` unless they share the "
-        "directory), reload ferryd, and pass --pool %s. Remote operators can access "
-        "all files in a pool",
+        "invalid --pool '%s': expected a pool name. Add `host-pool = %s=%s` to ferryd.conf on each "
+        "host (append `,local` unless they share the directory), reload ferryd, and pass --pool "
+        "%s. Remote operators can access all files in a pool",
         pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 
@@ -185,13 +183,13 @@ int cluster_machine_choose_directory(const struct cluster_machine *machine, char
     uint32_t number;
     int r = random_bytes(&number, sizeof(number));
     if (r)
-        return error_set_errno(err, -r, "random bytes");
+        return error_set_errno(err, -r, "cannot generate random bytes");
     const bool is_path = machine->pool && *machine->pool == '/';
     if (!is_path && find_pool(machine, pool, err))
         return -err->code;
     int n = snprintf(out, PATH_MAX, "%s%s%s-%08x", is_path ? machine->pool : pool,
                      is_path ? "/" : ":", machine->config.name, (unsigned)number);
-    return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "the disk's path is too long");
+    return n < PATH_MAX - 32 ? 0 : error_set(err, ENAMETOOLONG, "the disk path is too long");
 }
 
 // ---- the seed ----
@@ -205,8 +203,8 @@ static int add_user_data(json_t *seed, const char *path, struct error *err)
         return r;
     if (length > USER_DATA_LIMIT)
         r = error_set(err, EFBIG,
-                      "user data '%s': a cluster keeps at most %d KiB: let cloud-init download the "
-                      "rest (#include)",
+                      "user data '%s' is too large for a cluster (maximum: %d KiB). Use #include "
+                      "to have cloud-init download the rest",
                       path, USER_DATA_LIMIT >> 10);
     else if (json_object_set_new(seed, "user_data", base64_to_json(data, length)) != 0)
         r = error_set(err, ENOMEM, "out of memory");
@@ -315,8 +313,8 @@ static int check_paths(const struct machine_config *config, struct error *err)
     for (unsigned i = 0; i < count; i++)
         if (paths[i] && paths[i][0] && paths[i][0] != '/' && !names_pool(paths[i]))
             return error_set(err, EINVAL,
-                             "'%s': hosts find files by absolute paths (the same on all of them), "
-                             "or as POOL:FILE",
+                             "invalid path '%s': expected POOL:FILE or an absolute path that is "
+                             "the same on every host",
                              paths[i]);
     return 0;
 }
@@ -362,8 +360,7 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
                             options->disk_cache || machine->pool))
         return error_set(
             err, EINVAL,
-            "--user, --ssh-key, --user-data, --disk-size, --disk-cache and --pool are for machines "
-            "from an image: say --image");
+            "--user, --ssh-key, --user-data, --disk-size, --disk-cache and --pool require --image");
     if (!config->memory)
         config->memory = machine->image ? NEW_MACHINE_IMAGE_MEMORY : NEW_MACHINE_MEMORY;
     int r = new_machine_publish(options, config, err);
@@ -379,7 +376,8 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
     if (!r)
         r = machine->for_others ? check_paths(config, err)
                                 : cluster_machine_check_files(config, err);
-    return r ? r : machine_config_check_no_shares(config, "a cluster can't run the machine", err);
+    return r ? r
+             : machine_config_check_no_shares(config, "cannot run the machine in a cluster", err);
 }
 
 json_t *cluster_machine_describe(struct cluster_machine *machine, const char *name,

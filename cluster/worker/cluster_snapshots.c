@@ -73,8 +73,8 @@ static int snapshot_dir_find(struct snapshot_dir *location, const struct machine
             return snapshot_dir_name(config->disks[i].path, &config->uuid, location->directory,
                                      err);
     return error_set(err, ENOTSUP,
-                     "a cluster keeps snapshots next to a disk file, and '%s' has none. Save its "
-                     "memory to a file (ferry snapshot %s ./FILE)",
+                     "cluster snapshots are stored next to a disk file, but '%s' doesn't have one. "
+                     "To save its memory to a file, run: ferry snapshot %s ./FILE",
                      machine, machine);
 }
 
@@ -95,7 +95,7 @@ int cluster_snapshots_remove_directory(const char *directory, bool only_old, str
         return r;
     auto_close int parent = path_open_parent(directory, &name);
     r = parent < 0 ? parent : image_remove_tree(parent, name);
-    return r ? error_set_errno(err, -r, "removing the snapshots in '%s'", directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove the snapshots in '%s'", directory) : 0;
 }
 
 // The paths in `disks` aren't confined, so they could name any file. Only a snapshot directory with
@@ -170,19 +170,19 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
         r = sync_directory_of(location->directory);
     int job = r && r != -EEXIST ? r : job_open(location, O_RDWR | O_CREAT);
     if (job < 0)
-        return error_set_errno(err, -job, "the directory for snapshots, '%s'", location->directory);
-    snprintf(doing, sizeof(doing), "%s the snapshot '%s'", verb, name);
+        return error_set_errno(err, -job, "cannot open snapshot directory '%s'",
+                               location->directory);
+    snprintf(doing, sizeof(doing), "%s snapshot '%s'", verb, name);
     r = job_lock(location, job);
     if (!r)
         r = job_write(job, "busy", doing);
     if (!r)
         return job;
     close(job);
-    return r == -EAGAIN
-               ? error_refuse(
-                     err, "busy", EBUSY,
-                     "another command is working on the machine's snapshots: wait for it to finish")
-               : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
+    return r == -EAGAIN ? error_refuse(err, "busy", EBUSY,
+                                       "another snapshot operation is in progress on this machine. "
+                                       "Wait for it to finish")
+                        : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
 }
 
 // Records the result and unlocks explicitly, because the parent process may still have the file
@@ -214,7 +214,7 @@ json_t *snapshot_op_describe_job(const struct snapshot_dir *location)
             *at = '?';
     bool is_unfinished = strncmp(line, "busy ", 5) == 0;
     if (!runs && is_unfinished)
-        snprintf(failure, sizeof(failure), "%s was interrupted", line + 5);
+        snprintf(failure, sizeof(failure), "interrupted while %s", line + 5);
     else if (!runs && strncmp(line, "failed ", 7) == 0)
         snprintf(failure, sizeof(failure), "%s", line + 7);
     const char *busy = "working on the snapshots";
@@ -311,7 +311,7 @@ static int snapshot_op_copy_stopped(struct snapshot_op *op, struct snapshot_copy
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
         if (fd >= 0)
             disks[count++] = fd;
-        r = fd < 0 ? error_set_errno(err, -fd, "disk '%s'", path)
+        r = fd < 0 ? error_set_errno(err, -fd, "cannot open disk '%s'", path)
                    : block_image_claim(fd, path, true, err);
         if (!r && json_field_number(op->request, "new_disks") >> i & 1 &&
             managed_disk_is_file(&op->config.disks[i]))
@@ -337,8 +337,7 @@ static int snapshot_op_check_created(const struct machine_config *config, struct
 {
     for (unsigned i = 0; i < config->disk_count; i++)
         if (config->disks[i].size && access(config->disks[i].path, F_OK) != 0 && errno == ENOENT)
-            return error_set(err, ENOENT,
-                             "disk%u is only made at the next start: start the machine first",
+            return error_set(err, ENOENT, "disk%u hasn't been created yet. Start the machine first",
                              config->disks[i].number);
     return 0;
 }
@@ -408,13 +407,13 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
             if (!managed_disk_is_unused(now->path) &&
                 disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
                 r = error_set(err, EINVAL,
-                              "'%s' isn't the file that the snapshot has as disk%u: attach that "
-                              "file again, or remove this one (ferry set)",
+                              "'%s' wasn't disk%u when the snapshot was taken. Use `ferry set` to "
+                              "reattach the original file or remove this one",
                               now->path, then->number);
         } else if (!may_be_partial) {
             r = error_set(err, ENODEV,
-                          "the snapshot has disk%u, which is no longer a writable disk of the "
-                          "machine: attach it again, or restore only the other disks with --force",
+                          "the snapshot includes disk%u, which is no longer attached as a writable "
+                          "disk. Reattach it, or pass --force to restore only the other disks",
                           then->number);
         }
     }
@@ -511,7 +510,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
     if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
-        r = error_prefix(err, "the machine couldn't start");
+        r = error_prefix(err, "the machine would fail to start");
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&
@@ -555,13 +554,13 @@ int snapshot_op_run(struct snapshot_op *op, const char *verb,
 {
     int ends[2];
     if (!snapshot_name_is_valid(op->name))
-        return error_set(err, EINVAL, "'%s' is not a name for a snapshot", op->name);
+        return error_set(err, EINVAL, "invalid snapshot name '%s'", op->name);
     auto_close int job = job_begin(&op->location, verb, op->name, err);
     if (job < 0)
         return job;
     pid_t child = pipe2(ends, O_CLOEXEC) == 0 ? program_fork_detached() : -1;
     if (child < 0)
-        return error_set_errno(err, errno, "starting a process");
+        return error_set_errno(err, errno, "cannot start a process");
     if (child == 0) {
         signal(SIGPIPE, SIG_IGN);
         if (!job_end(job, work(op, err), err))
@@ -572,7 +571,7 @@ int snapshot_op_run(struct snapshot_op *op, const char *verb,
     auto_close int answer = ends[0];
     bool done = poll(&(struct pollfd){.fd = answer, .events = POLLIN}, 1, ANSWER_MS) > 0;
     if (done && read(answer, err, sizeof(*err)) != sizeof(*err))
-        error_set(err, EIO, "%s the snapshot '%s' was interrupted", verb, op->name);
+        error_set(err, EIO, "interrupted while %s snapshot '%s'", verb, op->name);
     if (!err->code)
         *result = json_pack("{s:b}", "done", done);
     return -err->code;
@@ -639,7 +638,7 @@ static int snapshot_op_carry_out(struct snapshot_op *op, json_t *request, json_t
     if (r)
         return r;
     if (strcmp(action, "create") == 0)
-        return snapshot_op_run(op, "making", snapshot_op_create, result, err);
+        return snapshot_op_run(op, "creating", snapshot_op_create, result, err);
     if (strcmp(action, "remove") == 0)
         return snapshot_op_run_removal(op, result, err);
     const bool keeps_config =
@@ -667,7 +666,7 @@ int cluster_snapshots_open_disk(const json_t *request, const char *snapshot, con
 {
     struct snapshot_op op;
     if (snapshot && !snapshot_name_is_valid(snapshot))
-        return error_set(err, EINVAL, "'%.60s' is not a name for a snapshot", snapshot);
+        return error_set(err, EINVAL, "invalid snapshot name '%.60s'", snapshot);
     int r = snapshot_op_open(&op, request, err);
     if (!r)
         r = snapshot_dir_find(&op.location, &op.config, json_field_text(request, "machine"), err);
@@ -747,7 +746,7 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
                                   .is_managed = true,
                                   .new_disks = UINT32_MAX};
     if (!r && snapshot_restore_try(&restore, &trial, err) != 0)
-        r = error_prefix(err, "the machine couldn't start");
+        r = error_prefix(err, "the machine would fail to start");
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // the locks keep the machine from starting until the files are replaced
@@ -755,7 +754,7 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
     // Test with a write that the job's lock still holds. If this host was cut off from NFS for
     // long, another host may have taken the lock and removed the prepared copies.
     if (!r && (pwrite(job, "b", 1, 0) != 1 || fdatasync(job) != 0))
-        r = error_set_errno(err, errno, "the lock of the snapshots may be lost");
+        r = error_set_errno(err, errno, "the snapshot lock may have been lost");
     if (!r && json_object_set_new(restore.record, "epoch", json_integer((json_int_t)epoch)) != 0)
         r = error_set(err, ENOMEM, "out of memory");
     if (!r)
@@ -771,13 +770,13 @@ int cluster_restore_disks(const struct machine_config *config, const char *reque
     struct snapshot_dir location;
     uint64_t epoch;
     if (!restore_parse(request, name, &epoch))
-        return error_set(err, EINVAL, "'%s' names no snapshot", request);
+        return error_set(err, EINVAL, "invalid snapshot reference '%s'", request);
     int job = snapshot_dir_find(&location, config, config->name, err);
     if (!job)
         job = job_begin(&location, "restoring", name, err);
     if (job < 0)
         return job;
-    printf("copies the disks of the snapshot '%s'\n", name);
+    printf("copying disks from snapshot '%s'\n", name);
     fflush(stdout);
     return job_end(job, restore_replace(&location, job, name, epoch, runtime_dir, err), err);
 }

@@ -73,14 +73,14 @@ static int cluster_template_copy(const struct snapshot_op *op, const struct snap
             !machine_config_find_disk(&op->config, source.then.disks[i].number))
             return error_set(
                 err, ENOTSUP,
-                "the snapshot has disk%u, which the machine no longer has: clone a newer snapshot",
+                "the snapshot includes disk%u, which is no longer attached. Clone a newer snapshot",
                 source.then.disks[i].number);
     if (source.has_memory && !json_is_true(json_object_get(op->request, "disks_only")))
         flags |= TEMPLATE_WITH_MEMORY;
     if (flags & TEMPLATE_WITH_MEMORY && !snapshot_op_memory_fits(&source.then, &op->config))
         return error_set(err, ENOTSUP,
                          "the machine's hardware has changed since the snapshot, so clones can't "
-                         "continue from its memory: use --disks-only");
+                         "resume from its memory. Use --disks-only");
     return template_files_write(&source, directory, flags, err);
 }
 
@@ -104,12 +104,12 @@ static int cluster_template_make(struct snapshot_op *op, struct error *err)
     int r = path_make_directory(cluster_template_path(op, path), 0700);
     auto_close int directory = r ? r : cluster_template_open(path);
     if (directory < 0)
-        return error_set_errno(err, -directory, "making '%s'", path);
+        return error_set_errno(err, -directory, "cannot create '%s'", path);
     r = cluster_template_fill(op, path, directory, err);
     if (!r) {
         r = replace_file(directory, COMPLETE_FILE, "", 0600);
         if (r)
-            error_set_errno(err, -r, "completing '%s'", path);
+            error_set_errno(err, -r, "cannot finalize '%s'", path);
     }
     if (r)
         cluster_templates_prune(op, false);
@@ -126,7 +126,7 @@ static int cluster_template_show(const struct snapshot_op *op, json_t **result, 
     const char *failure = json_field_text(job, "failure");
     if (!is_complete && !json_field_text(job, "busy")[0])
         return error_set(err, EIO, "%s",
-                         failure[0] ? failure : "the template for the clones is gone: try again");
+                         failure[0] ? failure : "the clone template no longer exists. Try again");
     auto_free char **names = is_complete ? directory_names(directory, ".") : NULL;
     for (char **name = names; name && *name; name++) {
         struct stat st;
@@ -145,12 +145,12 @@ int cluster_templates_ask(struct snapshot_op *op, json_t **result, struct error 
                *id = json_field_text(op->request, "template");
     json_auto_t *begun = NULL;
     if (id[0] && uuid_parse(id, &(struct uuid){0}))
-        return error_set(err, EINVAL, "'%.40s' is not the ID of a template", id);
+        return error_set(err, EINVAL, "invalid template ID '%.40s'", id);
     if (!op->location.directory[0])
-        return error_set(
-            err, ENOTSUP,
-            "a cluster keeps the template for clones next to a disk file, and '%s' has none",
-            op->location.home.machine);
+        return error_set(err, ENOTSUP,
+                         "in a cluster, clone templates are stored next to a disk file, but '%s' "
+                         "doesn't have one",
+                         op->location.home.machine);
     if (strcmp(action, "show") == 0)
         return cluster_template_show(op, result, err);
     const unsigned left = cluster_templates_prune(op, !cluster_template_job_runs(op));

@@ -33,7 +33,7 @@ static int worker_store_text(const char *text, char path[PATH_SIZE], struct erro
 {
     int fd = memfd_create("parameter", MFD_CLOEXEC);
     if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
-        return error_set_errno(err, errno, "creating a memory file");
+        return error_set_errno(err, errno, "cannot create an in-memory file");
     snprintf(path, PATH_SIZE, "/proc/self/fd/%d", fd);
     return 0;
 }
@@ -197,7 +197,7 @@ static int worker_answer(int (*ask)(json_t *params, json_t **result, struct erro
                             : json_pack("{s:o}", "result", result);
     *err = (struct error){0}; // the error is in the answer
     r = json_file_write(STDOUT_FILENO, answer);
-    return r ? error_set(err, EIO, "the answer can't be written") : 0;
+    return r ? error_set(err, EIO, "cannot write the response") : 0;
 }
 
 int worker_program_run(const char *task, const char *file, const struct worker_cluster *cluster)

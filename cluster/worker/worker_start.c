@@ -18,13 +18,13 @@ static pid_t worker_spawn(struct process_spawn spawn, const char *task, const js
     const char *const arguments[] = {"ferryd", WORKER_PROGRAM, task, NULL};
     auto_close int input = json_file_in_memory(request);
     if (input < 0)
-        return error_set_errno(err, -input, "writing the request for the worker '%s'", task);
+        return error_set_errno(err, -input, "cannot write the request for worker '%s'", task);
     spawn.program = PROGRAM_SELF;
     spawn.arguments = arguments;
     spawn.environment = (const char *const *)environ;
     spawn.fds[STDIN_FILENO] = input;
     const pid_t pid = process_spawn(&spawn);
-    return pid < 0 ? error_set_errno(err, -pid, "starting the worker '%s'", task) : pid;
+    return pid < 0 ? error_set_errno(err, -pid, "cannot start worker '%s'", task) : pid;
 }
 
 int worker_start(struct worker_process *worker, const char *task, const json_t *request,
@@ -34,7 +34,7 @@ int worker_start(struct worker_process *worker, const char *task, const json_t *
     auto_close int output = memfd_create("output", MFD_CLOEXEC);
     auto_close int errors = memfd_create("errors", MFD_CLOEXEC);
     if (output < 0 || errors < 0)
-        return error_set_errno(err, errno, "starting the worker '%s'", task);
+        return error_set_errno(err, errno, "cannot start worker '%s'", task);
     const struct process_spawn spawn = {
         .fds = {-1, output, errors}, .fd_count = 3, .death_signal = SIGKILL};
     const pid_t pid = worker_spawn(spawn, task, request, err);

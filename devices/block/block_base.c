@@ -35,7 +35,7 @@ static int base_hash(int fd, struct block_digest *digest, struct error *err)
     if (r)
         return r;
     if (gnutls_hash_init(&hash, GNUTLS_DIG_SHA256) != 0)
-        return error_set(err, EIO, "GnuTLS can't compute checksums");
+        return error_set(err, EIO, "cannot initialize SHA-256 in GnuTLS");
     r = digest_input_read(&(struct digest_input){.fd = fd,
                                                  .size = digest->stamp.size,
                                                  .of_data = true,
@@ -43,7 +43,7 @@ static int base_hash(int fd, struct block_digest *digest, struct error *err)
                                                  .opaque = hash});
     gnutls_hash_deinit(hash, digest->sha256);
     digest->is_known = r == 0;
-    return r ? error_set_errno(err, -r, "reading the file") : 0;
+    return r ? error_set_errno(err, -r, "cannot read the file") : 0;
 }
 
 static int base_helper_prepare(void *digest, struct error *err)
@@ -86,7 +86,7 @@ static int base_compute(int fd, const struct stat *st, struct block_digest *dige
     int r = (may_become_machine ? base_hash_in_helper : base_hash)(fd, digest, err);
     if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
         return error_set(err, EBUSY,
-                         "another program is changing the file: wait until it has finished");
+                         "another program is modifying the file. Try again when it finishes");
     return r;
 }
 
@@ -124,7 +124,7 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
         return 0;
     int r = base_compute(fd, st, digest, err);
     if (r) {
-        error_prefix(err, "computing the digest of the base '%s'", base);
+        error_prefix(err, "cannot checksum backing file '%s'", base);
         return r;
     }
     wants_cache |= st->st_blocks >= CACHE_WORTH_BYTES / 512;
@@ -165,7 +165,7 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
     struct stat st = {0};
     int r = base_read_status(base_fd, &st, header);
     if (r)
-        return error_set_errno(err, -r, "reading the size of a disk's base");
+        return error_set_errno(err, -r, "cannot determine the backing file size");
     return base && S_ISREG(st.st_mode)
                ? base_find_digest(base_fd, base, &st, false, &header->base_digest, err)
                : 0;
@@ -174,9 +174,9 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
 static int base_refuse(const char *base, const char *path, const char *how, struct error *err)
 {
     return error_set(err, ESTALE,
-                     "the base '%s' of disk '%s' has %s since that disk was made from it, so the "
-                     "disk's contents would be damaged: put the old base back",
-                     base, path, how);
+                     "backing file '%s' has %s since disk '%s' was created, so using it would "
+                     "corrupt the disk. Restore the original backing file",
+                     base, how, path);
 }
 
 int block_base_check(int base_fd, const char *base, const char *path,
@@ -188,15 +188,15 @@ int block_base_check(int base_fd, const char *base, const char *path,
     uint64_t then = header->base_changed_ns;
     int r = base_read_status(base_fd, &st, &now);
     if (r)
-        return error_set_errno(err, -r, "disk image '%s'", base);
+        return error_set_errno(err, -r, "cannot access disk image '%s'", base);
     if (now.base_size != header->base_size)
-        return base_refuse(base, path, "changed its size", err);
+        return base_refuse(base, path, "changed size", err);
     if (base_is_untouched(known, &st))
         return 0;
     // A map without a digest has only the time, of which tar keeps the seconds.
     if (!known->is_known && now.base_changed_ns != then &&
         now.base_changed_ns != then - then % NSEC_PER_SEC)
-        return base_refuse(base, path, "got another modification time", err);
+        return base_refuse(base, path, "had its modification time changed", err);
     r = S_ISREG(st.st_mode) ? base_find_digest(base_fd, base, &st, false, &found, err) : 0;
     if (!r && known->is_known && memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0)
         r = base_refuse(base, path, "changed", err);

@@ -23,11 +23,11 @@ static int block_create_size_of(int fd, const char *path, uint64_t *size, bool *
 {
     struct stat st;
     if (fstat(fd, &st) < 0)
-        return error_set_errno(err, errno, "disk image '%s'", path);
+        return error_set_errno(err, errno, "cannot access disk image '%s'", path);
     *size = (uint64_t)st.st_size;
     *is_file = S_ISREG(st.st_mode);
     if (S_ISBLK(st.st_mode) && ioctl(fd, BLKGETSIZE64, size) < 0)
-        return error_set_errno(err, errno, "disk image '%s'", path);
+        return error_set_errno(err, errno, "cannot access disk image '%s'", path);
     return 0;
 }
 
@@ -37,7 +37,7 @@ static int set_size(int fd, const char *path, uint64_t size, struct error *err)
     if (size <= INT64_MAX && ftruncate(fd, (off_t)size) == 0)
         return 0;
     return error_set_errno(err, size > INT64_MAX ? EFBIG : errno,
-                           "disk image '%s' can't have a size of %s", path,
+                           "cannot resize disk image '%s' to %s", path,
                            units_format_size(size, text, sizeof(text)));
 }
 
@@ -45,7 +45,7 @@ static int block_create_mark(int fd, const char *path, uint64_t size, const stru
                              struct error *err)
 {
     const int r = overlay_mark_write(fd, size, id);
-    return r ? error_set_errno(err, -r, "setting the size of disk image '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot resize disk image '%s'", path) : 0;
 }
 
 int block_create_grow(const char *path, uint64_t size, struct error *err)
@@ -58,9 +58,8 @@ int block_create_grow(const char *path, uint64_t size, struct error *err)
     if (r < 0 || size <= current)
         return r;
     if (!is_file)
-        return error_set(
-            err, EINVAL,
-            "disk '%s' is smaller than the requested size, and only files can be enlarged", path);
+        return error_set(err, EINVAL,
+                         "cannot grow disk '%s' to the requested size: not a regular file", path);
     r = block_overlay_has_map(path) ? block_overlay_check(path, size, err) : 0;
     if (!r)
         r = block_image_claim(fd, path, false, err);
@@ -73,7 +72,7 @@ int block_create_grow(const char *path, uint64_t size, struct error *err)
     r = set_size(fd, path, size, err);
     if (r || fdatasync(fd) == 0)
         return r;
-    r = error_set_errno(err, errno, "flushing disk '%s'", path);
+    r = error_set_errno(err, errno, "cannot flush disk '%s'", path);
     set_size(fd, path, current, NULL);
     return r;
 }
@@ -90,7 +89,8 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
     if (r < 0)
         return r;
     if (size && size < base_size)
-        return error_set(err, EINVAL, "disk image '%s' would be smaller than its base '%s'", path,
+        return error_set(err, EINVAL,
+                         "disk image '%s' must be at least as large as its backing file '%s'", path,
                          base);
     bool copied = ioctl(fd, FICLONE, base_fd) == 0;
     if (size < base_size)
@@ -103,7 +103,7 @@ static int begin_as(int fd, const char *path, int base_fd, const char *base, uin
     if (r == 0 && size >= 512)
         r = block_overlay_write_warning(fd);
     if (r)
-        return error_set_errno(err, -r, "disk image '%s' can't be created", path);
+        return error_set_errno(err, -r, "cannot create disk image '%s'", path);
     r = marks ? block_create_mark(fd, path, size, &id, err) : 0;
     return r ? r : block_overlay_create_map(path, base_fd, size, base, marks ? &id : NULL, err);
 }
@@ -118,8 +118,8 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
     if (block_overlay_map_path(path, map) == 0 && stat(map, &st) == 0 && st.st_size &&
         block_overlay_find_kind(path, NULL) < 0)
         return error_set(err, EEXIST,
-                         "disk image '%s' can't be created, because another file has the name of "
-                         "its map: move '%s' away",
+                         "cannot create disk image '%s': an unrelated file exists at its map path "
+                         "'%s'. Move that file first",
                          path, map);
     if (!base) { // after a crash, there may be a map without an image
         const int r = block_overlay_map_path(path, map) == 0 ? path_remove(map) : 0;
@@ -131,8 +131,7 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
     if (kind < 0)
         return kind;
     if (kind == BLOCK_OVERLAY_NEEDED)
-        return error_set(err, EINVAL,
-                         "'%s' can't be a base, because it has only the changes to a base itself",
+        return error_set(err, EINVAL, "cannot use '%s' as a backing file because it's an overlay",
                          base);
     auto_close int base_fd = block_image_open(base, &read_only, err);
     if (base_fd < 0)
@@ -154,7 +153,7 @@ static int block_create_finish(int fd, const char *unfinished, const char *path,
     r = fsync(fd) < 0 ? -errno : path_rename(unfinished, path);
     if (!r)
         r = sync_directory_of(path);
-    return r < 0 ? error_set_errno(err, -r, "disk image '%s' can't be created", path) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot create disk image '%s'", path) : 0;
 }
 
 // Writes the image under another name and renames it, so that it is never seen half done. The lock
@@ -163,11 +162,11 @@ static int create(const char *path, const char *base, uint64_t size, bool marks,
 {
     char unfinished[PATH_MAX];
     if (snprintf(unfinished, sizeof(unfinished), "%s.ferry-new", path) >= (int)sizeof(unfinished))
-        return error_set(err, ENAMETOOLONG, "disk image '%s'", path);
+        return error_set(err, ENAMETOOLONG, "disk image path '%s' is too long", path);
     auto_close int fd =
         path_open(unfinished, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
-        return error_set_errno(err, -fd, "disk image '%s' can't be created", path);
+        return error_set_errno(err, -fd, "cannot create disk image '%s'", path);
     int r = block_image_lock(fd, unfinished, false, err);
     bool create = r == 0 && access(path, F_OK) != 0; // else another process was faster
     if (create) {
@@ -183,7 +182,7 @@ int block_create_new(const char *path, const char *base, uint64_t size, bool mar
 {
     struct stat st;
     int r = lstat(path, &st) == 0 ? 0 : create(path, base, size, marks, err);
-    return r ? r : error_set(err, EEXIST, "there is a disk '%s' here already", path);
+    return r ? r : error_set(err, EEXIST, "disk '%s' already exists", path);
 }
 
 int block_create(const char *path, const char *base, uint64_t size, bool marks, struct error *err)
@@ -192,7 +191,7 @@ int block_create(const char *path, const char *base, uint64_t size, bool marks, 
     if (fd == -ENOENT)
         return size || base ? create(path, base, size, marks, err) : 0;
     if (fd < 0)
-        return error_set_errno(err, -fd, "disk image '%s' can't be opened for writing", path);
+        return error_set_errno(err, -fd, "cannot open disk image '%s' for writing", path);
     close(fd);
     return size ? block_create_grow(path, size, err) : 0;
 }

@@ -511,7 +511,7 @@ static int choose_engine(struct block_file *f, const struct block_file_config *c
     int rc = config->engine == BLOCK_ENGINE_SYNC ? 0 : block_uring_create(f, config->rings);
     if (rc < 0 && config->engine == BLOCK_ENGINE_AUTO) {
         log_info("disk image '%s': io_uring isn't available (%s), using synchronous I/O", f->name,
-                 rc == -EMFILE ? "no spare ring is left" : strerror(-rc));
+                 rc == -EMFILE ? "no spare rings" : strerror(-rc));
         rc = 0;
     }
     return rc;
@@ -559,8 +559,8 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
         rc = find_direct_alignment(f, config->direct_alignment);
         if (rc < 0) {
             error_set_errno(err, -rc,
-                            "disk image '%s': cache=none needs direct I/O, which its file system "
-                            "doesn't offer; use cache=writeback",
+                            "disk image '%s': the file system doesn't support direct I/O (use "
+                            "cache=writeback instead of cache=none)",
                             name);
             goto fail;
         }
@@ -568,20 +568,19 @@ int block_file_create(struct block_backend **backend, int fd, const char *name,
     rc = read_geometry(f);
     if (rc < 0) {
         if (rc == -ENOTBLK)
-            error_set(err, ENOTBLK, "disk image '%s' is neither a file nor a block device", name);
+            error_set(err, ENOTBLK, "disk image '%s' is not a regular file or block device", name);
         else
-            error_set_errno(err, -rc, "disk image '%s': can't determine its size", name);
+            error_set_errno(err, -rc, "cannot determine the size of disk image '%s'", name);
         goto fail;
     }
     if (f->backend.size == 0) {
-        rc = error_set(err, EINVAL,
-                       "disk image '%s' is empty or too small: a disk has at least %u bytes", name,
-                       f->backend.logical_block_size);
+        rc = error_set(err, EINVAL, "disk image '%s' is empty or too small (minimum: %u bytes)",
+                       name, f->backend.logical_block_size);
         goto fail;
     }
     rc = choose_engine(f, config);
     if (rc < 0) {
-        error_set_errno(err, -rc, "disk image '%s': io_uring", name);
+        error_set_errno(err, -rc, "cannot set up io_uring for disk image '%s'", name);
         goto fail;
     }
     *backend = &f->backend;

@@ -42,10 +42,11 @@ int block_image_refuse_unfilled(const char *path, struct error *err)
     char target[sizeof(mark) + 1] = "";
     if (readlink(path, target, sizeof(target) - 1) < 0 || strcmp(target, mark) != 0)
         return 0;
-    return error_set(err, EUCLEAN,
-                     "ferry 0.3.0 has left the disk incomplete: run its machine with 0.3.0 until "
-                     "the image has arrived. To give up the guest's data instead, delete '%s'",
-                     path);
+    return error_set(
+        err, EUCLEAN,
+        "the disk was left incomplete by ferry 0.3.0. Run the machine with 0.3.0 until the image "
+        "transfer finishes, or delete '%s' to discard the guest's data",
+        path);
 }
 
 int block_image_open(const char *path, const struct block_file_config *config, struct error *err)
@@ -60,19 +61,18 @@ int block_image_open(const char *path, const struct block_file_config *config, s
         return -EUCLEAN;
     int code = -fd;
     if (code == ESPIPE)
-        return error_set(err, ENOTBLK, "disk image '%s' is neither a file nor a block device",
+        return error_set(err, ENOTBLK, "disk image '%s' is not a regular file or block device",
                          path);
     if (code == EINVAL && config->cache == BLOCK_CACHE_NONE)
         return error_set(err, code,
-                         "disk image '%s': cache=none needs direct I/O, which its file system "
-                         "doesn't offer; use cache=writeback",
+                         "disk image '%s': the file system doesn't support direct I/O (use "
+                         "cache=writeback instead of cache=none)",
                          path);
     if ((code == EROFS || code == EACCES) && !config->read_only)
-        return error_set_errno(err, code,
-                               "disk image '%s' can't be opened for writing (a read-only disk is "
-                               "made with ',ro')",
-                               path);
-    return error_set_errno(err, code, "disk image '%s' can't be opened", path);
+        return error_set_errno(
+            err, code, "cannot open disk image '%s' for writing (add ',ro' to attach it read-only)",
+            path);
+    return error_set_errno(err, code, "cannot open disk image '%s'", path);
 }
 
 // The lock of an image covers every byte that a file can have, but not every offset. The probe
@@ -170,10 +170,10 @@ static int block_image_agree_with_qemu(int fd, const char *path, struct error *e
     if (fcntl(fd, F_OFD_GETLK, &writer) != 0 || writer.l_type == F_UNLCK || writer.l_start == 0)
         return 0;
     set_lock(fd, F_UNLCK, 0, LOCKED_BYTES);
-    return error_set(err, EAGAIN,
-                     "disk image '%s' is being written by QEMU or one of its tools; stop that "
-                     "program first",
-                     path);
+    return error_set(
+        err, EAGAIN,
+        "disk image '%s' is locked for writing by QEMU or a QEMU tool. Stop that program first",
+        path);
 }
 
 int block_image_lock(int fd, const char *path, bool read_only, struct error *err)
@@ -182,13 +182,13 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
     if (rc == 0)
         return read_only ? block_image_agree_with_qemu(fd, path, err) : 0;
     if (rc != -EAGAIN && rc != -EACCES)
-        return error_set_errno(err, -rc, "disk image '%s' can't be locked", path);
+        return error_set_errno(err, -rc, "cannot lock disk image '%s'", path);
     char holder[80];
     block_image_find_holder(fd, read_only, holder, sizeof(holder));
-    return error_set(err, EAGAIN, "disk image '%s' is %s by %s; stop that machine first%s", path,
-                     read_only ? "being written" : "in use",
-                     holder[0] ? holder : "another process (perhaps on another host)",
-                     read_only ? "" : ", or share the image read-only in both with ',ro'");
+    return error_set(err, EAGAIN, "disk image '%s' is %s by %s. Stop that machine first%s", path,
+                     read_only ? "locked for writing" : "in use",
+                     holder[0] ? holder : "another process (possibly on another host)",
+                     read_only ? "" : ", or add ',ro' on both machines to share it read-only");
 }
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)

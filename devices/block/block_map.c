@@ -65,7 +65,7 @@ int block_map_check_size(const struct block_map_header *header, const char *path
 {
     if (header->kind != BLOCK_MAP_OVERLAY || size <= block_map_size_limit(header))
         return 0;
-    return error_set(err, EFBIG, "the overlay '%s' must remain smaller than %" PRIu64 " TiB", path,
+    return error_set(err, EFBIG, "overlay '%s' must be smaller than %" PRIu64 " TiB", path,
                      (block_map_size_limit(header) >> 40) + 1);
 }
 
@@ -141,20 +141,19 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
     uint8_t page[BLOCK_MAP_PAGE];
     ssize_t n = pread(fd, page, sizeof(page), 0);
     if (n < 0)
-        return error_set_errno(err, errno, "reading '%s'", name);
+        return error_set_errno(err, errno, "cannot read '%s'", name);
     if (n != (ssize_t)sizeof(page) || memcmp(page, magic, MAGIC_SIZE) != 0)
         return error_set(err, EBADMSG, "'%s' is not an overlay map", name);
     uint32_t version = bytes_get_u32(page + VERSION_AT), kind = bytes_get_u32(page + KIND_AT);
     if (version != VERSION)
         return error_set(err, EPROTONOSUPPORT,
-                         "'%s' has version %" PRIu32
-                         " of the format, but this ferry supports version %d",
-                         name, version, VERSION);
+                         "'%s' uses unsupported format version %" PRIu32 " (expected %d)", name,
+                         version, VERSION);
     uint32_t block = bytes_get_u32(page + BLOCK_SIZE_AT);
     if (bytes_get_u32(page + CRC_AT) != crc32c(0, page, CRC_AT) ||
         (kind != BLOCK_MAP_OVERLAY && kind != BLOCK_MAP_COPY) || block < BLOCK_MAP_SMALLEST_BLOCK ||
         block > BLOCK_MAP_LARGEST_BLOCK || (block & (block - 1)))
-        return error_set(err, EBADMSG, "'%s' is damaged", name);
+        return error_set(err, EBADMSG, "'%s' is corrupt", name);
     *header = (struct block_map_header){.kind = (enum block_map_kind)kind,
                                         .block_size = block,
                                         .has_mark = bytes_get_u32(page + FLAGS_AT) & FLAG_MARK,
@@ -234,9 +233,9 @@ int block_map_grow(struct block_map *map, uint64_t size)
 
 static int block_map_damaged(const char *name, struct error *err)
 {
-    return error_set(err, EBADMSG,
-                     "'%s' is damaged, or belongs to a larger disk: was the image truncated?",
-                     name);
+    return error_set(
+        err, EBADMSG,
+        "'%s' is corrupt or belongs to a larger disk. The image may have been truncated", name);
 }
 
 // Adds the bits of one page of the file.
@@ -262,7 +261,7 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
     uint64_t words[BLOCK_MAP_PAGE / sizeof(uint64_t)];
     struct stat st;
     if (fstat(fd, &st) < 0)
-        return error_set_errno(err, errno, "reading '%s'", name);
+        return error_set_errno(err, errno, "cannot read '%s'", name);
     if ((uint64_t)st.st_size > (map->page_count + 1) * BLOCK_MAP_PAGE)
         return block_map_damaged(name, err);
     for (uint64_t page = 0; page < map->page_count; page++) {
@@ -270,7 +269,7 @@ int block_map_reload(struct block_map *map, int fd, const char *name, struct err
         if (n == 0)
             break; // the rest has never been written
         if (n < 0)
-            return error_set_errno(err, errno, "reading '%s'", name);
+            return error_set_errno(err, errno, "cannot read '%s'", name);
         memset((uint8_t *)words + n, 0, sizeof(words) - (size_t)n);
         if (merge_page(map, page, words) < 0)
             return block_map_damaged(name, err);
@@ -292,7 +291,7 @@ int block_map_load(struct block_map *map, int fd, const char *name, uint64_t siz
     map->block_shift = (unsigned)__builtin_ctz(map->header.block_size);
     r = block_map_allocate(map, size);
     if (r < 0)
-        return error_set_errno(err, -r, "'%s': allocating the map for a disk of this size", name);
+        return error_set_errno(err, -r, "cannot allocate map '%s' for a disk of this size", name);
     r = block_map_reload(map, fd, name, err);
     if (r < 0)
         block_map_free(map);

@@ -74,9 +74,9 @@ static void nbd_lose(struct block_nbd *n, const char *why)
     if (!connection_state_set(&n->connection, why))
         return;
     if (n->given_up)
-        log_warning("disk '%s': %s; requests fail until the server is back", n->address, why);
+        log_warning("disk '%s': %s; I/O will fail until the server recovers", n->address, why);
     else
-        log_warning("disk '%s': %s; requests wait until the server is back", n->address, why);
+        log_warning("disk '%s': %s; I/O is on hold until the server recovers", n->address, why);
 }
 
 static int begin_handshake(struct block_nbd *n, int fd)
@@ -103,12 +103,12 @@ static const char *check_export(struct block_nbd *n, bool first)
 {
     int64_t size = nbd_library.nbd_get_size(n->handle);
     if (size < NBD_SECTOR)
-        return "the server's disk is empty";
+        return "the export is empty";
     if (nbd_library.nbd_is_read_only(n->handle) > 0 && !n->backend.read_only)
-        return "the server offers the disk read-only (add ',ro')";
+        return "the export is read-only (add ',ro')";
     uint64_t whole = (uint64_t)size - (uint64_t)size % n->backend.logical_block_size;
     if (!first && whole < n->backend.size)
-        return "the server's disk has shrunk";
+        return "the export is smaller than before";
     n->size_there = whole;
     n->can_flush = nbd_library.nbd_can_flush(n->handle) > 0;
     if (first) { // the guest keeps seeing the first values
@@ -125,7 +125,7 @@ static void nbd_become_ready(struct block_nbd *n)
     n->given_up = false;
     nbd_set_timer(n, 0);
     if (connection_state_set(&n->connection, NULL) && !n->is_closed)
-        log_info("disk '%s': connected again", n->address);
+        log_info("disk '%s': reconnected", n->address);
 }
 
 // Why the connection can't be used any longer, or NULL.
@@ -135,7 +135,7 @@ static const char *find_fault(struct block_nbd *n)
         return NULL;
     if (n->ending || nbd_library.nbd_aio_is_dead(n->handle) ||
         nbd_library.nbd_aio_is_closed(n->handle))
-        return "the connection to its server is lost";
+        return "lost connection to the server";
     if (n->phase != NBD_HANDSHAKE || !nbd_library.nbd_aio_is_ready(n->handle))
         return NULL;
     n->phase = NBD_REPEATING;
@@ -179,7 +179,7 @@ static void timer_ready(void *opaque)
     uint64_t count;
     if (read(n->timer_fd, &count, sizeof(count)) < 0 || n->phase == NBD_READY)
         return;
-    log_warning("disk '%s': disconnected for too long: requests fail until the server is back",
+    log_warning("disk '%s': timed out reconnecting; I/O will fail until the server recovers",
                 n->address);
     n->given_up = true;
     advance_and_settle(n);
@@ -214,7 +214,7 @@ static bool nbd_parse_answer(const char text[BLOCK_NBD_TEXT], struct block_nbd_a
 static void watch_connection(struct block_nbd *n)
 {
     if (io_thread_watch(n->thread, n->socket, connection_ready, n, &n->watch) < 0)
-        nbd_lose(n, "not enough memory for its connection");
+        nbd_lose(n, "out of memory while connecting");
     nbd_watch_connection(n);
 }
 
@@ -222,13 +222,13 @@ static void helper_is_gone(struct block_nbd *n)
 {
     io_thread_unwatch(n->control_watch);
     n->control_watch = NULL;
-    log_warning("disk '%s': its helper process has exited, so the disk can't reconnect if its "
-                "connection is lost",
-                n->address);
+    log_warning(
+        "disk '%s': the helper process exited, so the disk won't reconnect if the connection drops",
+        n->address);
     if (n->handle)
         return;
     n->given_up = true;
-    connection_state_set(&n->connection, "its helper process is gone");
+    connection_state_set(&n->connection, "the helper process exited");
     advance_and_settle(n);
 }
 
@@ -244,7 +244,7 @@ bool nbd_receive_control(struct block_nbd *n, struct block_nbd_answer *answer)
             log_warning("disk '%s': %s", n->address, text);
     } else {
         if (n->handle)
-            nbd_lose(n, "its connection has ended");
+            nbd_lose(n, "connection closed");
         if (begin_handshake(n, fd) == 0)
             watch_connection(n);
         advance_and_settle(n);
@@ -306,7 +306,7 @@ void nbd_wait_for_answers(struct block_nbd *n, uint64_t end)
 {
     uint64_t now = clock_monotonic_ns();
     if (now >= end)
-        nbd_lose(n, "its server doesn't answer");
+        nbd_lose(n, "the server isn't responding");
     else if (nbd_library.nbd_poll(n->handle, (int)((end - now) / NSEC_PER_MSEC) + 1) < 0)
         n->ending = true;
     nbd_advance(n);
@@ -450,7 +450,7 @@ static int wait_for_connection(struct block_nbd *n, const struct time_limit *lim
     }
     return fd >= 0 ? fd
                    : error_set(err, ENOTCONN, "disk '%s': %s", n->address,
-                               text[0] ? text : "its server can't be reached");
+                               text[0] ? text : "the server is unreachable");
 }
 
 static int handshake(struct block_nbd *n, const struct time_limit *limit, struct error *err)
@@ -463,18 +463,19 @@ static int handshake(struct block_nbd *n, const struct time_limit *limit, struct
     while (!nbd_library.nbd_aio_is_ready(n->handle)) {
         int wait = next_wait(limit);
         if (wait == 0)
-            return error_set(err, ETIMEDOUT,
-                             "disk '%s': its server sends nothing: is it an NBD server?",
-                             n->address);
+            return error_set(
+                err, ETIMEDOUT,
+                "disk '%s': no response from the server. Check that it's an NBD server",
+                n->address);
         if (nbd_library.nbd_poll(n->handle, wait) < 0 || nbd_library.nbd_aio_is_dead(n->handle) ||
             nbd_library.nbd_aio_is_closed(n->handle)) {
             const char *why = nbd_library.nbd_get_error();
             return error_set(err, EIO, "disk '%s': %s", n->address,
-                             why ? why : "its server hung up");
+                             why ? why : "the server closed the connection");
         }
     }
     const char *why = check_export(n, true);
-    return why ? error_set(err, EINVAL, "disk '%s': its server: %s", n->address, why) : 0;
+    return why ? error_set(err, EINVAL, "cannot use disk '%s': %s", n->address, why) : 0;
 }
 
 int block_nbd_create(struct block_backend **backend, int control_fd, const char *address,
@@ -508,7 +509,7 @@ int block_nbd_create(struct block_backend **backend, int control_fd, const char 
     if (n->delay.limited)
         n->timer_fd = timerfd_create(CLOCK_MONOTONIC, TFD_CLOEXEC | TFD_NONBLOCK);
     if (n->delay.limited && n->timer_fd < 0)
-        r = error_set_errno(err, errno, "disk '%s': can't create a timer", address);
+        r = error_set_errno(err, errno, "disk '%s': cannot create a timer", address);
     if (!block_nbd_is_address(address) && config->sector_size)
         n->backend.logical_block_size = config->sector_size;
     if (r == 0 && block_nbd_is_address(address))

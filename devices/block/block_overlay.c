@@ -410,8 +410,8 @@ static void overlay_end_round(struct block_overlay *o)
     struct block_request *served = o->served, *rest = NULL;
     int result = o->save_error = o->save.result;
     if (result < 0 && o->save.request.operation == BLOCK_FLUSH) {
-        log_error("disk image '%s': a flush has failed (%s), so no later flush can succeed",
-                  o->name, strerror(-result));
+        log_error("disk image '%s': flush failed (%s); all further flushes will fail", o->name,
+                  strerror(-result));
         o->failed = true;
         rest = o->flushes;
         o->flushes = NULL;
@@ -689,8 +689,8 @@ static struct block_overlay *overlay_load(int map_fd, const char *name, uint64_t
     o->map_fd = map_fd;
     int r = block_map_load(&o->map, map_fd, name, size, err);
     if (r == 0 && size < o->map.header.base_size)
-        r = error_set(err, EINVAL,
-                      "disk image '%s' is smaller than its base: the image was truncated", name);
+        r = error_set(err, EINVAL, "disk image '%s' is truncated (smaller than its backing file)",
+                      name);
     if (r == 0 && posix_memalign((void **)&o->fill_buffer, PAGE, o->map.header.block_size))
         r = error_set(err, ENOMEM, "disk image '%s': out of memory", name);
     if (r < 0) {
@@ -724,7 +724,7 @@ int block_overlay_create(struct block_backend **backend, const struct block_file
     struct block_backend *below = NULL;
     struct stat st;
     if (fstat(files->fds[BLOCK_IN_IMAGE], &st) < 0)
-        return error_set_errno(err, errno, "disk image '%s'", name);
+        return error_set_errno(err, errno, "cannot access disk image '%s'", name);
     struct block_overlay *o =
         overlay_load(files->fds[BLOCK_IN_MAP], name, overlay_disk_size((uint64_t)st.st_size), err);
     if (!o)

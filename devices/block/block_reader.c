@@ -20,7 +20,7 @@ int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char
     int r = end < 0 ? -errno : array_reserve(reader->layers, reader->count, reader->capacity);
     if (r) {
         close(fd);
-        return error_set_errno(err, -r, "disk image '%s'", name);
+        return error_set_errno(err, -r, "cannot access disk image '%s'", name);
     }
     struct block_layer *layer = &reader->layers[reader->count++];
     *layer = (struct block_layer){.fd = fd, .size = (uint64_t)end, .is_whole = map_fd < 0};
@@ -30,7 +30,7 @@ int block_reader_add(struct block_reader *reader, int fd, int map_fd, const char
     r = block_map_load(&layer->map, map_fd, name, reader->size, err);
     // A reflink copy of a base has all blocks, although its map marks none.
     if (!r && layer->map.header.kind != BLOCK_MAP_OVERLAY)
-        r = error_set(err, EBADMSG, "the map of '%s' isn't an overlay map", name);
+        r = error_set(err, EBADMSG, "the map file for '%s' isn't an overlay map", name);
     return r;
 }
 
@@ -62,10 +62,10 @@ int block_reader_open(struct block_reader *reader, const struct block_files *fil
     rest.fds[BLOCK_IN_IMAGE] = -1;
     int r = block_reader_add(reader, files->fds[BLOCK_IN_IMAGE], -1, name, err);
     if (!r && base >= 0 && map < 0)
-        r = error_set(err, EINVAL, "the overlay '%s' is missing its map", name);
+        r = error_set(err, EINVAL, "overlay '%s' is missing its map file", name);
     if (!r && map >= 0) {
         rest.fds[BLOCK_IN_BASE] = -1;
-        r = base < 0 ? error_set(err, EINVAL, "the overlay '%s' lacks its base", name)
+        r = base < 0 ? error_set(err, EINVAL, "overlay '%s' is missing its backing file", name)
                      : block_reader_add_base(reader, base, map, name, err);
     }
     block_files_close(&rest);

@@ -83,13 +83,13 @@ int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, st
                                                      : parse_unix(address + 11, endpoint);
     if (fits && !strchr(endpoint->export_name, '%') && !strchr(endpoint->export_name, '?'))
         return 0;
-    return tls ? error_set(err, EINVAL,
-                           "disk '%s': not a valid address of an NBD server with TLS "
-                           "(nbds://HOST[:PORT][/EXPORT], with ?tls-certificates=/DIRECTORY, or "
-                           "nbds://USER@HOST...?tls-psk-file=/FILE)",
-                           address)
+    return tls ? error_set(
+                     err, EINVAL,
+                     "invalid NBD TLS address '%s': expected nbds://HOST[:PORT][/EXPORT] with "
+                     "?tls-certificates=/DIRECTORY, or nbds://USER@HOST...?tls-psk-file=/FILE",
+                     address)
                : error_set(err, EINVAL,
-                           "disk '%s': not a valid address of an NBD server "
-                           "(nbd://HOST[:PORT][/EXPORT] or nbd+unix:///[EXPORT]?socket=/PATH)",
+                           "invalid NBD address '%s': expected nbd://HOST[:PORT][/EXPORT] or "
+                           "nbd+unix:///[EXPORT]?socket=/PATH",
                            address);
 }

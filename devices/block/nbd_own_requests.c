@@ -241,11 +241,11 @@ static int own_command_exchange(struct block_nbd *n, const struct block_nbd_requ
     const bool is_sent = send(n->control_fd, request, sizeof(*request), MSG_NOSIGNAL) > 0;
     while (is_sent && n->control_watch) {
         if (wait_ready(n->control_fd, POLLIN, end) < 0)
-            return error_set(err, ETIMEDOUT, "its helper process doesn't answer");
+            return error_set(err, ETIMEDOUT, "the helper process isn't responding");
         if (nbd_receive_control(n, answer) && answer->serial == request->serial)
             return 0;
     }
-    return error_set(err, EPIPE, "its helper process is gone: stop and start the machine");
+    return error_set(err, EPIPE, "the helper process exited. Stop and start the machine");
 }
 
 static int own_command_await_server(struct block_nbd *n, uint64_t end, struct error *err)
@@ -253,7 +253,7 @@ static int own_command_await_server(struct block_nbd *n, uint64_t end, struct er
     while (n->handle && n->phase != NBD_READY)
         nbd_wait_for_answers(n, end);
     n->is_closed = false;
-    return n->handle ? 0 : error_set(err, ENOTCONN, "its new server can't be used");
+    return n->handle ? 0 : error_set(err, ENOTCONN, "cannot connect to the new server");
 }
 
 static int own_command_perform(struct block_nbd *n, struct block_nbd_request *request,

@@ -34,7 +34,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     else if (r == 0)
         r = uuid_generate_random(&header.id);
     if (r < 0)
-        return error_set_errno(err, -r, "disk image '%s'", path);
+        return error_set_errno(err, -r, "cannot access disk image '%s'", path);
     r = block_base_describe(base_fd, base, &header, err);
     if (r < 0)
         return r;
@@ -47,7 +47,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     cleanup_close(&fd);
     if (r == 0)
         r = sync_directory_of(name);
-    return r < 0 ? error_set_errno(err, -r, "'%s' can't be created", name) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot create '%s'", name) : 0;
 }
 
 int block_overlay_write_warning(int fd)
@@ -115,12 +115,11 @@ int block_overlay_refuse_alone(const char *path, struct error *err)
 {
     if (!block_overlay_has_map(path))
         return error_set(err, EINVAL,
-                         "disk image '%s' is a copy of an overlay, and has only the changes to "
-                         "its base: make a whole copy of the original with `ferry disk export`",
+                         "disk image '%s' is a copy of an overlay and contains only changed "
+                         "blocks. To create a full copy, run `ferry disk export` on the original",
                          path);
     return error_set(err, EINVAL,
-                     "disk image '%s' has only the changes to another image, its base: name that "
-                     "with ',base=IMAGE'",
+                     "disk image '%s' is an overlay. Specify its backing file with ',base=IMAGE'",
                      path);
 }
 
@@ -133,9 +132,10 @@ int block_overlay_open_base(const char *path, const char *base, struct block_map
     if (kind < 0)
         return kind;
     if (kind == BLOCK_OVERLAY_NEEDED)
-        return error_set(err, EINVAL,
-                         "the base '%s' of disk '%s' has a base itself, which isn't supported",
-                         base, path);
+        return error_set(
+            err, EINVAL,
+            "backing file '%s' for disk '%s' is itself an overlay, which isn't supported", base,
+            path);
     int fd = block_image_open(base, &read_only, err);
     if (fd < 0)
         return fd;
@@ -156,15 +156,16 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
     const struct block_file_config plain = {.read_only = config->read_only};
     int r = block_overlay_map_path(path, name);
     if (r < 0)
-        return error_set_errno(err, -r, "disk image '%s'", path);
+        return error_set_errno(err, -r, "cannot access disk image '%s'", path);
     int map_fd = block_image_open(name, &plain, err);
     if (map_fd < 0)
-        return error_prefix(err, "the overlay map of disk '%s'", path);
+        return error_prefix(err, "cannot open the overlay map for disk '%s'", path);
     r = block_map_read_header(map_fd, name, &header, err);
     if (r == 0)
         r = overlay_mark_check(path, &header, err);
     if (r == 0 && header.kind != BLOCK_MAP_OVERLAY)
-        r = error_set(err, EINVAL, "disk image '%s' has all its contents and needs no base", path);
+        r = error_set(err, EINVAL, "disk image '%s' is standalone and doesn't need a backing file",
+                      path);
     int base_fd = r == 0 ? block_overlay_open_base(path, base, &header, config, err) : r;
     if (base_fd < 0) {
         close(map_fd);

@@ -130,9 +130,9 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     if (found == -ENODATA)
         return error_set(
             err, ENODATA,
-            "another program truncated or replaced the overlay '%s'. Restore a snapshot or backup, "
-            "or recover its data (ferry disk export --salvage %s recovered.img). Delete its .map "
-            "file only if you overwrote the overlay with a standalone image",
+            "overlay '%s' was truncated or replaced by another program. Delete its .map file only "
+            "if you overwrote it with a standalone image. Otherwise, restore a snapshot or backup, "
+            "or recover the data with: ferry disk export --salvage %s recovered.img",
             path, path);
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);
@@ -141,15 +141,15 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     const int locked = fd < 0 ? fd : block_image_claim(fd, path, false, err);
     if (locked == -EAGAIN)
         return error_set(err, EAGAIN,
-                         "another program grew '%s' while it was in use. To make its machine adopt "
-                         "the new size, run: ferry set NAME --disk ID,size=auto",
+                         "another program grew '%s' while it was in use. To apply the new size, "
+                         "run: ferry set NAME --disk ID,size=auto",
                          path);
     if (locked || block_map_check_size(map, path, size, err))
-        return error_prefix(err, "cannot adopt the overlay's new size");
+        return error_prefix(err, "cannot apply the overlay's new size");
     // Another process may have grown the image again before this one acquired the lock.
     const bool is_unchanged = overlay_disk_size((uint64_t)lseek(fd, 0, SEEK_END)) == size;
     const int r = is_unchanged ? overlay_mark_write(fd, size, &map->id) : -EAGAIN;
-    return r ? error_set_errno(err, -r, "cannot adopt the new size of '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot apply the new size of '%s'", path) : 0;
 }
 
 int overlay_mark_check(const char *path, const struct block_map_header *map, struct error *err)
@@ -159,8 +159,8 @@ int overlay_mark_check(const char *path, const struct block_map_header *map, str
     const bool is_marked = overlay_mark_read(fd, &id);
     if (is_marked && !uuid_equal(&id, &map->id))
         return error_set(err, ESTALE,
-                         "disk image '%s' has the changes of another disk than its map: put the "
-                         "map of that disk at '%s.map'",
+                         "disk image '%s' and its map file belong to different disks. Copy the "
+                         "matching map to '%s.map'",
                          path, path);
     // The code that uses the image reports a missing file.
     if (fd < 0 || is_marked || !map->has_mark)

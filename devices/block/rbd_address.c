@@ -38,6 +38,6 @@ int rbd_address_parse(const char *path, struct rbd_address *address, struct erro
     return good ? 0
                 : error_set(
                       err, EINVAL,
-                      "disk '%s': not a valid Ceph image name (rbd:[USER@]POOL[/NAMESPACE]/IMAGE)",
+                      "invalid Ceph image name '%s': expected rbd:[USER@]POOL[/NAMESPACE]/IMAGE",
                       path);
 }

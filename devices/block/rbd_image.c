@@ -39,24 +39,23 @@ static int configure(struct rbd_image *i, struct error *err)
     const char *file = getenv("CEPH_CONF"); // librados uses it too
     int r = rbd_library.rados_conf_read_file(i->cluster, NULL);
     if (r < 0)
-        return error_set(err, -r, "Ceph's configuration %s can't be read: %s",
+        return error_set(err, -r, "cannot read Ceph configuration '%s': %s",
                          file ? file : "/etc/ceph/ceph.conf", strerror(-r));
     rbd_library.rados_conf_parse_env(i->cluster, NULL);
     for (unsigned n = 0; n < sizeof(values) / sizeof(values[0]) && r == 0; n++)
         r = rbd_library.rados_conf_set(i->cluster, values[n][0], values[n][1]);
-    return r < 0 ? error_set_errno(err, -r, "configuring the Ceph client") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot configure the Ceph client") : 0;
 }
 
 static int rbd_image_open_pool(struct rbd_image *i, struct error *err)
 {
     int r = rbd_library.rados_connect(i->cluster);
     if (r < 0)
-        return error_set(err, -r, "client.%s can't connect to its Ceph cluster: %s",
-                         i->address.user,
-                         r == -ENOENT ? "no keyring, or no monitor is known" : strerror(-r));
+        return error_set(err, -r, "cannot connect to Ceph as client.%s: %s", i->address.user,
+                         r == -ENOENT ? "missing keyring or monitor address" : strerror(-r));
     r = rbd_library.rados_ioctx_create(i->cluster, i->address.pool, &i->pool);
     if (r < 0)
-        return error_set(err, -r, "Ceph pool '%s': %s", i->address.pool, strerror(-r));
+        return error_set(err, -r, "cannot open Ceph pool '%s': %s", i->address.pool, strerror(-r));
     if (i->address.space[0])
         rbd_library.rados_ioctx_set_namespace(i->pool, i->address.space);
     return 0;
@@ -70,16 +69,17 @@ static int rbd_image_open_image(struct rbd_image *i, struct error *err)
                 ? rbd_library.rbd_open_read_only(i->pool, i->address.image, &i->image, NULL)
                 : rbd_library.rbd_open(i->pool, i->address.image, &i->image, NULL);
     if (r < 0)
-        return error_set(err, -r, "the image can't be opened: %s", strerror(-r));
+        return error_set(err, -r, "cannot open the image: %s", strerror(-r));
     r = rbd_library.rbd_get_id(i->image, id, sizeof(id));
     snprintf(i->header, sizeof(i->header), "rbd_header.%s", r == 0 ? id : "");
     if (r == 0)
         r = rbd_library.rbd_get_features(i->image, &features);
     if (r == 0 && !i->read_only && !(features & RBD_FEATURE_EXCLUSIVE_LOCK))
         return error_set(err, ENOTSUP,
-                         "the image can't be locked: `rbd feature enable %s/%s exclusive-lock`",
+                         "locking is disabled for the image. To enable it, run: rbd feature enable "
+                         "%s/%s exclusive-lock",
                          i->address.pool, i->address.image);
-    return r < 0 ? error_set_errno(err, -r, "reading the image's features") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot read the image features") : 0;
 }
 
 int rbd_image_open(struct rbd_image *i, struct error *err)
@@ -87,7 +87,7 @@ int rbd_image_open(struct rbd_image *i, struct error *err)
     int r = rbd_library.rados_create(&i->cluster, i->address.user);
     if (r < 0) {
         i->cluster = NULL;
-        return error_set_errno(err, -r, "preparing the Ceph client");
+        return error_set_errno(err, -r, "cannot initialize the Ceph client");
     }
     r = configure(i, err);
     if (r == 0)
@@ -130,13 +130,13 @@ static int read_owner(struct rbd_image *i, struct owner *owner, struct error *er
     if (r == -ENOENT)
         return 0;
     if (r < 0 && r != -ERANGE)
-        return error_set_errno(err, -r, "reading the image's owner");
+        return error_set_errno(err, -r, "cannot read the image owner");
     if (r == 0 && sscanf(value, "%36s %" SCNu64 " %31s", uuid, &owner->epoch, owner->client) == 3 &&
         uuid_parse(uuid, &owner->uuid) == 0)
         return 1;
     return error_set(err, EPERM,
-                     "its metadata '%s' is damaged, so the image's owner isn't known: repair the "
-                     "metadata with `rbd image-meta`",
+                     "cannot determine the image owner: metadata key '%s' is corrupt. Repair it "
+                     "with `rbd image-meta`",
                      owner_key);
 }
 
@@ -146,7 +146,7 @@ static int write_owner(struct rbd_image *i, const struct uuid *uuid, uint64_t ep
     char value[OWNER_SIZE], text[UUID_TEXT_SIZE];
     snprintf(value, sizeof(value), "%s %" PRIu64 " %s", uuid_format(uuid, text), epoch, i->client);
     int r = rbd_library.rbd_metadata_set(i->image, owner_key, value);
-    return r < 0 ? error_set_errno(err, -r, "recording the image's owner") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot record the image owner") : 0;
 }
 
 static int rbd_image_check_owner(const struct owner *owner, const struct uuid *uuid, uint64_t epoch,
@@ -154,12 +154,12 @@ static int rbd_image_check_owner(const struct owner *owner, const struct uuid *u
 {
     char text[UUID_TEXT_SIZE];
     if (!uuid_equal(&owner->uuid, uuid))
-        return error_set(err, EPERM, "the image belongs to another machine, %s",
+        return error_set(err, EPERM, "the image belongs to another machine (%s)",
                          uuid_format(&owner->uuid, text));
     if (owner->epoch > most)
         return error_set(err, ESTALE,
-                         "the image was used by a later owner (epoch %" PRIu64
-                         ", this one has %" PRIu64 ")",
+                         "the image was taken over by a newer owner (epoch %" PRIu64
+                         ", local epoch %" PRIu64 ")",
                          owner->epoch, epoch);
     return 0;
 }
@@ -181,7 +181,7 @@ static int rbd_image_find_holder(struct rbd_image *i, struct holder *holder, str
     ssize_t n = rbd_library.rados_list_lockers(
         i->pool, i->header, lock_name, &exclusive, tag, &tag_size, holder->client, &client_size,
         holder->cookie, &cookie_size, holder->address, &address_size);
-    return n < 0 ? error_set_errno(err, (int)-n, "asking who has the image's lock") : n > 0;
+    return n < 0 ? error_set_errno(err, (int)-n, "cannot query the image's lock holder") : n > 0;
 }
 
 // Whether the client still watches the image. Ceph ends the watch of a client that it has not heard
@@ -223,12 +223,12 @@ static int take_from(struct rbd_image *i, const struct holder *holder, struct er
     int r = rbd_library.rados_blocklist_add(i->cluster, (char *)holder->address, BLOCKLIST_SECONDS);
     if (r < 0)
         return error_set(err, -r,
-                         "%s at %s can't be put on Ceph's blocklist: %s (client.%s needs the "
-                         "monitors' 'profile rbd')",
+                         "cannot add %s at %s to the Ceph blocklist: %s (client.%s needs the mon "
+                         "capability 'profile rbd')",
                          holder->client, holder->address, strerror(-r), i->address.user);
     r = rbd_library.rados_break_lock(i->pool, i->header, lock_name, holder->client, holder->cookie);
     return r < 0 && r != -ENOENT
-               ? error_set_errno(err, -r, "taking the lock from %s", holder->client)
+               ? error_set_errno(err, -r, "cannot break the lock held by %s", holder->client)
                : 0;
 }
 
@@ -242,8 +242,8 @@ static int find_replaceable(struct rbd_image *i, const struct owner *previous,
         return r;
     if (rbd_image_is_alive(i, holder))
         return error_set(err, EAGAIN,
-                         "%s at %s has the image's lock (if that host is dead, Ceph finds out in "
-                         "30 seconds)",
+                         "the image is locked by %s at %s (if that host is down, Ceph will detect "
+                         "it within 30 seconds)",
                          holder->client, holder->address);
     // A client that ends properly gives the lock up before its watch.
     return rbd_image_find_holder(i, holder, err);
@@ -261,7 +261,7 @@ static int acquire(struct rbd_image *i, const struct owner *previous, struct err
     r = rbd_library.rbd_lock_acquire(i->image, RBD_LOCK_MODE_EXCLUSIVE);
     if (r == -EROFS || r == -EBUSY || r == -EAGAIN)
         return error_set(err, EAGAIN, "another client locked the image first");
-    return r < 0 ? error_set_errno(err, -r, "locking the image") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot lock the image") : 0;
 }
 
 // Returns 1 if this client has the lock, 0 if not, or -errno.
@@ -279,8 +279,8 @@ int rbd_image_lock(struct rbd_image *i, struct error *err)
     int r = read_owner(i, &owner, err);
     if (r > 0)
         return error_set(err, EPERM,
-                         "the image belongs to a cluster's machine, %s: let the cluster start it "
-                         "(or `rbd image-meta remove %s/%s %s`)",
+                         "the image belongs to cluster machine %s. Start it through the cluster, "
+                         "or release the image with: rbd image-meta remove %s/%s %s",
                          uuid_format(&owner.uuid, text), i->address.pool, i->address.image,
                          owner_key);
     return r < 0 ? r : acquire(i, NULL, err);
@@ -300,11 +300,12 @@ static int block_rbd_image_claim(struct rbd_image *i, const struct uuid *uuid, u
     if (r == 0)
         r = acquire(i, has_owner ? &owner : NULL, err);
     if (r < 0)
-        return err->code ? r : error_set_errno(err, -r, "the image's lock");
+        return err->code ? r : error_set_errno(err, -r, "cannot check the image lock");
     // Now no other client writes the record. It may have changed before.
     r = read_owner(i, &owner, err);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "the image belongs to no machine yet: its metadata lacks '%s'",
+        return error_set(err, EPERM,
+                         "the image isn't assigned to a machine yet (missing metadata key '%s')",
                          owner_key);
     if (r > 0)
         r = rbd_image_check_owner(&owner, uuid, epoch, most, err);

@@ -159,7 +159,7 @@ int chipset_create(struct device **device, struct pci_bus *pci, const struct chi
     int r = pci_bus_plug(pci, &c->lpc, LPC_SLOT);
     if (r < 0) {
         free(c);
-        return error_set_errno(err, -r, "chipset: PCI slot %d", LPC_SLOT);
+        return error_set_errno(err, -r, "chipset: cannot register PCI slot %d", LPC_SLOT);
     }
     set_up_host(pci);
     *device = &c->device;

@@ -59,7 +59,7 @@ static void flash_fill(struct flash *f)
     ssize_t n = f->contents < 0 ? 0 : file_range_read(f->contents, f->array, f->config.size, 0);
     size_t done = n < 0 ? 0 : (size_t)n;
     if (f->contents >= 0 && done < f->config.size)
-        log_error("reading the UEFI variables: %s",
+        log_error("cannot read the UEFI variables: %s",
                   n < 0 ? strerror((int)-n) : "unexpected end of file");
     memset(f->array + done, 0xff, f->config.size - done);
 }
@@ -86,7 +86,7 @@ static int store_changes(struct flash *f)
                 ? 0
                 : file_range_write(f->config.fd, f->array + at, f->changed_to - at, at);
     if (r && !f->write_failed)
-        log_error("the UEFI variables can't be written to their file: %s", strerror(-r));
+        log_error("cannot save the UEFI variables: %s", strerror(-r));
     f->write_failed = r != 0;
     if (r)
         return r; // tried again with the next change
@@ -259,7 +259,7 @@ static int load_blocks(struct flash *f, struct byte_reader *reader, struct error
     f->filled = true;
     while ((i = byte_reader_u32(reader)) != blocks) {
         if (reader->failed || i > blocks)
-            return error_set(err, EPROTO, "the saved UEFI variables are damaged");
+            return error_set(err, EPROTO, "the saved UEFI variables are corrupt");
         byte_reader_bytes(reader, f->array + (size_t)i * FLASH_BLOCK_SIZE, FLASH_BLOCK_SIZE);
     }
     return 0;
@@ -327,7 +327,8 @@ int flash_create(struct device **device, struct machine_bus *machine, struct bus
     if (r < 0) {
         munmap(f->array, config->size);
         free(f);
-        return error_set_errno(err, -r, "flash: 0x%llx", (unsigned long long)config->address);
+        return error_set_errno(err, -r, "cannot map flash at 0x%llx",
+                               (unsigned long long)config->address);
     }
     pthread_mutex_init(&f->lock, NULL);
     *device = &f->device;
@@ -339,9 +340,9 @@ int flash_set_contents(struct device *device, int fd, struct error *err)
     struct flash *f = flash_from_device(device);
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "reading the UEFI variables");
+        return error_set_errno(err, errno, "cannot read the UEFI variables");
     if (st.st_size < (off_t)f->config.size)
-        return error_set(err, EINVAL, "the UEFI variables have %lld bytes instead of %u",
+        return error_set(err, EINVAL, "the UEFI variable store is %lld bytes (expected %u)",
                          (long long)st.st_size, f->config.size);
     f->contents = fd;
     f->filled = false;

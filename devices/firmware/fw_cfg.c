@@ -256,7 +256,7 @@ int fw_cfg_enable_dma(struct fw_cfg *f, struct guest_memory *memory, const char 
     const struct bus_range range = {f->port + PORT_DMA, DMA_PORTS, &dma, f, "fw_cfg"};
     int r = bus_add(f->ports, &range);
     if (r < 0)
-        return error_set_errno(err, -r, "firmware configuration: the ports for DMA");
+        return error_set_errno(err, -r, "cannot register the fw_cfg DMA ports");
     f->memory = memory;
     f->writable = writable;
     return 0;
@@ -347,7 +347,7 @@ static int fw_cfg_load(struct device *device, struct byte_reader *reader, struct
     if (r == 0) {
         r = load_items(f, count, reader);
         if (r < 0)
-            error_set_errno(err, -r, "the saved firmware settings");
+            error_set_errno(err, -r, "cannot load the saved firmware settings");
     }
     fw_cfg_write_directory(f);
     pthread_mutex_unlock(&f->lock);
@@ -389,7 +389,7 @@ int fw_cfg_create(struct fw_cfg **fw_cfg, struct bus *ports, const char *id, uin
     int r = bus_add(ports, &range);
     if (r < 0) {
         free(f);
-        return error_set_errno(err, -r, "firmware configuration: port 0x%x", port);
+        return error_set_errno(err, -r, "cannot register fw_cfg port 0x%x", port);
     }
     pthread_mutex_init(&f->lock, NULL);
     *fw_cfg = f;

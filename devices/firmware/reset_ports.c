@@ -98,6 +98,6 @@ remove_keyboard:
         bus_remove(ports, config->keyboard_port);
 free_device:
     free(created);
-    return error_set_errno(err, -r, "reset ports: port 0x%x or 0x%x", config->keyboard_port,
-                           config->control_port);
+    return error_set_errno(err, -r, "cannot register reset port 0x%x or 0x%x",
+                           config->keyboard_port, config->control_port);
 }

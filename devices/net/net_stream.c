@@ -80,7 +80,7 @@ static bool net_stream_flush(struct net_stream *s)
         if (n < 0 && errno == EINTR)
             continue;
         if (n < 0 && errno != EAGAIN)
-            lose_connection(s, "the other end hung up");
+            lose_connection(s, "connection closed by peer");
         if (n < 0)
             break;
         s->output_start += (uint32_t)n;
@@ -107,11 +107,11 @@ static void net_stream_take_control(struct net_stream *s)
     if (n == 0) { // no other connection will arrive
         net_stream_watch(s, s->control_fd, EPOLL_CTL_DEL, 0);
         s->has_lost_helper = true;
-        log_warning("%s: the helper process has exited, so the network can't reconnect if its "
-                    "connection is lost",
-                    s->name);
+        log_warning(
+            "%s: the helper process exited, so the network won't reconnect if the connection drops",
+            s->name);
         if (s->stream_fd < 0)
-            connection_state_set(&s->connection, "its helper process is gone");
+            connection_state_set(&s->connection, "the helper process exited");
         return;
     }
     if (fd < 0) {
@@ -144,8 +144,8 @@ static uint32_t next_frame(struct net_stream *s)
         return 0;
     uint32_t length = (uint32_t)p[0] << 24 | (uint32_t)p[1] << 16 | (uint32_t)p[2] << 8 | p[3];
     if (length == 0 || length > NET_FRAME_LIMIT) {
-        log_warning("%s: the other end sent a frame of %u bytes: disconnected", s->name, length);
-        lose_connection(s, "the other end sent an invalid frame");
+        log_warning("%s: disconnected: invalid frame length from peer (%u bytes)", s->name, length);
+        lose_connection(s, "the peer sent an invalid frame");
         return 0;
     }
     return there - LENGTH_SIZE >= length ? length : 0;
@@ -164,8 +164,8 @@ static bool net_stream_fill(struct net_stream *s)
         n = recv(s->stream_fd, s->input + s->input_end, INPUT_SIZE - s->input_end, MSG_DONTWAIT);
     while (n < 0 && errno == EINTR);
     if (n == 0 || (n < 0 && errno != EAGAIN)) {
-        log_info("%s: the other end hung up", s->name);
-        lose_connection(s, "the other end hung up");
+        log_info("%s: connection closed by peer", s->name);
+        lose_connection(s, "connection closed by peer");
     }
     if (n <= 0)
         return false;
@@ -254,7 +254,7 @@ static ssize_t stream_send(struct net_backend *backend, unsigned queue, const st
     if (n < 0) {
         int code = errno;
         if (code != EAGAIN)
-            lose_connection(s, "the other end hung up");
+            lose_connection(s, "connection closed by peer");
         return -code;
     }
     if ((size_t)n < LENGTH_SIZE + length) {
@@ -302,8 +302,8 @@ int net_stream_create(struct net_backend **backend, int control_fd, const char *
 {
     if (!is_control(control_fd))
         return error_set(err, EINVAL,
-                         "network '%s': its descriptor must be a SOCK_SEQPACKET socket that "
-                         "delivers connections",
+                         "network '%s': the file descriptor must be a SOCK_SEQPACKET socket for "
+                         "passing connections",
                          name);
     struct net_stream *s = calloc(1, sizeof(*s));
     if (!s)

@@ -32,7 +32,7 @@ static void tap_probe(struct net_backend *backend)
     struct pollfd first = {.fd = tap->fds[0]};
     if (poll(&first, 1, 0) == 1 && (first.revents & POLLERR))
         connection_state_set(&tap->connection,
-                             "its tap was deleted: remove the card, and add it again");
+                             "the tap device was deleted. Remove and re-add the NIC");
 }
 
 // Returns the result of a transfer.
@@ -169,8 +169,8 @@ static int open_queue(char interface[IFNAMSIZ], unsigned queues, struct error *e
     int fd = open("/dev/net/tun", O_RDWR | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0)
         return error_set_errno(err, errno,
-                               "tap '%s': /dev/net/tun can't be opened (check that the tun module "
-                               "is loaded, and that you have permission)",
+                               "tap '%s': cannot open /dev/net/tun (check its permissions and that "
+                               "the tun module is loaded)",
                                interface);
     struct ifreq request = {.ifr_flags = IFF_TAP | IFF_NO_PI | IFF_VNET_HDR};
     if (queues > 1)
@@ -186,19 +186,19 @@ static int open_queue(char interface[IFNAMSIZ], unsigned queues, struct error *e
         return error_set(err, code, "tap '%s' is in use by another process", interface);
     if (code == EPERM)
         return error_set(err, code,
-                         "tap '%s': not allowed; as root: ip tuntap add %s mode tap user $USER",
+                         "cannot open tap '%s': permission denied. As root, run: ip tuntap add %s "
+                         "mode tap user $USER",
                          interface, interface);
     if (code == EINVAL)
-        return error_set(err, code,
-                         "tap '%s' exists with the wrong type (not a tap, or created %s)",
-                         interface, queues > 1 ? "for a single queue" : "for several queues");
-    return error_set_errno(err, code, "tap '%s' can't be opened", interface);
+        return error_set(err, code, "interface '%s' exists but is not a %s tap device", interface,
+                         queues > 1 ? "multiqueue" : "single-queue");
+    return error_set_errno(err, code, "cannot open tap '%s'", interface);
 }
 
 int net_tap_make(char interface[IFNAMSIZ], unsigned queues, int *fds, struct error *err)
 {
     if (queues == 0 || queues > NET_QUEUE_PAIRS_LIMIT)
-        return error_set(err, EINVAL, "tap '%s': must have 1 to %d queues", interface,
+        return error_set(err, EINVAL, "tap '%s' must have 1 to %d queues", interface,
                          NET_QUEUE_PAIRS_LIMIT);
     for (unsigned i = 0; i < queues; i++) {
         fds[i] = open_queue(interface, queues, err);
@@ -216,14 +216,14 @@ int net_tap_open(const char *interface, unsigned queues, int *fds, struct error 
 {
     char name[IFNAMSIZ];
     if (!interface[0] || strlen(interface) >= IFNAMSIZ)
-        return error_set(err, EINVAL, "tap '%s': an interface name must have 1 to %d bytes",
+        return error_set(err, EINVAL, "invalid tap name '%s': must be 1 to %d bytes long",
                          interface, IFNAMSIZ - 1);
     // It would be created, but not connected to anything.
     if (if_nametoindex(interface) == 0)
-        return error_set(err, ENODEV,
-                         "tap '%s': there is no such interface; as root: ip tuntap add %s mode tap "
-                         "user $USER%s",
-                         interface, interface, queues > 1 ? " multi_queue" : "");
+        return error_set(
+            err, ENODEV,
+            "tap '%s' not found. To create it, run as root: ip tuntap add %s mode tap user $USER%s",
+            interface, interface, queues > 1 ? " multi_queue" : "");
     strcpy(name, interface);
     return net_tap_make(name, queues, fds, err);
 }
@@ -232,7 +232,7 @@ int net_tap_name(int fd, char interface[IFNAMSIZ], struct error *err)
 {
     struct ifreq request = {0};
     if (ioctl(fd, TUNGETIFF, &request) < 0)
-        return error_set_errno(err, errno, "a network descriptor is not a tap");
+        return error_set_errno(err, errno, "the file descriptor is not a tap device");
     memcpy(interface, request.ifr_name, IFNAMSIZ);
     interface[IFNAMSIZ - 1] = 0;
     return 0;
@@ -257,19 +257,20 @@ static int set_up_queue(int fd, char *interface, struct error *err)
 {
     struct ifreq request = {0};
     if (ioctl(fd, TUNGETIFF, &request) < 0)
-        return error_set_errno(err, errno, "a network descriptor is not a tap");
+        return error_set_errno(err, errno, "the file descriptor is not a tap device");
     memcpy(interface, request.ifr_name, IFNAMSIZ);
     interface[IFNAMSIZ - 1] = 0;
     if (!(request.ifr_flags & IFF_TAP) || !(request.ifr_flags & IFF_NO_PI) ||
         !(request.ifr_flags & IFF_VNET_HDR))
-        return error_set(err, EINVAL, "'%s' isn't open as a tap with virtio header (IFF_VNET_HDR)",
+        return error_set(err, EINVAL,
+                         "'%s' wasn't opened as a tap with virtio headers (IFF_VNET_HDR)",
                          interface);
     int header_size = NET_HEADER_SIZE, little_endian = 1;
     int flags = fcntl(fd, F_GETFL);
     if (ioctl(fd, TUNSETVNETHDRSZ, &header_size) < 0 ||
         ioctl(fd, TUNSETVNETLE, &little_endian) < 0 || flags < 0 ||
         fcntl(fd, F_SETFL, flags | O_NONBLOCK) < 0)
-        return error_set_errno(err, errno, "tap '%s' can't be set up", interface);
+        return error_set_errno(err, errno, "cannot configure tap '%s'", interface);
     return 0;
 }
 

@@ -74,12 +74,11 @@ static int key_text_braces(const char *text, struct key_stroke *stroke, struct e
         unsigned key = key_text_find(at, length);
         at += length;
         if (!*at)
-            return error_set(err, EINVAL, "unmatched {: write {{ to type a brace");
+            return error_set(err, EINVAL, "unmatched '{'. Use '{{' for a literal brace");
         if (!key)
-            return error_set(err, EINVAL,
-                             "no key has the name in braces: `ferry type --help` lists the names");
+            return error_set(err, EINVAL, "unknown key name in braces (see `ferry type --help`)");
         if (stroke->count == KEY_STROKE_KEYS)
-            return error_set(err, EINVAL, "at most %d keys can be pressed together",
+            return error_set(err, EINVAL, "too many keys in one combination (maximum: %d)",
                              KEY_STROKE_KEYS);
         key_text_press(stroke, key);
     } while (*at == '+');
@@ -91,7 +90,7 @@ static int key_text_character(const char *text, struct key_stroke *stroke, struc
     bool shift;
     unsigned key = keys_from_character((unsigned char)*text, &shift);
     if (!key)
-        return error_set(err, EINVAL, "the US keyboard has no key for this character");
+        return error_set(err, EINVAL, "not available in the US keyboard layout");
     if (shift)
         key_text_press(stroke, KEY_LEFTSHIFT);
     key_text_press(stroke, key);
@@ -114,7 +113,7 @@ int key_text_check(const char *text, struct error *err)
     for (const char *at = text; *at;) {
         int length = key_text_next(at, &stroke, err);
         if (length < 0)
-            return error_prefix(err, "character %zu of the text", (size_t)(at - text) + 1);
+            return error_prefix(err, "cannot type character %zu", (size_t)(at - text) + 1);
         at += length;
     }
     return 0;

@@ -404,7 +404,7 @@ static int ps2_load(struct device *device, struct byte_reader *reader, struct er
     struct ps2_keyboard *k = ps2_from_device(device);
     int r = state_section_load(&section, k, reader, err);
     if (r == 0 && (k->queued > QUEUE_SIZE || k->scancode_set < 1 || k->scancode_set > 2))
-        r = error_set(err, EBADMSG, "the keyboard has too many bytes, or unknown scancodes");
+        r = error_set(err, EBADMSG, "invalid keyboard queue length or scancode set");
     if (r < 0)
         ps2_reset(device);
     ps2_set_line(k);
@@ -446,8 +446,8 @@ int ps2_keyboard_create(struct device **device, struct machine_bus *machine, str
     }
     if (r < 0) {
         free(k);
-        return error_set_errno(err, -r, "keyboard: ports 0x%x and 0x%x", config->data_port,
-                               config->command_port);
+        return error_set_errno(err, -r, "cannot register keyboard ports 0x%x and 0x%x",
+                               config->data_port, config->command_port);
     }
     *device = &k->device;
     return 0;

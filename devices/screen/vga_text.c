@@ -181,7 +181,7 @@ int vga_text_create(struct device **device, struct bus *ports, const char *id, u
     int r = bus_add(ports, &(struct bus_range){port, 2, &handler, c, c->device.id});
     if (r < 0) {
         free(c);
-        return error_set_errno(err, -r, "text mode: port 0x%x", port);
+        return error_set_errno(err, -r, "cannot register VGA text port 0x%x", port);
     }
     *device = &c->device;
     return 0;

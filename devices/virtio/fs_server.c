@@ -67,11 +67,11 @@ int fs_server_connect(struct fs_server_files *files, struct error *err)
     int kick[2], call[2];
     int r = create_memory(files);
     if (r < 0)
-        return error_set_errno(err, -r, "creating the shared memory for virtiofsd");
+        return error_set_errno(err, -r, "cannot create shared memory for virtiofsd");
     if (pipe2(kick, O_CLOEXEC | O_NONBLOCK) < 0)
-        return error_set_errno(err, errno, "creating a pipe");
+        return error_set_errno(err, errno, "cannot create a pipe");
     if (pipe2(call, O_CLOEXEC | O_NONBLOCK) < 0) {
-        r = error_set_errno(err, errno, "creating a pipe");
+        r = error_set_errno(err, errno, "cannot create a pipe");
         close(kick[0]);
         close(kick[1]);
         return r;

@@ -180,5 +180,5 @@ int gpu_resources_load(struct gpu_resources *all, struct byte_reader *reader, st
             r = gpu_resources_attach(all, &all->list[all->count - 1], pieces, gpu_load_pieces,
                                      reader);
     }
-    return r || reader->failed ? error_set(err, EBADMSG, "a picture is truncated or invalid") : 0;
+    return r || reader->failed ? error_set(err, EBADMSG, "truncated or invalid GPU resource") : 0;
 }

@@ -57,8 +57,8 @@ void virtio_device_fail(struct virtio_device *d, const char *why)
     // A guest can trigger this as often as it likes and must not fill the log.
     unsigned n = atomic_fetch_add(&d->failures, 1);
     if (n < FAILURES_LOGGED)
-        log_warning("%s '%s': %s: the device needs a reset by its driver%s", d->ops->kind,
-                    d->device.id, why, n + 1 == FAILURES_LOGGED ? " (not logged again)" : "");
+        log_warning("%s '%s': %s; the guest driver must reset the device%s", d->ops->kind,
+                    d->device.id, why, n + 1 == FAILURES_LOGGED ? " (suppressing repeats)" : "");
     if (old & VIRTIO_CONFIG_S_DRIVER_OK)
         raise_config_interrupt(d);
 }
@@ -200,7 +200,7 @@ static void add_doorbell(struct virtio_queue *q)
     // guest that keeps moving the BAR must not fill the log.
     bool last;
     if (r < 0 && log_limit_allows(&d->doorbell_log_limit, clock_monotonic_ns(), &last))
-        log_warning("%s '%s': can't set up the doorbell for queue %u: %s%s", d->ops->kind,
+        log_warning("%s '%s': cannot set up the doorbell for queue %u: %s%s", d->ops->kind,
                     d->device.id, q->index, strerror(-r), LOG_LIMIT_NOTE(last));
 }
 
@@ -251,7 +251,7 @@ void virtio_transport_start(struct virtio_device *d)
     io_thread_call(d->io_thread, start_on_thread, &call);
     if (call.result < 0) {
         char why[80];
-        snprintf(why, sizeof(why), "can't be started (errno %d)", -call.result);
+        snprintf(why, sizeof(why), "failed to start (errno %d)", -call.result);
         virtio_device_fail(d, why);
         return;
     }
@@ -330,7 +330,7 @@ void virtio_transport_enable_queue(struct virtio_device *d, struct virtio_queue 
         transport_stop(d);
     set_ring_features(d, &q->ring);
     if (q->ring.size > q->size_maximum || virtqueue_enable(&q->ring) < 0)
-        virtio_device_fail(d, "a queue has a wrong size, or rings that are misplaced");
+        virtio_device_fail(d, "invalid queue size or ring address");
     if (running)
         virtio_transport_start(d);
 }
@@ -466,18 +466,18 @@ static int transport_check_state(const struct virtio_device *d, const struct tra
                          s->queue_count, d->queue_count);
     if (s->features & ~d->offered)
         return error_set(err, ENOTSUP,
-                         "the guest uses the features 0x%llx, which aren't offered here",
+                         "the guest uses features that aren't available on this host (0x%llx)",
                          (unsigned long long)(s->features & ~d->offered));
     if ((s->features != 0) != features_ok ||
         (features_ok &&
          (s->features != s->driver_features || !(s->features & VIRTIO_FEATURE_VERSION_1))))
-        return error_set(err, EBADMSG, "the device status is inconsistent with the features");
+        return error_set(err, EBADMSG, "the device status doesn't match the negotiated features");
     if ((s->status & VIRTIO_CONFIG_S_DRIVER_OK) && !features_ok)
         return error_set(err, EBADMSG, "the status bits are inconsistent");
     if (features_ok && d->ops->features_fit && !d->ops->features_fit((void *)d, s->features))
-        return error_set(err, EBADMSG, "the features are incompatible with each other");
+        return error_set(err, EBADMSG, "incompatible feature combination");
     if (s->config_vector > d->queue_count && s->config_vector != VIRTIO_MSI_NO_VECTOR)
-        return error_set(err, EBADMSG, "an interrupt vector is out of range");
+        return error_set(err, EBADMSG, "interrupt vector out of range");
     return 0;
 }
 
@@ -486,7 +486,7 @@ static int load_queue(struct virtio_device *d, struct virtio_queue *q, struct by
 {
     uint16_t vector = byte_reader_u16(reader);
     if (vector > d->queue_count && vector != VIRTIO_MSI_NO_VECTOR)
-        return error_set(err, EBADMSG, "an interrupt vector is out of range");
+        return error_set(err, EBADMSG, "interrupt vector out of range");
     set_ring_features(d, &q->ring);
     int r = virtqueue_load(&q->ring, reader, err);
     if (r < 0)
@@ -655,7 +655,7 @@ int virtio_device_init(struct virtio_device *d, const struct virtio_device_ops *
     free_queues(d->queues, d->queue_count);
     pthread_mutex_destroy(&d->config_lock);
     pthread_mutex_destroy(&d->lock);
-    return error_set_errno(err, -r, "%s '%s': can't be created", ops->kind, env->id);
+    return error_set_errno(err, -r, "cannot create %s '%s'", ops->kind, env->id);
 }
 
 // Public functions

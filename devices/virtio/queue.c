@@ -114,15 +114,15 @@ static const char *add_segment(struct virtqueue *q, struct virtqueue_chain *chai
 {
     bool writable = d->flags & VRING_DESC_F_WRITE;
     if (!writable && chain->in_count > 0)
-        return "a readable descriptor after a writable one";
+        return "readable descriptor follows a writable one";
     if (d->length == 0)
         return NULL; // legal, and nothing to remember
     uint32_t *bytes = writable ? &chain->in_bytes : &chain->out_bytes;
     if (d->length > UINT32_MAX - *bytes)
-        return "a chain of more than 4 GiB";
+        return "descriptor chain exceeds 4 GiB";
     void *hva = guest_memory_slice(q->memory, d->address, d->length);
     if (!hva)
-        return "a descriptor outside of RAM";
+        return "descriptor points outside RAM";
     unsigned at = chain->out_count + chain->in_count;
     chain->iov[at] = (struct iovec){.iov_base = hva, .iov_len = d->length};
     chain->gpa[at] = d->address;
@@ -139,14 +139,14 @@ static const char *enter_indirect(struct virtqueue *q, const struct descriptor *
                                   const uint8_t **table, uint32_t *entries)
 {
     if (!q->indirect)
-        return "an indirect descriptor without the negotiated feature";
+        return "indirect descriptors weren't negotiated";
     if (d->flags & VRING_DESC_F_NEXT)
-        return "a descriptor both indirect and chained";
+        return "descriptor is both indirect and chained";
     if (d->length == 0 || d->length % DESCRIPTOR_SIZE != 0)
-        return "an indirect table with an invalid size";
+        return "invalid indirect table size";
     const uint8_t *hva = guest_memory_slice(q->memory, d->address, d->length);
     if (!hva)
-        return "an indirect table outside of RAM";
+        return "indirect table is outside RAM";
     *table = hva;
     *entries = d->length / DESCRIPTOR_SIZE;
     return NULL;
@@ -162,12 +162,12 @@ static const char *collect_chain(struct virtqueue *q, struct virtqueue_chain *ch
     // The limit on steps also ends chains that loop.
     for (unsigned walked = 0; walked < q->size;) {
         if (index >= entries)
-            return "a descriptor index beyond its table";
+            return "descriptor index out of range";
         struct descriptor d = load_descriptor(table, index);
         const char *why;
         if (d.flags & VRING_DESC_F_INDIRECT) {
             if (inside_indirect)
-                return "an indirect table inside an indirect table";
+                return "nested indirect table";
             why = enter_indirect(q, &d, &table, &entries);
             if (why)
                 return why;
@@ -183,7 +183,7 @@ static const char *collect_chain(struct virtqueue *q, struct virtqueue_chain *ch
         index = d.next;
         walked++;
     }
-    return "a chain longer than its queue";
+    return "descriptor chain exceeds the queue size";
 }
 
 int virtqueue_pop(struct virtqueue *q, struct virtqueue_chain *chain)
@@ -199,7 +199,7 @@ int virtqueue_pop(struct virtqueue *q, struct virtqueue_chain *chain)
         return 0;
     // A driver has `size` descriptors, so at most that many chains can be waiting or in flight.
     if (waiting > q->size || virtqueue_in_flight(q) >= q->size)
-        return virtqueue_break(q, "more chains available than the queue has descriptors");
+        return virtqueue_break(q, "available chain count exceeds the queue size");
     uint64_t slot = q->next_available & (q->size - 1u);
     chain->head = load_u16(q->available + AVAILABLE_RING + slot * 2);
     chain->out_count = chain->in_count = 0;
@@ -433,9 +433,9 @@ int virtqueue_load(struct virtqueue *q, struct byte_reader *reader, struct error
     if (position != loaded.next_used)
         return error_set(err, EBADMSG, "a virtqueue was saved with requests in flight");
     if (!loaded.enabled && (position != 0 || broken))
-        return error_set(err, EBADMSG, "a disabled virtqueue was saved with a position");
+        return error_set(err, EBADMSG, "a disabled virtqueue was saved with a nonzero index");
     if (loaded.enabled && virtqueue_enable(&loaded) < 0)
-        return error_set(err, EBADMSG, "a virtqueue's rings are misplaced or of a wrong size");
+        return error_set(err, EBADMSG, "invalid virtqueue size or ring address");
     loaded.next_available = loaded.next_used = loaded.published = position;
     loaded.broken = broken;
     // It is unknown whether the last interrupt before the save was delivered. One too many is

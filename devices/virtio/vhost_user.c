@@ -38,7 +38,7 @@ enum request {
 
 static int lost(int code, struct error *err)
 {
-    return error_set_errno(err, code, "communicating with the vhost-user server");
+    return error_set_errno(err, code, "cannot communicate with the vhost-user server");
 }
 
 // Sends a request with a payload of 64-bit numbers, and a descriptor (-1 for none).
@@ -93,7 +93,7 @@ static int vhost_user_negotiate(int socket, struct error *err)
     if (r)
         return r;
     if ((features & wanted) != wanted)
-        return error_set(err, ENOTSUP, "the vhost-user server does not offer virtio 1");
+        return error_set(err, ENOTSUP, "the vhost-user server doesn't support virtio 1");
     // Nothing but the basic messages is needed, but servers expect the question.
     r = vhost_user_ask(socket, GET_PROTOCOL_FEATURES, &features, err);
     if (!r)

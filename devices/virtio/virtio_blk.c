@@ -191,9 +191,9 @@ static void note_error(struct virtio_blk *blk, const struct block_request *block
     if (blk->errors_reported && now - blk->errors_reported < ERRORS_APART_NS)
         return;
     blk->errors_reported = now;
-    log_error("disk '%s': %s %" PRIu64 " bytes at %" PRIu64
-              ": %s: an I/O error for the guest (further errors are only counted for %d s: `ferry "
-              "stats`)",
+    log_error("disk '%s': error %s %" PRIu64 " bytes at offset %" PRIu64
+              ": %s; returned an I/O error to the guest (suppressing repeats for %d s; see `ferry "
+              "stats` for a count)",
               blk->virtio.device.id, names[block->operation], block->length, block->offset,
               strerror(-block->result), (int)(ERRORS_APART_NS / NSEC_PER_SEC));
 }
@@ -530,7 +530,7 @@ static bool blk_serve(struct virtio_device *d, unsigned index)
             // There is no place for a status: the chain returns to the queue unanswered.
             virtqueue_rewind(&q->ring, 1);
             free_request(blk, r);
-            virtqueue_break(&q->ring, "a block request without header or status byte");
+            virtqueue_break(&q->ring, "block request is missing its header or status byte");
             again = false;
             break;
         }
@@ -678,7 +678,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
 {
     unsigned queues = config->queues ? config->queues : 1;
     if (queues > VIRTIO_BLK_QUEUES_LIMIT)
-        return error_set(err, EINVAL, "disk '%s': at most %d queues", env->id,
+        return error_set(err, EINVAL, "disk '%s': too many queues (maximum: %d)", env->id,
                          VIRTIO_BLK_QUEUES_LIMIT);
     struct virtio_blk *blk = calloc(1, sizeof(*blk));
     struct blk_request *requests = blk ? allocate_requests() : NULL;
@@ -698,7 +698,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     rate_limiter_init(&blk->cache, env->io_thread, ring_all, blk);
     int rc = rate_limiter_set(&blk->limiter, &config->limits);
     if (rc < 0) {
-        error_set_errno(err, -rc, "disk '%s': setting up rate limits", env->id);
+        error_set_errno(err, -rc, "disk '%s': cannot set up rate limits", env->id);
         goto free_blk;
     }
     const char *serial = config->serial ? config->serial : env->id;
@@ -707,7 +707,7 @@ int virtio_blk_create(struct device **device, const struct virtio_environment *e
     io_thread_call(env->io_thread, blk_attach, &call);
     rc = call.result;
     if (rc < 0) {
-        error_set_errno(err, -rc, "disk '%s': its image can't be used", env->id);
+        error_set_errno(err, -rc, "disk '%s': cannot attach the image", env->id);
         goto free_blk;
     }
     uint64_t features = blk_fill_config(blk, queues) | (queues > 1 ? F_MQ : 0);
@@ -743,7 +743,7 @@ int virtio_blk_refresh_size(struct device *device, struct error *err)
     struct backend_call call = {.backend = blk->backend};
     virtio_device_call(&blk->virtio, refresh, &call);
     if (call.result < 0)
-        return error_set_errno(err, -call.result, "disk '%s': can't determine its size",
+        return error_set_errno(err, -call.result, "cannot determine the size of disk '%s'",
                                device->id);
     uint8_t capacity[8];
     bytes_put_u64(capacity, blk->backend->size >> SECTOR_SHIFT);

@@ -153,7 +153,7 @@ static void console_serve_receive(struct virtio_console *c)
             break;
         if (c->chain.in_bytes == 0) {
             virtqueue_rewind(&q->ring, 1);
-            virtqueue_break(&q->ring, "a receive buffer without capacity");
+            virtqueue_break(&q->ring, "zero-length receive buffer");
             break;
         }
         uint32_t written = console_fill(c);
@@ -278,7 +278,7 @@ static int console_load(struct virtio_device *d, struct byte_reader *reader, str
     pthread_mutex_lock(&c->input_lock);
     int r = state_section_load(&console_section, c, reader, err);
     if (r == 0 && (c->input_start >= INPUT_SIZE || c->input_length > INPUT_SIZE))
-        r = error_set(err, EBADMSG, "the input buffer has a wrong size");
+        r = error_set(err, EBADMSG, "invalid input buffer size");
     if (r < 0)
         c->output_done = c->input_start = c->input_length = 0;
     pthread_mutex_unlock(&c->input_lock);
@@ -318,7 +318,7 @@ int virtio_console_create(struct device **device, const struct virtio_environmen
     if (c->event_fd < 0) {
         int code = errno;
         free(c);
-        return error_set_errno(err, code, "console '%s': can't create an eventfd", env->id);
+        return error_set_errno(err, code, "console '%s': cannot create an eventfd", env->id);
     }
     pthread_mutex_init(&c->input_lock, NULL);
     bytes_put_u16(c->virtio.config + CONFIG_COLUMNS, 80);

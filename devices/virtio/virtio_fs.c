@@ -134,9 +134,8 @@ static void virtio_fs_unwatch(struct virtio_fs *fs)
 // ended knew which files these are.
 static void virtio_fs_disconnect(struct virtio_fs *fs, const char *why)
 {
-    log_warning("%s: %s: the guest can't use the folder any more until the machine is stopped and "
-                "started (ferry restart): a new virtiofsd doesn't know the guest's files, and a "
-                "reboot of the guest isn't enough",
+    log_warning("%s: %s. The guest's file handles were lost, so the shared folder is unavailable "
+                "until you run `ferry restart` (rebooting the guest isn't enough)",
                 fs->virtio.device.id, why);
     connection_state_set(&fs->connection, why);
     uint64_t in_flight = fs->server.in_flight;
@@ -161,7 +160,7 @@ static void on_helper(void *opaque)
     if (n < 0 && (errno == EAGAIN || errno == EINTR))
         return;
     why[n > 0 ? n : 0] = 0;
-    virtio_fs_disconnect(fs, n > 0 ? why : "virtiofsd's helper process has ended");
+    virtio_fs_disconnect(fs, n > 0 ? why : "the virtiofsd helper process exited");
 }
 
 // ---- requests ----
@@ -275,7 +274,7 @@ static void on_answers(void *opaque)
             break;
         }
     if (r < 0) {
-        virtio_fs_disconnect(fs, "virtiofsd sent an answer that matches no request");
+        virtio_fs_disconnect(fs, "virtiofsd sent an unexpected response");
         return;
     }
     submit_waiting(fs);
@@ -305,7 +304,7 @@ static void virtio_fs_drain(struct virtio_fs *fs)
                                {.fd = exited ? -1 : fs->server.files.call, .events = POLLIN}};
         uint64_t now = clock_monotonic_ns();
         if (now >= end) {
-            virtio_fs_disconnect(fs, "virtiofsd has not answered for a minute");
+            virtio_fs_disconnect(fs, "virtiofsd didn't respond within a minute");
             return;
         }
         if (poll(fds, 2, clock_poll_ms(end - now)) <= 0)
@@ -383,7 +382,7 @@ int virtio_fs_create(struct device **device, const struct virtio_environment *en
     if (r) {
         free(requests);
         free(fs);
-        return error_set_errno(err, -r, "shared folder '%s'", env->id);
+        return error_set_errno(err, -r, "cannot set up shared folder '%s'", env->id);
     }
     fs->requests = requests;
     fs->user = options->user;

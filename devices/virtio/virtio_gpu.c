@@ -411,7 +411,7 @@ static int gpu_load(struct virtio_device *d, struct byte_reader *reader, struct 
     if (r == 0)
         r = gpu_resources_load(&gpu->resources, reader, err);
     if (r == 0 && !gpu_state_is_valid(gpu, &state))
-        r = error_set(err, EBADMSG, "the screen has an invalid size or picture");
+        r = error_set(err, EBADMSG, "invalid screen size or framebuffer");
     if (r == 0)
         gpu->state = state;
     pthread_mutex_unlock(&gpu->lock);
@@ -459,7 +459,7 @@ int virtio_gpu_create(struct device **device, const struct virtio_environment *e
     pthread_mutex_init(&gpu->lock, NULL);
     rate_limiter_init(&gpu->limiter, env->io_thread, gpu_resume, gpu);
     int r = rate_limiter_set(&gpu->limiter, &limits);
-    r = r < 0 ? error_set_errno(err, -r, "graphics card '%s'", env->id)
+    r = r < 0 ? error_set_errno(err, -r, "cannot create graphics card '%s'", env->id)
               : virtio_device_init(&gpu->virtio, &virtio_gpu_ops, env, 0, QUEUES, QUEUE_SIZE, err);
     if (r < 0)
         gpu_destroy(&gpu->virtio);

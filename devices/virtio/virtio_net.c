@@ -227,7 +227,7 @@ static bool serve_control(struct virtio_net *net, struct virtio_queue *q)
             break;
         if (net->chain.in_bytes == 0) {
             virtqueue_rewind(&q->ring, 1);
-            virtqueue_break(&q->ring, "a control command without space for its answer");
+            virtqueue_break(&q->ring, "control command has no response buffer");
             continue;
         }
         // The command may change pairs, whose receivers also use net->chain.
@@ -420,10 +420,9 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
 {
     unsigned pairs = config->backend->queue_pairs;
     if (config->mac[0] & MULTICAST)
-        return error_set(err, EINVAL, "network card '%s': its MAC address is a multicast address",
-                         env->id);
+        return error_set(err, EINVAL, "NIC '%s': the MAC address must not be multicast", env->id);
     if (pairs == 0 || pairs > NET_QUEUE_PAIRS_LIMIT)
-        return error_set(err, EINVAL, "network card '%s': 1 to %d queue pairs", env->id,
+        return error_set(err, EINVAL, "NIC '%s' must have 1 to %d queue pairs", env->id,
                          NET_QUEUE_PAIRS_LIMIT);
     struct virtio_net *net = calloc(1, sizeof(*net));
     struct net_receiver *receivers = net ? calloc(pairs, sizeof(*receivers)) : NULL;
@@ -439,7 +438,7 @@ int virtio_net_create(struct device **device, const struct virtio_environment *e
     if (r == 0)
         r = rate_limiter_set(&net->send_limiter, &config->limits);
     if (r < 0) {
-        error_set_errno(err, -r, "network card '%s': setting up rate limits", env->id);
+        error_set_errno(err, -r, "NIC '%s': cannot set up rate limits", env->id);
         goto fail;
     }
     net->active_pairs = 1;

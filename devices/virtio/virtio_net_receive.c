@@ -70,7 +70,7 @@ static bool net_receive_refill(struct net_receiver *r)
             break;
         if (popped > 0 && !add_buffer(r, chain)) {
             virtqueue_rewind(ring, 1);
-            popped = virtqueue_break(ring, "a receive buffer without capacity");
+            popped = virtqueue_break(ring, "zero-length receive buffer");
         }
         if (popped < 0)
             return false;

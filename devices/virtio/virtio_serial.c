@@ -111,7 +111,7 @@ static void virtio_serial_serve_receive(struct virtio_serial *s)
             break;
         if (s->chain.in_bytes == 0) {
             virtqueue_rewind(&q->ring, 1);
-            virtqueue_break(&q->ring, "a receive buffer without capacity");
+            virtqueue_break(&q->ring, "zero-length receive buffer");
             break;
         }
         uint32_t piece = (uint32_t)virtqueue_chain_write(&s->chain, 0, s->input, s->input_length);
@@ -240,7 +240,7 @@ static void serve_control_receive(struct virtio_serial *s)
         size_t length = write_message(s, which, message);
         if (s->chain.in_bytes < length) {
             virtqueue_rewind(&q->ring, 1);
-            virtqueue_break(&q->ring, "a control buffer that is too short");
+            virtqueue_break(&q->ring, "control buffer too small");
             break;
         }
         virtqueue_chain_write(&s->chain, 0, message, length);
@@ -496,7 +496,7 @@ static int virtio_serial_load(struct virtio_device *d, struct byte_reader *reade
     if (r < 0)
         return r;
     if (state.input_length > INPUT_SIZE || (state.due & ~(uint32_t)DUE_ALL))
-        return error_set(err, EBADMSG, "the input buffer has a wrong size");
+        return error_set(err, EBADMSG, "invalid input buffer size");
     s->due = state.due;
     s->note = state.note;
     s->output_done = state.output_done;

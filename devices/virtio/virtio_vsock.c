@@ -215,7 +215,7 @@ static bool pop_buffer(struct vsock *v)
     if (v->chain.in_bytes > VSOCK_HEADER_SIZE)
         return true;
     virtqueue_rewind(ring, 1);
-    virtqueue_break(ring, "a receive buffer without capacity for data");
+    virtqueue_break(ring, "receive buffer too small");
     return false;
 }
 
@@ -239,7 +239,7 @@ static void serve_event(struct vsock *v)
         return;
     if (v->chain.in_bytes < sizeof(struct virtio_vsock_event)) {
         virtqueue_rewind(ring, 1);
-        virtqueue_break(ring, "an event buffer without capacity");
+        virtqueue_break(ring, "event buffer too small");
         return;
     }
     bytes_put_u32(event, VIRTIO_VSOCK_EVENT_TRANSPORT_RESET);
@@ -484,7 +484,7 @@ static int vsock_load(struct virtio_device *d, struct byte_reader *reader, struc
     // 0.4.0 didn't save the port, and a random one out of 2^30 is very unlikely to be in use.
     int r = random_bytes(&state.next_port, sizeof(state.next_port));
     if (r < 0)
-        return error_set_errno(err, -r, "cannot choose a vsock port");
+        return error_set_errno(err, -r, "cannot allocate a vsock port");
     r = state_section_load(&vsock_section, &state, reader, err);
     if (r < 0)
         return r;
@@ -527,7 +527,7 @@ int virtio_vsock_create(struct device **device, const struct virtio_environment 
                         const struct virtio_vsock_options *config, struct error *err)
 {
     if (config->cid < VIRTIO_VSOCK_GUEST_CID_MIN || config->cid == UINT32_MAX)
-        return error_set(err, EINVAL, "vsock '%s': a guest's CID must be from 3 to 4294967294",
+        return error_set(err, EINVAL, "vsock '%s': the guest CID must be between 3 and 4294967294",
                          env->id);
     struct vsock *v = calloc(1, sizeof(*v));
     if (!v)

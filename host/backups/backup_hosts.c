@@ -198,11 +198,11 @@ static void backup_host_note_rivals(const struct host_survey *survey, const char
         text_list_add(rivals, sizeof(rivals), " and ", "%.8s of %s", json_field_text(claim, "id"),
                       *json_field_text(claim, "host") ? json_field_text(claim, "host")
                                                       : "a cluster");
-    backup_observer_note(&survey->backup.observer,
-                         "'%s' is left out, because nothing says which host had it last: the "
-                         "backups %s list it. If it was on the lost host, restore it by itself "
-                         "(ferry backup restore %s)",
-                         name, rivals, uuid);
+    backup_observer_note(
+        &survey->backup.observer,
+        "skipping '%s': its last host is unknown because it's listed in backups %s. If "
+        "it was on the lost host, restore it separately: ferry backup restore %s",
+        name, rivals, uuid);
 }
 
 // Returns the label of the only host that matches, or NULL with a message. Without a name, a host
@@ -224,7 +224,7 @@ static const char *backup_host_choose(const struct host_survey *survey, const ch
         const json_t *example = json_object_get(examples, key);
         if (!example)
             continue;
-        text_list_add(all, sizeof(all), ", ", "%s (with '%s')", key,
+        text_list_add(all, sizeof(all), ", ", "%s (hosted '%s')", key,
                       json_field_text(example, "machine"));
         if (!backup_host_matches(key, wanted))
             continue;
@@ -234,10 +234,12 @@ static const char *backup_host_choose(const struct host_survey *survey, const ch
     if (count == 1)
         return chosen;
     if (*all)
-        error_set(err, EINVAL,
-                  "choose the lost host with --host (see `ferry backup ls --wide`): %s", all);
+        error_set(
+            err, EINVAL,
+            "specify the lost host with --host (see `ferry backup ls --wide`). Available hosts: %s",
+            all);
     else
-        error_set(err, ENOENT, "the repository has no backups of a host without a cluster");
+        error_set(err, ENOENT, "the repository contains no backups from standalone hosts");
     return NULL;
 }
 
@@ -259,18 +261,16 @@ static int backup_host_collect(struct host_survey *survey, const char *label, co
         const bool is_listed = json_object_get(now, uuid) || json_object_get(then, uuid);
         if (!json_list_find(claims, "host", label)) {
             if (is_listed || strcmp(json_field_text(entry, "host"), label) == 0)
-                backup_observer_note(observer, "'%s' (%s) is left out, because it has moved to %s",
-                                     name, uuid, *owner ? owner : "a cluster");
+                backup_observer_note(observer, "skipping '%s' (%s): it moved to %s", name, uuid,
+                                     *owner ? owner : "a cluster");
         } else if (now && !is_listed) { // without the host's list, all machines count
-            backup_observer_note(
-                observer, "'%s' (%s) is left out, because the host no longer had that machine",
-                name, uuid);
+            backup_observer_note(observer, "skipping '%s' (%s): it was no longer on the host", name,
+                                 uuid);
         } else if (json_array_size(claims) > 1) {
             backup_host_note_rivals(survey, name, uuid);
             uncertain++;
         } else if (!backup_choose(survey->backup.list, at, uuid)) {
-            backup_observer_note(observer,
-                                 "'%s' (%s) is left out, because it has no backup up to %s", name,
+            backup_observer_note(observer, "skipping '%s' (%s): no backup found as of %s", name,
                                  uuid, at);
         } else {
             json_array_append(summaries, entry);
@@ -280,7 +280,8 @@ static int backup_host_collect(struct host_survey *survey, const char *label, co
         const char *name = json_field_text(entry, "name");
         if (!json_object_get(survey->heads, uuid) && name_is_valid(name))
             backup_observer_note(
-                observer, "the host also had '%s', which has no backup in this repository", name);
+                observer, "machine '%s' was also on the host but has no backup in this repository",
+                name);
     }
     return uncertain;
 }
@@ -301,8 +302,8 @@ int backup_host_find_machines(const struct backup_target *target, const char *ho
     r = repository_list(survey.backup.repository, NULL, &survey.backup.list, &why);
     if (r)
         return error_set(err, -r, "%s%s", why.message,
-                         r == -EBADMSG ? ", and may be a machine's newest backup. To do without "
-                                         "it, move that file out of the repository"
+                         r == -EBADMSG ? ". It may be a machine's latest backup. To continue "
+                                         "without it, move the file out of the repository"
                                        : "");
     survey.heads = backup_host_find_heads(survey.backup.list);
     survey.lasts = backup_host_find_lasts(survey.backup.list, NULL);
@@ -314,5 +315,5 @@ int backup_host_find_machines(const struct backup_target *target, const char *ho
     const int uncertain = backup_host_collect(&survey, label, at, *summaries);
     return uncertain || json_array_size(*summaries)
                ? uncertain
-               : error_set(err, ENOENT, "%s has no machine to restore", label);
+               : error_set(err, ENOENT, "no machines to restore for %s", label);
 }

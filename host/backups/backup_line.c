@@ -90,20 +90,20 @@ int backup_line_continue(const struct backup_head *head, const struct machine_co
     const bool has_successor = backup_shows_successor(head->summary, &copy->lineage);
     const struct disk_config *stale = backup_find_stale_disk(head->config_json, copy);
     const char *host = json_field_text(head->summary, "host");
-    char reason[80] = "which was restored or declared the real one later";
+    char reason[80] = "that was restored or declared real more recently";
     *line = backup_line_of(head->summary);
     if (!head->summary || line->copy != copy->lineage.restored_ms)
         *line = (struct backup_line){copy->lineage, copy->lineage.restored_ms};
     if (!has_successor && !stale)
         return 0;
     if (!has_successor)
-        snprintf(reason, sizeof(reason), "whose disk%u has changes that this one lacks",
+        snprintf(reason, sizeof(reason), "with changes to disk%u that are missing here",
                  stale->number);
-    return error_set(err, ESTALE,
-                     "this copy of the machine is stale: the newest backup (%.8s%s%s) is of "
-                     "another copy, %s. Remove this copy, or if it is the real one, back it up "
-                     "once with --declare-real",
-                     json_field_text(head->summary, "id"), *host ? ", from " : "", host, reason);
+    return error_set(
+        err, ESTALE,
+        "this copy of the machine is stale: the latest backup (%.8s%s%s) came from another copy "
+        "%s. Remove this copy or, to make it authoritative, back it up once with --declare-real",
+        json_field_text(head->summary, "id"), *host ? ", from " : "", host, reason);
 }
 
 struct backup_line backup_line_take_over(const json_t *newest, const struct machine_lineage *copy,

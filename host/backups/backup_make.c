@@ -60,8 +60,8 @@ static int making_find_line(struct making *m, const json_t *newest, struct error
     }
     m->line = backup_line_take_over(newest, &config->lineage, clock_realtime_ns() / NSEC_PER_MSEC);
     backup_observer_note(&m->request->observer,
-                         "this copy is the real one now, and the other one can make no more "
-                         "backups. Its last backup stays until you remove it: restic forget %.8s",
+                         "this copy is now authoritative, and the other copy can no longer be "
+                         "backed up. Its last backup is kept until you run: restic forget %.8s",
                          json_field_text(newest, "id"));
     return 0;
 }
@@ -81,8 +81,8 @@ static int making_refuse_twin(const struct making *m, const json_t *newest, stru
         saved_migration_read(home->runtime_dir, owner) == SAVED_MIGRATED)
         return 0;
     return error_set(err, ESTALE,
-                     "'%s' has the UUID of '%s', so its backups would displace that machine's: use "
-                     "another repository, back up a clone (ferry clone %s), or remove '%s'",
+                     "'%s' has the same UUID as '%s' and would supersede that machine's backups. "
+                     "Use a different repository, back up a clone (ferry clone %s), or remove '%s'",
                      name, owner, name, owner);
 }
 
@@ -99,9 +99,9 @@ static int making_find_last(struct making *m, struct error *err)
     if (r)
         backup_observer_note(&m->request->observer, "%s", why.message);
     if (!newest)
-        m->why_everything = "the repository has no earlier backup of this machine";
+        m->why_everything = "the repository has no previous backup of this machine";
     else if (!m->last.record)
-        m->why_everything = "the last backup can't be used";
+        m->why_everything = "the previous backup is unusable";
     else if (m->request->reads_all)
         m->why_everything = "a full comparison was requested";
     m->number = json_field_number(m->last.record, "number") % UINT32_MAX + 1;
@@ -154,14 +154,13 @@ static const char *making_why_everything(const struct making *m, const char *fil
     if (m->why_everything)
         return m->why_everything;
     if (!json_object_get(m->last.files, file))
-        return "the last backup doesn't have this disk";
+        return "the disk isn't in the previous backup";
     if (json_field_number(m->last.files, file) > size)
-        return "it has become smaller, so check that no other program has truncated it";
+        return "the disk shrank (check whether another program truncated it)";
     if (json_field_number(m->last.files, file) != size)
-        return "its size has changed";
-    return json_object_get(m->last.used, file)
-               ? NULL
-               : "the repository has lost blocks of the last backup";
+        return "the disk was resized";
+    return json_object_get(m->last.used, file) ? NULL
+                                               : "blocks from the previous backup are missing";
 }
 
 static int making_plan_disk(struct making *m, unsigned index, struct error *err)
@@ -176,10 +175,11 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
     backup_disk_file(number, disk->file);
     // No machine starts with an empty disk, so such a backup must not displace the good ones.
     if (!source->size && json_field_number(m->last.files, disk->file))
-        return error_set(err, ENODATA,
-                         "disk%u ('%s') is empty, but had data at the last backup: restore the "
-                         "disk (ferry backup restore), or remove it from the machine",
-                         number, m->config->disks[index].path);
+        return error_set(
+            err, ENODATA,
+            "disk%u ('%s') is empty but contained data in the previous backup. Restore the disk "
+            "with `ferry backup restore`, or remove it from the machine",
+            number, m->config->disks[index].path);
     const char *why = making_why_everything(m, disk->file, source->size);
     const char *since = json_field_text(json_object_get(m->last.record, "points"), disk->file);
     int r = backup_source_plan(&m->source, index, why ? NULL : since, err);
@@ -192,7 +192,7 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
         return r;
     if (!disk->why_everything)
         return making_check_spots(m, index, err);
-    backup_observer_note(&m->request->observer, "reading all of disk%u, because %s", number,
+    backup_observer_note(&m->request->observer, "reading disk%u in full because %s", number,
                          disk->why_everything);
     return 0;
 }
@@ -263,15 +263,15 @@ static int making_store_file(struct making *m, const char *name, int fd, struct 
     auto_free uint8_t *block = malloc(RESTIC_BLOCK);
     struct stat st;
     if (!block || fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "reading the %s", name);
+        return error_set_errno(err, errno, "cannot read the %s file", name);
     if (!S_ISREG(st.st_mode))
-        return error_set(err, EINVAL, "the %s is not a regular file", name);
+        return error_set(err, EINVAL, "'%s' is not a regular file", name);
     const uint64_t size = (uint64_t)st.st_size;
     int r = repository_create(m->last.repository, name, size, false, err);
     for (uint64_t offset = 0; offset < size && !r; offset += RESTIC_BLOCK) {
         const size_t length = restic_block_length(size, offset / RESTIC_BLOCK);
         r = file_range_read_all(fd, block, length, offset);
-        r = r ? error_set_errno(err, -r, "reading the %s", name)
+        r = r ? error_set_errno(err, -r, "cannot read the %s file", name)
               : repository_write(m->last.repository, name, offset, block, length, err);
     }
     m->bytes += size;
@@ -290,7 +290,7 @@ static int making_store_boot_file(struct making *m, const char *name, const char
     if (fd >= 0)
         return making_store_file(m, name, fd, err);
     if (fd != -ENOENT)
-        return error_set_errno(err, -fd, "a restored machine would need the %s '%s'", name, path);
+        return error_set_errno(err, -fd, "cannot back up %s '%s'", name, path);
     making_omit(m, name, "its file no longer exists");
     return 0;
 }
@@ -299,7 +299,7 @@ static void making_omit_folders(struct making *m)
 {
     for (unsigned i = 0; i < m->request->configs->next.share_count; i++) {
         char id[DEVICE_ID_SIZE];
-        making_omit(m, device_id_format("share", i, id), "backups have no shared folders");
+        making_omit(m, device_id_format("share", i, id), "shared folders aren't backed up");
     }
 }
 
@@ -345,7 +345,7 @@ static int making_store_record(struct making *m, struct error *err)
         json_object_set_new(record, "login", login_export(directory));
     auto_free char *text = json_dumps(record, JSON_INDENT(2));
     if (!text || strlen(text) > BACKUP_RECORD_LIMIT)
-        return error_set(err, E2BIG, "the machine's description is too long");
+        return error_set(err, E2BIG, "the machine configuration is too large");
     int r = repository_create(m->last.repository, BACKUP_RECORD_FILE, strlen(text), false, err);
     return r ? r
              : repository_write(m->last.repository, BACKUP_RECORD_FILE, 0, (uint8_t *)text,
@@ -363,11 +363,11 @@ static int making_commit(struct making *m, const char *kind, const char *name,
     const uint64_t last_ns = json_field_number(m->last.summary, "time_ns");
     if (m->time_ns <= last_ns) {
         m->time_ns = last_ns + 1;
-        backup_observer_note(&m->last.observer,
-                             "the last backup is dated %.19s UTC, which is in the future, so this "
-                             "one gets that date, too: check the hosts' clocks, and remove such "
-                             "backups with `restic forget ID`",
-                             json_field_text(m->last.summary, "time"));
+        backup_observer_note(
+            &m->last.observer,
+            "the previous backup is dated in the future (%.19s UTC), so this one will use the same "
+            "date. Check the host clocks, and remove future-dated backups with: restic forget ID",
+            json_field_text(m->last.summary, "time"));
     }
     json_auto_t *summary = json_pack("{s:s, s:s, s:s, s:I, s:I, s:s, s:s}", "machine", name, "uuid",
                                      uuid_format(uuid, text), "kind", kind, "time_ns",
@@ -417,7 +417,7 @@ static int making_store_machine(struct making *m, json_t **summary, struct error
     int r = making_copy_disks(m, err);
     if (r > 0) {
         backup_source_close(&m->source);
-        m->why_everything = "a spot check has found a change that the map of changes lacks";
+        m->why_everything = "a spot check found an untracked change";
         r = making_copy_disks(m, err);
     }
     if (!r && m->source.variables_fd >= 0)

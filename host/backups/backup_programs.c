@@ -25,7 +25,7 @@
 
 // No program can listen at this port.
 #define DEAD_PROXY "127.0.0.1:0"
-#define REDIRECTED "the server redirects to another address, which ferry doesn't follow"
+#define REDIRECTED "the server returned a redirect, which ferry doesn't follow"
 
 enum {
     VARIABLES_LIMIT = 128,
@@ -158,7 +158,7 @@ static int environment_allow_url(struct program_environment *environment, const 
 {
     struct host_port server, through;
     if (!url_find_server(url, &server))
-        return error_set(err, EINVAL, "the server's address is not HOST or HOST:PORT");
+        return error_set(err, EINVAL, "invalid server address: expected HOST or HOST:PORT");
     const char *proxy = url_find_proxy(url, &server);
     environment_allow_server(environment, &server);
     environment_inherit(environment, "SSL_CERT_FILE");
@@ -191,7 +191,7 @@ static pid_t programs_start(const char *const *arguments, struct program_environ
     environment_add(environment, "GOMAXPROCS=4"); // each CPU would take memory for buffers
     environment_allow_files(environment);
     if (environment->has_failed)
-        return error_set(err, E2BIG, "%s would get too many variables", arguments[0]);
+        return error_set(err, E2BIG, "too many environment variables for %s", arguments[0]);
     *log = program_log_create(LOG_LIMIT);
     const struct process_spawn spawn = {.program = arguments[0],
                                         .arguments = arguments,
@@ -202,7 +202,7 @@ static pid_t programs_start(const char *const *arguments, struct program_environ
                                         .memory_limit =
                                             environment->memory_limit ?: MEMORY_LIMIT_USUAL};
     const pid_t child = *log < 0 ? *log : confined_spawn(&spawn, &environment->confinement);
-    return child < 0 ? error_set_errno(err, -child, "starting %s", arguments[0]) : child;
+    return child < 0 ? error_set_errno(err, -child, "cannot start %s", arguments[0]) : child;
 }
 
 // Reads the end of a log, and hides `secret` in it.
@@ -275,7 +275,8 @@ static int rclone_describe_s3(struct program_environment *environment,
     const bool is_amazon = memmem(host, (size_t)(end - host), ".amazonaws.com", 14);
     // Only the target's own key is used, and never other credentials that this host may have.
     if (!backup_target_get(target, "AWS_SECRET_ACCESS_KEY", key, sizeof(key)))
-        return error_set(err, EACCES, "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
+        return error_set(err, EACCES,
+                         "missing S3 credentials. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY");
     snprintf(remote, PATH_MAX, ":s3:%s", end + (*end != 0));
     environment_add(environment, "RCLONE_S3_PROVIDER=%s", is_amazon ? "AWS" : "Other");
     if (is_amazon && sscanf(host, "s3%*[.-]%63[^.]", region) == 1 && strchr(region, '-'))
@@ -345,12 +346,11 @@ static void rclone_try_to_create_bucket(const struct backup_target *target)
 static const char *rclone_advise(const char *reason)
 {
     if (strstr(reason, "knownhosts:"))
-        return ": rclone asks for another type of host key than ssh, so known_hosts needs all keys "
-               "of the server (ssh-keyscan)";
+        return ". rclone and ssh use different host key types, so add all of the server's keys to "
+               "known_hosts with ssh-keyscan";
     if (strstr(reason, "ssh: "))
-        return ": ssh logs in, but rclone's own SSH client can't. Use another type of key, or "
-               "mount "
-               "the directory";
+        return ". Login works with ssh but not with rclone's built-in client. Use a different key "
+               "type, or mount the directory";
     return "";
 }
 
@@ -375,7 +375,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         program_read_reason(route->rclone_log, reason, sizeof(reason));
         return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));
     } while (retry_pause(&retry));
-    return error_set(err, ETIMEDOUT, "rclone hasn't reached the storage within %d s",
+    return error_set(err, ETIMEDOUT, "timed out after %d seconds waiting for rclone to connect",
                      RCLONE_START_SECONDS);
 }
 
@@ -443,7 +443,7 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
             : NULL;
     if (line && strstr(line, DEAD_PROXY))
         line = REDIRECTED;
-    return error_set(err, cause.code, "the repository '%s': %s%s%s", route->target->location,
+    return error_set(err, cause.code, "repository '%s': %s%s%s", route->target->location,
                      cause.message, line ? "; rclone: " : "", line ? line : "");
 }
 
@@ -477,25 +477,25 @@ static int restic_explain_failure(const char *command, int status, int log, cons
     // Before version 0.17, restic has no exit status for this.
     const char *holder = programs_cut_line(text, "is already locked ");
     if (holder)
-        return error_set(err, EBUSY, "it is locked %s: " RESTIC_LOCK_ADVICE, holder);
+        return error_set(err, EBUSY, "already locked %s. " RESTIC_LOCK_ADVICE, holder);
     if (strstr(text, DEAD_PROXY))
         return error_set(err, EIO, "restic %s failed: " REDIRECTED, command);
     if (restic_lacks_memory(log))
-        return error_set(err, ENOMEM,
-                         "restic %s needs more memory than the backups explain, or than half of "
-                         "this host's: look for foreign files in keys/ and index/, or use a larger "
-                         "host",
-                         command);
+        return error_set(
+            err, ENOMEM,
+            "restic %s exceeded its memory limit, which is based on backup size and capped at half "
+            "of host memory. Check keys/ and index/ for stray files, or use a larger host",
+            command);
     if (WIFSIGNALED(status) && WTERMSIG(status) == SIGKILL)
-        return error_set(err, EIO,
-                         "restic %s was killed, perhaps because this host is short of memory: see "
-                         "dmesg",
-                         command);
+        return error_set(
+            err, EIO,
+            "restic %s was killed, possibly because the host ran out of memory. Check dmesg",
+            command);
     const char *reason = programs_cut_line(text, "Fatal: ");
     return error_set(err, EIO, "restic %s failed: %s", command,
                      reason  ? reason
                      : *text ? programs_cut_line(text, "")
-                             : "no reason given");
+                             : "unknown error");
 }
 
 // restic writes new packs to temporary files first. It gets one directory: the repository, or for a
@@ -539,7 +539,7 @@ int backup_route_run_restic(const struct backup_route *route, const char *const 
     char secret[ESCAPED_SIZE] = "", host_name[RESTIC_LOCK_HOST_SIZE];
     int status = 0;
     if (file_range_write(environment.input, password, strlen(password), 0) != 0)
-        return error_set(err, EIO, "the password can't be passed to restic");
+        return error_set(err, EIO, "cannot pass the password to restic");
     environment_add(&environment, "RESTIC_PASSWORD_FILE=/proc/self/fd/0");
     stale_locks_name_host(host_name);
     environment.confinement.host_name = host_name;
@@ -551,7 +551,7 @@ int backup_route_run_restic(const struct backup_route *route, const char *const 
     if (r > 0) {
         r = program_wait_within(r, RESTIC_LIMIT_MS, &status);
         if (r)
-            error_set_errno(err, -r, "waiting for restic %s", arguments[1]);
+            error_set_errno(err, -r, "cannot wait for restic %s", arguments[1]);
     }
     if (!r && status)
         r = restic_explain_failure(arguments[1], status, log, secret, err);
@@ -565,7 +565,7 @@ int backup_route_create_repository(const struct backup_route *route, struct erro
     const char *location = route->target->location;
     const int r = *location == '/' ? data_dir_create(location) : 0;
     if (r)
-        return error_set_errno(err, -r, "creating the repository '%s'", location);
+        return error_set_errno(err, -r, "cannot create repository '%s'", location);
     if (strncmp(location, "s3:", 3) == 0)
         rclone_try_to_create_bucket(route->target);
     return backup_route_run_restic(route, init, err);

@@ -59,8 +59,8 @@ int backup_check_at(const char *at, struct error *err)
     return backup_is_id(at) || backup_parse_time(at)
                ? 0
                : error_set(err, EINVAL,
-                           "'%s' is neither a date such as 2026-12-20 or '2026-12-20 14:30', nor "
-                           "the ID of a backup",
+                           "invalid backup '%s': expected a backup ID or a date such as 2026-12-20 "
+                           "or '2026-12-20 14:30'",
                            at);
 }
 
@@ -85,12 +85,11 @@ json_t *backup_choose(const json_t *list, const char *at, const char *uuid)
 
 static int backup_refuse_choice(const struct backup_choice *choice, struct error *err)
 {
-    const char *joint = backup_is_id(choice->at) ? " with the ID " : " up to ";
-    return error_refuse(
-        err, "invalid-params", ENOENT,
-        "there is no backup of '%s'%s%s (see `ferry backup ls`). If the machine was "
-        "renamed, try its previous name",
-        choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
+    const char *joint = backup_is_id(choice->at) ? " with ID " : " up to ";
+    return error_refuse(err, "invalid-params", ENOENT,
+                        "no backup of '%s' found%s%s (see `ferry backup ls`). If the machine was "
+                        "renamed, try its previous name",
+                        choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
 }
 
 // `namesakes` has the last summary of each UUID.
@@ -101,17 +100,17 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
     const json_t *last;
     json_object_foreach (namesakes, uuid, last) {
         const char *host = json_field_text(last, "host");
-        text_list_add(list, sizeof(list), ", ", "%s (last on %.10s%s%s)", uuid,
+        text_list_add(list, sizeof(list), ", ", "%s (last backup %.10s%s%s)", uuid,
                       json_field_text(last, "time"), *host ? ", from " : "", host);
     }
     if (json_object_size(namesakes) == 1)
         return error_set(err, ENOTUNIQ,
-                         "the backups named '%s' are of another machine than yours: if you mean "
-                         "that one, give its UUID instead of the name: %s",
+                         "the backups named '%s' belong to a different machine. To use them, "
+                         "specify that machine's UUID instead: %s",
                          name, list);
     return error_set(err, ENOTUNIQ,
-                     "several machines have had the name '%s': give a UUID instead (see `ferry "
-                     "backup ls --wide`): %s",
+                     "machine name '%s' is ambiguous (see `ferry backup ls --wide`). Specify one "
+                     "of these UUIDs: %s",
                      name, list);
 }
 
@@ -162,12 +161,11 @@ static int backup_read_record(struct backup *backup, struct error *err)
     json_auto_t *record = text ? json_loads(text, 0, NULL) : NULL;
     const unsigned long long version = json_field_number(record, "version");
     if (!version)
-        return error_set(err, EBADMSG, "the backup's " BACKUP_RECORD_FILE " is missing or damaged");
+        return error_set(err, EBADMSG, "the backup's " BACKUP_RECORD_FILE " is missing or corrupt");
     if (version != BACKUP_RECORD_VERSION)
-        return error_set(
-            err, EBADMSG,
-            "the backup has version %llu, and this ferry reads version %d: use a newer ferry",
-            version, BACKUP_RECORD_VERSION);
+        return error_set(err, EBADMSG,
+                         "unsupported backup format version %llu (expected %d). Upgrade ferry",
+                         version, BACKUP_RECORD_VERSION);
     backup->record = json_incref(record);
     return 0;
 }
@@ -248,13 +246,13 @@ int backup_open_choice(struct backup *backup, const struct backup_target *target
     json_t *summary = r ? NULL : backup_choose(backup->list, choice->at, NULL);
     if (damage.code && !(summary && backup_is_id(choice->at)))
         return error_set(err, damage.code, "%s%s", damage.message,
-                         summary ? ", and may be the backup that you want. Choose another one by "
-                                   "its ID (--at), or move that file out of the repository"
+                         summary ? ". It may be the backup you requested. Select a different one "
+                                   "with --at ID, or move the file out of the repository"
                                  : "");
     if (!r && !summary)
         r = backup_refuse_choice(choice, err);
     if (r == -ENOENT)
-        return error_prefix(err, "the repository '%s'", target->location);
+        return error_prefix(err, "repository '%s'", target->location);
     return r ? r : backup_select(backup, summary, err);
 }
 
@@ -307,7 +305,7 @@ static int backup_write_part(void *opaque, uint64_t offset, const uint8_t *data,
     out->done += length;
     if (out->observer->progress)
         out->observer->progress(out->observer->opaque, out->file, out->done, out->size);
-    return r ? error_set_errno(err, -r, "restoring %s", out->file) : 0;
+    return r ? error_set_errno(err, -r, "cannot restore %s", out->file) : 0;
 }
 
 const char *backup_find_omission(const json_t *record, const char *what)
@@ -320,11 +318,11 @@ int backup_check_file(const struct backup *backup, const char *file, struct erro
 {
     const char *id = json_field_text(backup->summary, "id");
     if (!json_object_get(backup->files, file))
-        return error_set(err, ENOENT, "the backup %.8s has no %s", id, file);
+        return error_set(err, ENOENT, "backup %.8s doesn't contain %s", id, file);
     if (!json_object_get(backup->used, file))
         return error_set(err, EBADMSG,
-                         "the backup %.8s is damaged, because blocks of %s are missing: make a new "
-                         "backup, try `restic rebuild-index`, or choose another backup (--at)",
+                         "backup %.8s is corrupt: %s has missing blocks. Take a new backup, try "
+                         "`restic rebuild-index`, or select a different backup with --at",
                          id, file);
     return 0;
 }
@@ -339,7 +337,7 @@ int backup_extract(struct backup *backup, const char *file, int fd, struct error
                                 .size = json_field_number(backup->files, file)};
     int r = backup_check_file(backup, file, err);
     if (!r && out.has_holes && ftruncate(fd, (off_t)out.size) != 0)
-        r = error_set_errno(err, errno, "restoring %s", file);
+        r = error_set_errno(err, errno, "cannot restore %s", file);
     if (r && (fd >= 0 || r != -EBADMSG))
         return r;
     r = (fd < 0 ? repository_check : repository_read)(backup->repository, file, out.size,
@@ -347,7 +345,8 @@ int backup_extract(struct backup *backup, const char *file, int fd, struct error
     if (!r)
         r = backup_check_file(backup, file, err);
     if (r == -EBADMSG)
-        return error_prefix(err, "reading %s of the backup %.8s", file,
+        return error_prefix(err, "cannot read %s from backup %.8s", file,
                             json_field_text(backup->summary, "id"));
-    return r || fd < 0 || fsync(fd) == 0 ? r : error_set_errno(err, errno, "restoring %s", file);
+    return r || fd < 0 || fsync(fd) == 0 ? r
+                                         : error_set_errno(err, errno, "cannot restore %s", file);
 }

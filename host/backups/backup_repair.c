@@ -28,7 +28,7 @@ static void backup_rebuild_index(const struct backup_target *target,
     if (backup_run_restic(target,
                           (const char *const[]){"restic", "rebuild-index", "--no-cache", NULL},
                           &why) != 0)
-        backup_observer_note(observer, "the index still lists the damaged files: %s", why.message);
+        backup_observer_note(observer, "the index still lists the corrupt files: %s", why.message);
 }
 
 int backup_open_for_writing(struct backup *backup, const struct backup_target *target,
@@ -45,8 +45,8 @@ int backup_open_for_writing(struct backup *backup, const struct backup_target *t
         return r;
     backup_observer_note(
         &kept,
-        "removed %u damaged file%s from the repository, after saving the intact "
-        "blocks. Backups store the lost blocks again, if the disks still have them",
+        "removed %u corrupt file%s from the repository and salvaged the intact blocks. Lost blocks "
+        "will be backed up again if they're still on the disks",
         removed, removed == 1 ? "" : "s");
     backup_close(backup);
     backup_rebuild_index(target, &kept);

@@ -39,11 +39,11 @@ static int restoring_read_hardware(const struct backup *backup, struct guest_har
 {
     if (!backup->record)
         return error_set(err, EINVAL,
-                         "this backup has a cluster's records: write them to a file (--output) for "
-                         "`ferry cluster restore`");
+                         "this is a backup of cluster state. Save it to a file with --output, then "
+                         "use `ferry cluster restore`");
     if (guest_hardware_read(hardware, json_object_get(backup->record, "description"), ORIGIN_BACKUP,
                             err))
-        return error_prefix(err, "the description in the backup");
+        return error_prefix(err, "invalid configuration in the backup");
     unsigned kept = 0;
     for (unsigned i = 0; i < hardware->disk_count; i++)
         if (!backup_find_omission(backup->record, DISK_ID(hardware->disks[i].number)))
@@ -106,7 +106,7 @@ static int restoring_write(struct backup *backup, const char *name, const char *
     if (r)
         return r;
     r = fd < 0 ? fd : disk_files_link(fd, path);
-    return r ? error_set_errno(err, -r, "creating '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot create '%s'", path) : 0;
 }
 
 static int restoring_export(void *opaque, int raw, struct error *err)
@@ -139,7 +139,7 @@ static int restoring_record_step(const char *runtime_dir, const char *name,
     struct inventory_machine *machine = inventory_find_machine(&inventory, name);
     struct inventory_disk *disk = machine ? inventory_add_file(machine, config->path, NULL) : NULL;
     if (!disk || (step == RESTORING_COMPLETE && access(config->path, F_OK) != 0))
-        return error_set(err, ENOENT, "another command has removed '%s'", config->path);
+        return error_set(err, ENOENT, "'%s' was removed by another command", config->path);
     disk->identity = config->identity;
     disk->made_by_ferry = true;
     disk->read_only = config->read_only;
@@ -199,8 +199,8 @@ static int restoring_check_unique(const struct restoring *s, struct error *err)
     if (r <= 0)
         return r;
     return error_set(err, EEXIST,
-                     "this host still has the original machine, as '%s': remove it (ferry rm %s), "
-                     "or restore a copy without --declare-dead",
+                     "the original machine still exists on this host as '%s'. Omit --declare-dead "
+                     "to restore a copy, or remove the original first: ferry rm %s",
                      original.name, original.name);
 }
 
@@ -229,12 +229,12 @@ static int restoring_choose_identity(struct restoring *s, struct error *err)
         return 0;
     }
     if (!restore->is_trial)
-        backup_observer_note(&s->backup->observer,
-                             "'%s' is a copy with a new UUID and new MAC addresses, because %s",
-                             restore->name,
-                             r ? "the original still exists"
-                               : "the original may still run elsewhere. If it is gone for good, "
-                                 "restore with --declare-dead");
+        backup_observer_note(
+            &s->backup->observer,
+            "restoring '%s' as a copy with a new UUID and MAC addresses because %s", restore->name,
+            r ? "the original still exists"
+              : "the original may still be running elsewhere. If it's permanently lost, restore "
+                "with --declare-dead");
     return uuid_generate_random(&s->config.uuid) ? error_set(err, EIO, "getrandom() failed") : 0;
 }
 
@@ -307,12 +307,12 @@ static int restoring_name_disk(const struct restoring *s, const struct guest_dis
     if (host_path_resolve(s->restore->disk_dir, NULL, directory, err) != 0)
         return error_prefix(err, "--disk-dir");
     if (access(directory, W_OK | X_OK) != 0)
-        return error_set_errno(err, errno, "--disk-dir '%s'", s->restore->disk_dir);
+        return error_set_errno(err, errno, "cannot use --disk-dir '%s'", s->restore->disk_dir);
     if (random_bytes(&number, sizeof(number)))
         return error_set(err, EIO, "getrandom() failed");
     if (snprintf(file, sizeof(file), "%s/%s-disk%u-%08x.raw", directory, s->restore->name,
                  disk->number, number) >= (int)sizeof(file))
-        return error_set(err, ENAMETOOLONG, "--disk-dir is too long");
+        return error_set(err, ENAMETOOLONG, "the --disk-dir path is too long");
     if (saved_machine_root(s->restore->runtime_dir, root, err) != 0 ||
         inventory_check_mounted(root, file, err) != 0 || pool_check_mounted(file, err) != 0)
         return -err->code;
@@ -385,10 +385,10 @@ static void restoring_check_cache(const struct restoring *s, struct disk_config 
     if (fd >= 0)
         return;
     disk->cache = BLOCK_CACHE_WRITEBACK;
-    backup_observer_note(&s->backup->observer,
-                         "disk%u gets cache=writeback, because its file system can't bypass the "
-                         "page cache",
-                         disk->number);
+    backup_observer_note(
+        &s->backup->observer,
+        "using cache=writeback for disk%u because its file system doesn't support direct I/O",
+        disk->number);
 }
 
 static int restoring_write_files(struct restoring *s, struct error *err)
@@ -432,7 +432,7 @@ static int restoring_save(struct restoring *s, struct error *err)
         if (!r)
             r = removal_proof_watch(restore->runtime_dir, &s->config);
         if (r)
-            error_set_errno(err, -r, "recording that the machine exists again");
+            error_set_errno(err, -r, "cannot register the restored machine");
     }
     return r ? r : saved_machine_write(restore->runtime_dir, &s->config, err);
 }
@@ -443,8 +443,8 @@ static int restoring_claim_name(const struct backup_restore *restore, struct err
     const char *runtime_dir = restore->runtime_dir, *name = restore->name;
     struct runtime_dir dir;
     if (!name_is_free(name))
-        return error_set(err, EINVAL, "'%s' is not a name for a machine: choose one with --name",
-                         name);
+        return error_set(err, EINVAL,
+                         "invalid machine name '%s'. Specify a different one with --name", name);
     int r = runtime_dir_open(&dir, runtime_dir, err);
     if (r)
         return r;
@@ -457,8 +457,8 @@ static int restoring_claim_name(const struct backup_restore *restore, struct err
         close(record);
     }
     return error_set(err, EEXIST,
-                     "there is already a machine named '%s': choose another --name, restore one of "
-                     "its disks (--disk disk0), or remove it first (ferry rm %s)",
+                     "machine '%s' already exists. Use a different --name, restore a single disk "
+                     "(--disk disk0), or remove the machine first: ferry rm %s",
                      name, name);
 }
 
@@ -491,23 +491,23 @@ static void restoring_report(const struct restoring *s)
     json_array_foreach (json_object_get(s->backup->record, "omitted"), i, omitted) {
         if (strncmp(json_field_text(omitted, "what"), "share", strlen("share")) != 0)
             backup_observer_note(observer,
-                                 "'%s' lacks its %.20s, which the backup has left out because "
-                                 "%.200s: add it with `ferry set`",
+                                 "'%s' was restored without %.20s, which wasn't backed up because "
+                                 "%.200s. Add it with `ferry set`",
                                  name, json_field_text(omitted, "what"),
                                  json_field_text(omitted, "reason"));
     }
     if (s->claims.faulty)
-        backup_observer_note(observer, "these settings in the backup can't be read: %s",
+        backup_observer_note(observer, "ignoring unreadable settings in the backup: %s",
                              config_members_format(s->claims.faulty, members, sizeof(members)));
     auto_free char *options =
         s->restore->accepts_settings ? NULL : claimed_settings_format(&s->claims, CLAIMS_ON_HOST);
     if (options && *options)
-        backup_observer_note(
-            observer,
-            "the backup asks for more of this host%s. If you trust it, restore with "
-            "--accept-settings, or run: ferry set %s %s",
-            s->claims.closed_nics ? ", and a card without its network reaches nothing" : "", name,
-            options);
+        backup_observer_note(observer,
+                             "host-specific settings weren't restored%s. If you trust the backup, "
+                             "restore with --accept-settings, or run: ferry set %s %s",
+                             s->claims.closed_nics ? ", so at least one NIC has no connectivity"
+                                                   : "",
+                             name, options);
 }
 
 int backup_restore_machine(struct backup *backup, struct backup_restore *restore, struct error *err)
@@ -574,7 +574,7 @@ static int restoring_describe_one(const struct backup *backup, unsigned number,
     for (unsigned i = 0; i < hardware.disk_count && !r; i++)
         if (hardware.disks[i].number == number)
             return restoring_add_disk(added, &hardware.disks[i], path, err);
-    return r ? r : error_set(err, ENOENT, "the backup has no disk%u", number);
+    return r ? r : error_set(err, ENOENT, "the backup doesn't contain disk%u", number);
 }
 
 // Returns the machine's migration record, whose lock keeps the machine stopped.
@@ -582,13 +582,13 @@ static int restoring_hold_machine(const char *runtime_dir, const char *name, str
 {
     if (!saved_machine_exists(runtime_dir, name))
         return error_set(err, ENOENT,
-                         "there is no machine named '%s' for the disk: restore the whole machine, "
-                         "or write the disk to a file (--output)",
+                         "machine '%s' not found. Restore the whole machine, or save the disk to a "
+                         "file with --output",
                          name);
     const int record = saved_migration_open(runtime_dir, name, false, err);
     return record == -EBUSY ? error_set(err, EBUSY,
-                                        "'%s' is running or in use: stop it first (ferry stop %s), "
-                                        "or write the disk to a file (--output)",
+                                        "'%s' is running or in use. Save the disk to a file with "
+                                        "--output, or stop the machine first: ferry stop %s",
                                         name, name)
                             : record;
 }
@@ -612,8 +612,7 @@ static int restoring_attach(const struct disk_restoring *s, struct disk_config *
 {
     auto_config struct machine_config config = {0};
     return saved_machine_edit(s->runtime_dir, s->name, &config, restoring_exchange_disk, disk, err)
-               ? error_prefix(err, "the disk is restored to '%s', but can't be attached",
-                              disk->path)
+               ? error_prefix(err, "restored the disk to '%s' but couldn't attach it", disk->path)
                : 0;
 }
 
@@ -639,8 +638,8 @@ static int restoring_to_spare(const struct disk_restoring *s, bool needs_consent
     if (r)
         return r;
     backup_observer_note(&s->backup->observer,
-                         "disk%u is now '%s'. A disk that it replaces is detached, and keeps "
-                         "its data (see `ferry disk ls`)",
+                         "disk%u now uses '%s'. If it replaced a disk, that disk was detached with "
+                         "its data intact (see `ferry disk ls`)",
                          s->spare->number, s->spare->path);
     return 0;
 }
@@ -653,7 +652,7 @@ static int restoring_check_in_place(const struct disk_restoring *s, struct error
     const bool exists = lstat(path, &st) == 0;
     if (block_nbd_is_address(path) || s->spare->read_only ||
         (exists && (stat(path, &st) != 0 || !S_ISREG(st.st_mode))))
-        return error_set(err, EINVAL, "it isn't a file");
+        return error_set(err, EINVAL, "not a writable regular file");
     if ((!exists && pool_check_mounted(path, err) != 0) ||
         (s->now->is_qcow2 && qcow2_contents_check(s->now, err) != 0))
         return -err->code;
@@ -661,7 +660,7 @@ static int restoring_check_in_place(const struct disk_restoring *s, struct error
     auto_free char *directory =
         target ? strndup(target, (size_t)(basename(target) - target)) : NULL;
     if (!directory || access(directory, W_OK) != 0 || (exists && access(path, W_OK) != 0))
-        return error_set_errno(err, errno, "writing there");
+        return error_set_errno(err, errno, "cannot write to it");
     // The file may wait for another machine that has migrated away.
     struct machine_config writer = {.disks = {*s->now}, .disk_count = 1};
     char root[PATH_MAX];
@@ -691,7 +690,7 @@ static int restoring_put_in_place(const struct disk_restoring *s, struct disk_co
     if (r)
         return r;
     if (disk_stamp_compare(kept, path) != DISK_UNCHANGED)
-        return error_set(err, ESTALE, "'%s' was changed during the restore: try again", path);
+        return error_set(err, ESTALE, "'%s' was modified during the restore. Try again", path);
     restored.path = s->now->path;
     r = saved_machine_read(s->runtime_dir, s->name, &next, err);
     if (!r)
@@ -747,11 +746,11 @@ static int restoring_to_users_file(const struct disk_restoring *s, const struct 
     saved_machine_note_file(s->runtime_dir, s->name, restored.path);
     if (kept->size)
         backup_observer_note(&s->backup->observer,
-                             "disk%u is restored to '%s'. Its former contents are the detached "
+                             "restored disk%u to '%s'. Its previous contents were kept as detached "
                              "disk '%s' (see `ferry disk ls`)",
                              restored.number, restored.path, s->spare->path);
     else
-        backup_observer_note(&s->backup->observer, "disk%u is restored to '%s'", restored.number,
+        backup_observer_note(&s->backup->observer, "restored disk%u to '%s'", restored.number,
                              restored.path);
     return 0;
 }
@@ -783,7 +782,7 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
                                      .spare = &added.disks[0],
                                      .now = same ?: machine_config_find_disk(&config, number)};
     if (same && same->number != number) {
-        backup_observer_note(&backup->observer, "the backup's disk%u is the machine's disk%u now",
+        backup_observer_note(&backup->observer, "disk%u in the backup is now disk%u on the machine",
                              number, same->number);
         s.spare->number = same->number;
     }
@@ -791,7 +790,7 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
         return restoring_to_spare(&s, !s.now && identity.needs_consent, err);
     if (!same && disk_identity_is_set(&identity)) {
         backup_observer_note(&backup->observer,
-                             "'%s' is left as it is: it is another disk than the backup's",
+                             "not overwriting '%s': it isn't the disk that was backed up",
                              s.now->path);
         return restoring_to_spare(&s, true, err);
     }
@@ -799,6 +798,6 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
     if (restoring_check_in_place(&s, &why) == 0 &&
         (!stamp.size || restoring_keep_former(&s, &why) == 0))
         return restoring_to_users_file(&s, &stamp, err);
-    backup_observer_note(&backup->observer, "'%s' is left as it is: %s", s.now->path, why.message);
+    backup_observer_note(&backup->observer, "not overwriting '%s': %s", s.now->path, why.message);
     return restoring_to_spare(&s, true, err);
 }

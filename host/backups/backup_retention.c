@@ -32,8 +32,8 @@ static int retention_parse(const char *keep, unsigned counts[KEEP_UNITS], struct
         at = end + 1;
     }
     return error_set(err, EINVAL,
-                     "'%s' doesn't say which backups to keep: use numbers with h, d, w, m or y, "
-                     "such as 7d,4w,12m, or a plain number for the newest ones",
+                     "invalid retention policy '%s': expected counts with an h, d, w, m or y "
+                     "suffix (such as 7d,4w,12m), or the number of recent backups to keep",
                      keep);
 }
 
@@ -163,8 +163,8 @@ static int retention_check_dates(const json_t *list, struct error *err)
         clock_realtime_ns() + CLOCK_SKEW_SECONDS * NSEC_PER_SEC)
         return 0;
     return error_set(err, ERANGE,
-                     "the backup %.8s is dated in the future, so the ages of backups are unknown: "
-                     "check the hosts' clocks, and remove such backups with `restic forget ID`",
+                     "cannot determine backup ages: backup %.8s is dated in the future. Check the "
+                     "host clocks, and remove future-dated backups with: restic forget ID",
                      json_field_text(latest, "id"));
 }
 
@@ -181,10 +181,10 @@ static int retention_check_newest(struct backup *backup, json_t *newest, const j
         if (!r)
             r = backup_check_file(backup, file, err);
     if (r == -EBADMSG)
-        return error_set(err, EBADMSG,
-                         "the newest backup (%.8s) is damaged, so the older ones stay: make a new "
-                         "backup first",
-                         json_field_text(newest, "id"));
+        return error_set(
+            err, EBADMSG,
+            "cannot remove old backups: the latest one (%.8s) is corrupt. Take a new backup first",
+            json_field_text(newest, "id"));
     if (r || !config_json)
         return r;
     const struct backup_head head = {newest, json_object_get(backup->record, "description")};
@@ -290,11 +290,10 @@ static int retention_prune(const struct backup_target *target, struct error *err
     }
     if (!*damaged)
         return r;
-    return error_set(
-        err, EBADMSG,
-        "restic frees no space while the repository has damaged backups. If you can do "
-        "without them, run: restic forget %s",
-        damaged);
+    return error_set(err, EBADMSG,
+                     "cannot reclaim space: the repository contains corrupt backups. If you don't "
+                     "need them, run: restic forget %s",
+                     damaged);
 }
 
 int backup_remove_old(const struct backup_target *target, json_t *rules, bool always_prunes,

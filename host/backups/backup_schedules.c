@@ -39,9 +39,7 @@ static int backup_schedules_save(int directory, const char *name, const json_t *
 {
     auto_free char *text = json_dumps(document, JSON_INDENT(2));
     int r = text ? replace_file(directory, name, text, 0600) : -ENOMEM;
-    return r ? error_set_errno(err, -r, "writing .backup-schedules/%s beside this host's machines",
-                               name)
-             : 0;
+    return r ? error_set_errno(err, -r, "cannot write machines/.backup-schedules/%s", name) : 0;
 }
 
 int backup_schedules_read(const char *runtime_dir, json_t **schedules, struct error *err)
@@ -60,11 +58,10 @@ int backup_schedules_read(const char *runtime_dir, json_t **schedules, struct er
         *schedules = json_file_read(fd, 0, NULL);
     if (json_is_array(*schedules))
         return 0;
-    return error_set(
-        err, why.code ? why.code : EBADMSG, "reading this host's schedules: %s",
-        why.code ? why.message
-                 : ".backup-schedules/" SCHEDULES_FILE
-                   " beside its machines is damaged: delete the file, and add the schedules again");
+    return error_set(err, why.code ? why.code : EBADMSG, "cannot read the backup schedules: %s",
+                     why.code ? why.message
+                              : "machines/.backup-schedules/" SCHEDULES_FILE
+                                " is corrupt. Delete the file and recreate the schedules");
 }
 
 // Returns the schedule's index, or the array's size.
@@ -90,7 +87,8 @@ int backup_schedules_change(const char *runtime_dir, const char *machine, const 
         return -err->code;
     if (json_array_remove(schedules, backup_schedules_find(schedules, machine, location)) &&
         !schedule)
-        return error_set(err, ENOENT, "there is no such schedule (`ferry backup schedule ls`)");
+        return error_set(err, ENOENT,
+                         "schedule not found. To list schedules, run: ferry backup schedule ls");
     if (schedule && json_array_append(schedules, schedule))
         return error_set(err, ENOMEM, "out of memory");
     int r = 0;
@@ -135,11 +133,11 @@ int backup_schedules_lock_run(const char *runtime_dir, struct error *err)
         return directory;
     int fd = openat(directory, "run.lock", O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "creating the lock for scheduled backups");
+        return error_set_errno(err, errno, "cannot create the backup schedule lock");
     if (flock(fd, LOCK_EX | LOCK_NB) == 0)
         return fd;
     close(fd);
-    return error_set(err, EBUSY, "another process is making the scheduled backups");
+    return error_set(err, EBUSY, "scheduled backups are already running");
 }
 
 static const char *backup_histories_name(const struct uuid *machine, char out[HISTORIES_NAME_SIZE])

@@ -45,7 +45,7 @@ static const char *backup_source_why_omitted(const struct backup_reading *b,
 {
     const struct disk_config *config = disk->config;
     if (config->no_backup)
-        return "it has backup=off";
+        return "it's set to backup=off";
     if (!config->read_only || block_nbd_is_address(config->path) ||
         backup_source_borrow_disk(b, disk))
         return NULL;
@@ -85,7 +85,7 @@ static int backup_source_open_rest(const struct disk_config *disk, struct block_
     if (*image < 0)
         return *image;
     if (disk->cache == BLOCK_CACHE_NONE && fcntl(*image, F_SETFL, O_DIRECT) != 0)
-        return error_set_errno(err, errno, "disk '%s'", disk->path);
+        return error_set_errno(err, errno, "cannot enable direct I/O for '%s'", disk->path);
     if (*map < 0 &&
         (!disk->base || block_overlay_find_kind(disk->path, NULL) != BLOCK_OVERLAY_NEEDED))
         return 0;
@@ -110,15 +110,14 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
     if (block_nbd_is_address(config.path))
         return error_set(
             err, ENOTSUP,
-            "disk%u is on an NBD or Ceph server, and ferry backs up only files and "
-            "block devices: use the snapshots of that storage, and give the disk backup=off",
+            "cannot back up disk%u: NBD and Ceph disks aren't supported, only files and block "
+            "devices. Set backup=off on the disk and use storage snapshots instead",
             config.number);
     if (block_image_refuse_unfilled(config.path, err))
         return -EUCLEAN;
     const bool exists = stat(config.path, &st) == 0;
     if (exists && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
-        return error_set(err, EINVAL, "disk '%s' is neither a file nor a block device",
-                         config.path);
+        return error_set(err, EINVAL, "disk '%s' is not a file or block device", config.path);
     if (config.is_qcow2)
         return backup_source_open_qcow2(disk, client, err);
     config.read_only = true;
@@ -138,7 +137,7 @@ static int backup_source_open_disk(struct source_disk *disk, struct control_clie
             posix_fadvise(disk->files.fds[BLOCK_IN_IMAGE], 0, 0, POSIX_FADV_DONTNEED);
     }
     r = block_files_duplicate(&disk->files, &copy);
-    return r ? error_set_errno(err, -r, "disk '%s'", config.path)
+    return r ? error_set_errno(err, -r, "cannot open disk '%s'", config.path)
              : block_reader_open(&disk->reader, &copy, config.path, err);
 }
 
@@ -233,7 +232,7 @@ static void backup_source_plan_read_only(struct backup_source_disk *result,
     if (!stamp->file.ctime_ns)
         result->why_everything = change_loss_text(CHANGES_NO_FILE);
     else if (!since || strcmp(since, result->point) != 0)
-        result->why_everything = "the file of this read-only disk was changed or copied";
+        result->why_everything = "the read-only disk's file was modified or copied";
 }
 
 static int backup_source_plan_stopped(struct backup_source *source, unsigned index,
@@ -244,7 +243,7 @@ static int backup_source_plan_stopped(struct backup_source *source, unsigned ind
     if (!saved->map) {
         saved->map = change_map_create(result->size);
         if (!saved->map)
-            return error_set_errno(err, errno, "making a map of changes");
+            return error_set_errno(err, errno, "cannot create a change map");
     }
     const uint32_t generation = change_map_find(saved->map, since);
     if (!generation)
@@ -268,7 +267,7 @@ int backup_source_plan(struct backup_source *source, unsigned index, const char 
         r = disk->is_live ? source_running_plan(source, index, since, err)
                           : backup_source_plan_stopped(source, index, since, err);
     if (!since)
-        result->why_everything = "there is no earlier backup of the disk";
+        result->why_everything = "the disk has no previous backup";
     disk->is_whole = result->why_everything != NULL;
     disk->is_planned = !r;
     return r;
@@ -325,7 +324,7 @@ int backup_source_read(struct backup_source *source, unsigned index, uint64_t of
     if (flags >= 0)
         fcntl(image, F_SETFL, flags);
     *data = b->blob;
-    return r ? error_set_errno(err, -r, "reading disk '%s'", disk->config->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read disk '%s'", disk->config->path) : 0;
 }
 
 static int backup_source_put_blob(struct backup_source *source, unsigned index, uint64_t offset,
@@ -377,7 +376,7 @@ static int backup_source_check_unchanged(const struct backup_reading *b, struct 
         const struct change_stamp now = backup_source_stamp(disk);
         if (!change_stamp_matches(&disk->stamp, &now))
             return error_set(err, EAGAIN,
-                             "another program has changed disk '%s' during the backup: try again",
+                             "another program modified disk '%s' during the backup. Try again",
                              disk->config->path);
     }
     return 0;
@@ -393,7 +392,7 @@ static int backup_source_save_maps(const struct backup_reading *b, struct error 
     const bool is_saved = change_file_save(b->changes_fd, b->saved, b->config->disk_count) == 0;
     r = backup_source_check_unchanged(b, err);
     if ((r || !is_saved) && ftruncate(b->changes_fd, 0) != 0 && !r)
-        r = error_set_errno(err, errno, "saving the maps of changes");
+        r = error_set_errno(err, errno, "cannot save the change maps");
     return r;
 }
 
@@ -402,7 +401,7 @@ static int backup_source_copy_stopped(struct backup_source *source, struct error
     const char *path = source->reading->config->firmware_vars;
     const int fd = path ? path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
     if (fd < 0 && fd != -ENOENT)
-        return error_set_errno(err, -fd, "reading the UEFI variables '%s'", path);
+        return error_set_errno(err, -fd, "cannot read UEFI variables from '%s'", path);
     source->variables_fd = MAX(fd, -1);
     int r = backup_source_save_maps(source->reading, err);
     return r ? r : backup_source_round(source, err);

@@ -42,15 +42,16 @@ int backup_target_check(const char *location, struct error *err)
     static const char forms[] = "@(/*|rest:http?(s)://?*|sftp://[!/-]*/?*|sftp:[!:/"
                                 "-]*:?*|s3:?(http?(s)://)+([!/])/[!/]*|rclone:+([[:alnum:]_.-]):*)";
     if (fnmatch("@(rest:*|s3:*|sftp://*:*)@*", location, FNM_EXTMATCH) == 0)
-        return error_set(err, EINVAL,
-                         "a repository's location must not contain a login, because other users "
-                         "can see arguments: set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD, or "
-                         "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use an SSH key");
+        return error_set(
+            err, EINVAL,
+            "the repository location must not contain credentials, because other users can see "
+            "command lines. Set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD, set "
+            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use an SSH key");
     json_auto_t *utf8 = json_string(location);
     if (!utf8 || fnmatch(forms, location, FNM_EXTMATCH) != 0 ||
         fnmatch("*[[:cntrl:]]*", location, 0) == 0)
         return error_set(err, EINVAL,
-                         "a repository's location is a directory, sftp:[USER@]HOST:PATH, "
+                         "invalid repository: expected a directory, sftp:[USER@]HOST:PATH, "
                          "s3:HOST/BUCKET[/PATH], rest:https://HOST/PATH or rclone:REMOTE:PATH");
     return 0;
 }
@@ -74,7 +75,7 @@ int backup_target_parse(struct backup_target *target, const char *text, struct e
     *target = (struct backup_target){0};
     if (*text && text[strcspn(text, ":/")] != ':') {
         if (*text != '/' && !getcwd(here, sizeof(here)))
-            return error_set_errno(err, errno, "the current directory");
+            return error_set_errno(err, errno, "cannot get the current directory");
         target_add_path(path, here);
         target_add_path(path, text);
         text = path;
@@ -83,7 +84,7 @@ int backup_target_parse(struct backup_target *target, const char *text, struct e
     while (length > 1 && text[length - 1] == '/' && text[length - 2] != ':')
         length--;
     if (length >= sizeof(target->location))
-        return error_set(err, ENAMETOOLONG, "the repository's location is too long");
+        return error_set(err, ENAMETOOLONG, "the repository location is too long");
     memcpy(target->location, text, length);
     return backup_target_check(target->location, err);
 }
@@ -146,7 +147,7 @@ int backup_target_set_password(struct backup_target *target, const char *text, s
     while (length && isspace((uint8_t)text[length - 1]))
         length--;
     if (!length || length >= sizeof(target->password))
-        return error_set(err, EINVAL, "a repository's password must have 1 to %zu characters",
+        return error_set(err, EINVAL, "the repository password must be 1 to %zu characters long",
                          sizeof(target->password) - 1);
     if (strncmp(target->password, text, length) != 0 || target->password[length])
         *target->key = 0;
@@ -159,10 +160,10 @@ static int target_read_password(struct backup_target *target, const char *path, 
     auto_free char *text = NULL;
     size_t length = 0;
     if (named_file_read(path, BACKUP_ENVIRONMENT_SIZE, &text, &length, err))
-        return error_prefix(err, "reading the password");
+        return error_prefix(err, "cannot read the password");
     return strlen(text) == length
                ? backup_target_set_password(target, text, err)
-               : error_set(err, EINVAL, "the password in '%s' must be text in UTF-8", path);
+               : error_set(err, EINVAL, "the password in '%s' must be UTF-8 text", path);
 }
 
 static int target_load_password(struct backup_target *target, const char *directory,
@@ -221,7 +222,7 @@ static int target_keep_file(const char *directory, const char *name, const char 
     char kept[BACKUP_ENVIRONMENT_SIZE];
     bounded_read_file(kept, sizeof(kept), "%s/%s", directory, name);
     int r = strcmp(kept, text) == 0 ? 0 : replace_file_in(directory, name, text, 0600);
-    return r ? error_set_errno(err, -r, "writing '%s/%s'", directory, name) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/%s'", directory, name) : 0;
 }
 
 static int target_keep(const struct backup_target *target, const char *directory, struct error *err)
@@ -287,7 +288,7 @@ static int target_lock_directory(const char *directory, struct error *err)
     }
     int fd = r < 0 ? r : path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, -fd, "making '%s'", directory);
+        return error_set_errno(err, -fd, "cannot create '%s'", directory);
     flock(fd, LOCK_EX);
     return fd;
 }
@@ -311,8 +312,8 @@ int backup_target_prepare(struct backup_target *target, const char *runtime_dir,
     // A new repository in an empty mount point would be on the very disk that it is to protect.
     if (r == -ENOENT && has_existed)
         return error_set(err, ENOENT,
-                         "the repository '%s' has disappeared: is its storage mounted? To begin a "
-                         "new repository there, delete '%s/key'",
+                         "repository '%s' is missing. Check that its storage is mounted. To create "
+                         "a new repository there, delete '%s/key'",
                          target->location, directory);
     if (r == -ENOENT) {
         *err = (struct error){0};

@@ -138,15 +138,15 @@ int backup_timer_install(const char *runtime_dir, struct error *err)
         r = replace_file_in(units.directory, units.timer, timer, 0644);
     struct error why = {0};
     if (r)
-        error_set_errno(&why, -r, "writing to '%s'", units.directory);
+        error_set_errno(&why, -r, "cannot write to '%s'", units.directory);
     else if (!backup_timer_control("daemon-reload", NULL, &why) &&
              !backup_timer_control("enable", units.timer, &why))
         return 0;
     if (!existed)
         backup_timer_delete_files(&units);
     return error_set(err, why.code,
-                     "setting up the systemd timer: %s. Without systemd, use --no-timer, and let "
-                     "cron call `ferry backup schedule run`",
+                     "cannot set up the systemd timer: %s. If you don't use systemd, pass "
+                     "--no-timer and run `ferry backup schedule run` from cron",
                      why.message);
 }
 
@@ -157,7 +157,7 @@ int backup_timer_remove(const char *runtime_dir, struct error *err)
     if (r || !backup_timer_exists(&units))
         return r;
     if (backup_timer_control("disable", units.timer, err))
-        return error_prefix(err, "removing the timer %s", units.timer);
+        return error_prefix(err, "cannot remove timer %s", units.timer);
     backup_timer_delete_files(&units);
     return backup_timer_control("daemon-reload", NULL, err);
 }

@@ -14,7 +14,7 @@ int backup_times_check(const struct backup_times *times, struct error *err)
 {
     if (times->every_ms >= 5 * BACKUP_MINUTE_MS && times->every_ms <= UINT64_C(366) * BACKUP_DAY_MS)
         return time_zone_find(times->zone, err);
-    return error_set(err, EINVAL, "the time between two backups must be from 5m to 366d");
+    return error_set(err, EINVAL, "the backup interval must be between 5m and 366d");
 }
 
 int backup_times_parse(struct backup_times *times, const char *every, const char *at,
@@ -27,12 +27,14 @@ int backup_times_parse(struct backup_times *times, const char *every, const char
         if (strcmp(every, words[i][0]) == 0)
             every = words[i][1];
     if (units_parse_duration(every, &ns))
-        return error_set(err, EINVAL,
-                         "--every: '%s' is not hour, day, week, or a time such as 6h or 30d",
-                         every);
+        return error_set(
+            err, EINVAL,
+            "invalid --every '%s': expected hour, day, week or a duration such as 6h or 30d",
+            every);
     const char *rest = at ? strptime(at, "%H:%M", &clock) : "";
     if (!rest || *rest)
-        return error_set(err, EINVAL, "--at: '%s' is not a time of day, such as 02:30", at);
+        return error_set(err, EINVAL, "invalid --at '%s': expected a time of day such as 02:30",
+                         at);
     times->every_ms = ns / NSEC_PER_MSEC;
     times->zone = zone;
     times->offset_ms =

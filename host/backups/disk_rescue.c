@@ -30,7 +30,7 @@ static int disk_rescue_put(void *opaque, unsigned disk, uint64_t offset, const u
         return 0; // the new file is one hole
     const int r = data ? file_range_write(rescue->output, data, length, offset)
                        : file_range_zero(rescue->output, length, offset);
-    return r ? error_set_errno(err, -r, "writing the copy of the disk") : 0;
+    return r ? error_set_errno(err, -r, "cannot write the disk copy") : 0;
 }
 
 static int disk_rescue_write(void *opaque, int output, struct error *err)
@@ -39,7 +39,7 @@ static int disk_rescue_write(void *opaque, int output, struct error *err)
     const struct backup_source_options options = {
         .slow_guest = true, .put = disk_rescue_put, .opaque = rescue};
     if (ftruncate(output, (off_t)rescue->source.disks[rescue->index].size) != 0)
-        return error_set_errno(err, errno, "writing the copy of the disk");
+        return error_set_errno(err, errno, "cannot write the disk copy");
     rescue->output = output;
     int r = backup_source_plan(&rescue->source, rescue->index, NULL, err);
     return r ? r : backup_source_copy(&rescue->source, &options, err);
@@ -55,7 +55,7 @@ int disk_rescue_export(struct control_client *machine, const char *runtime_dir, 
         return r;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     if (!disk)
-        return error_set(err, ENOENT, "'%s' has no %s", name, id);
+        return error_set(err, ENOENT, "machine '%s' has no %s", name, id);
     struct disk_rescue rescue = {.index = (unsigned)(disk - config.disks)};
     for (unsigned i = 0; i < config.disk_count; i++)
         config.disks[i].no_backup = i != rescue.index;
@@ -77,7 +77,7 @@ static int disk_rescue_save_as(struct control_client *machine, const char *runti
     while (length < PATH_MAX && faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         length = snprintf(file, PATH_MAX, "%s.rescued.%u", stem, ++number);
     if (length >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "the path of %s is too long", id);
+        return error_set(err, ENAMETOOLONG, "the path for %s is too long", id);
     return disk_rescue_export(machine, runtime_dir, name, id, file, err);
 }
 
@@ -127,7 +127,8 @@ static void disk_rescue_print_advice(const char *runtime_dir, const char *name, 
     const struct disk_config *disk = machine_config_find_disk_id(&saved, id);
     if (!disk)
         return;
-    fprintf(stderr, ". To use it: ferry set %s --remove %s --disk %s,format=raw", name, id, file);
+    fprintf(stderr, ". To use it, run: ferry set %s --remove %s --disk %s,format=raw", name, id,
+            file);
     disk_rescue_print_options(disk);
 }
 
@@ -142,12 +143,13 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
         r = disk_rescue_save_as(machine, runtime_dir, name, id, stem, file, err);
     }
     if (r)
-        return error_prefix(err,
-                            "'%s' keeps the only copy of its deleted %s until you export it (ferry "
-                            "disk export %s/%s FILE) and end the machine (ferry kill %s)",
-                            name, id, name, id, name);
+        return error_prefix(
+            err,
+            "'%s' holds the only copy of %s, whose file was deleted. Export the disk (ferry disk "
+            "export %s/%s FILE), then kill the machine (ferry kill %s). Automatic recovery failed",
+            name, id, name, id, name);
     json_auto_t *note = json_sprintf(
-        "a file of %s was deleted or replaced, so the disk is saved as '%s'", id, file);
+        "a file used by %s was deleted or replaced, so the disk was saved as '%s'", id, file);
     json_array_append(notes, note);
     fprintf(stderr, "warning: %s: %s", name, json_string_value(note) ?: file);
     disk_rescue_print_advice(runtime_dir, name, id, file);

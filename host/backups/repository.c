@@ -68,7 +68,7 @@ static int repository_await(struct repository *repository, struct error *err)
             silent = 0;
         activity = repository->shared->activity;
     }
-    return repository_lose(repository, ETIMEDOUT, "the storage has stopped answering", err);
+    return repository_lose(repository, ETIMEDOUT, "the storage stopped responding", err);
 }
 
 // Waits for the next answer, and frees its slot. Returns the request's result.
@@ -86,7 +86,7 @@ static int repository_receive(struct repository *repository, struct restic_answe
         return repository_lose(repository, ENOEXEC, (const char *)answer, err);
     if (length <= 0 || answer->slot >= RESTIC_SLOTS || !(repository->busy >> answer->slot & 1) ||
         answer->code > ERRNO_LIMIT)
-        return repository_lose(repository, ECANCELED, "the helper process has ended unexpectedly",
+        return repository_lose(repository, ECANCELED, "the helper process exited unexpectedly",
                                err);
     repository->busy &= ~(1u << answer->slot);
     if (!answer->code)
@@ -143,7 +143,7 @@ static int repository_call(struct repository *repository, enum restic_operation 
     if (!r && out) {
         *out = json_loadb(shared->text, strnlen(shared->text, sizeof(shared->text)), 0, NULL);
         if (!*out)
-            r = repository_lose(repository, EPROTO, "the helper's answer is invalid", err);
+            r = repository_lose(repository, EPROTO, "invalid response from the helper", err);
     }
     return r;
 }
@@ -161,7 +161,7 @@ static int repository_start_helper(struct repository *repository, enum repositor
     auto_close int directory =
         is_directory ? open(target->location, O_RDONLY | O_DIRECTORY | O_CLOEXEC) : -1;
     if (is_directory && directory < 0)
-        return error_set_errno(err, errno, "the repository '%s'", target->location);
+        return error_set_errno(err, errno, "cannot open repository '%s'", target->location);
     // Without the seal, the helper could make this process's accesses fault.
     auto_close int memory = memfd_create("blocks", MFD_CLOEXEC | MFD_ALLOW_SEALING);
     void *shared = MAP_FAILED;
@@ -170,7 +170,7 @@ static int repository_start_helper(struct repository *repository, enum repositor
         shared =
             mmap(NULL, sizeof(struct restic_shared), PROT_READ | PROT_WRITE, MAP_SHARED, memory, 0);
     if (shared == MAP_FAILED)
-        return error_set_errno(err, errno, "allocating memory for a backup");
+        return error_set_errno(err, errno, "cannot allocate backup buffers");
     repository->shared = shared;
     hex_parse(target->key, &repository->shared->derived, sizeof(struct restic_key));
     struct restic_arguments arguments = {.server = repository->route.server,
@@ -203,7 +203,7 @@ static int repository_lock(struct repository *repository, enum repository_use us
     for (unsigned tries = 0; r == -EBUSY && tries < LOCK_TRIES; tries++) {
         if (tries == 1)
             backup_observer_note(repository->observer,
-                                 "waiting, because another process has locked the repository");
+                                 "waiting for another process to unlock the repository");
         if (tries)
             clock_sleep_ns(LOCK_DELAY_SECONDS * NSEC_PER_SEC);
         else
@@ -233,7 +233,7 @@ int repository_open(struct repository **out, const struct backup_target *target,
     if (!r)
         r = repository_call(repository, RESTIC_OPEN, NULL, NULL, err);
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "there is no repository at '%s'", target->location);
+        return error_set(err, ENOENT, "repository '%s' not found", target->location);
     return r || use == REPOSITORY_LIST ? r : repository_lock(repository, use, err);
 }
 
@@ -276,10 +276,10 @@ static int repository_load_index(struct repository *repository, struct error *er
         repository->has_index ? 0 : repository_call(repository, RESTIC_INDEX, NULL, &index, err);
     repository->has_index = true;
     if (*json_field_text(index, "damage"))
-        backup_observer_note(repository->observer,
-                             "the repository needs a repair, because %s: run `restic "
-                             "rebuild-index` and `restic check`",
-                             json_field_text(index, "damage"));
+        backup_observer_note(
+            repository->observer,
+            "the repository needs repair: %s. Run `restic rebuild-index`, then `restic check`",
+            json_field_text(index, "damage"));
     return r;
 }
 
@@ -371,7 +371,7 @@ int repository_list(struct repository *repository, const char *machine, json_t *
     const json_t *entry;
     size_t i;
     if (machine && !*json_field_text(filter, "machine"))
-        return error_set(err, EINVAL, "'%s' is not a machine name", machine);
+        return error_set(err, EINVAL, "invalid machine name '%s'", machine);
     int r = repository_call(repository, RESTIC_LIST, filter, &answer, err);
     if (r)
         return r;
@@ -397,7 +397,7 @@ int repository_select(struct repository *repository, const json_t *summary, json
         return r;
     json_object_foreach (*files, name, file)
         if (!name_is_valid(name) || json_field_number(file, "size") > RESTIC_SIZE_LIMIT)
-            return repository_lose(repository, EPROTO, "the helper's answer is invalid", err);
+            return repository_lose(repository, EPROTO, "invalid response from the helper", err);
     return 0;
 }
 
@@ -560,13 +560,13 @@ int repository_commit(struct repository *repository, json_t *summary, struct err
         {0},
     });
     if (!snapshot)
-        return error_set(err, EINVAL, "'%s' is not a machine name",
+        return error_set(err, EINVAL, "invalid machine name '%s'",
                          json_field_text(summary, "machine"));
     int r = repository_call(repository, RESTIC_COMMIT, snapshot, &answer, err);
     if (!r && json_object_update_new(
                   summary, json_pack("{s:o, s:s, s:I}", "id", repository_check_id(answer, "id"),
                                      "time", time, "added_bytes",
                                      (json_int_t)json_field_number(answer, "added_bytes"))))
-        r = repository_lose(repository, EPROTO, "the helper's answer is invalid", err);
+        r = repository_lose(repository, EPROTO, "invalid response from the helper", err);
     return r;
 }

@@ -51,7 +51,7 @@ static int sftp_read_config(struct sftp_login *login, const char *config, struct
     for (size_t i = 0; i < sizeof(unsupported) / sizeof(unsupported[0]); i++)
         if (sftp_config_get(config, unsupported[i], value, sizeof(value)))
             return error_set(err, ENOTSUP,
-                             "rclone can't use the %s of your SSH configuration: forward a port "
+                             "rclone doesn't support %s in your SSH configuration. Forward a port "
                              "with ssh -L, or mount the directory",
                              unsupported[i]);
     sftp_config_get(config, "hostname", login->server.host, sizeof(login->server.host));
@@ -115,7 +115,7 @@ static int sftp_export_keys(struct sftp_login *login, const char *file, struct e
     login->known_hosts = memfd_create("known_hosts", MFD_CLOEXEC);
     if (bounded_read(fd, TEXT_LIMIT, &text, NULL) != 0 ||
         !sftp_write_keys(login->known_hosts, text, name))
-        return error_set(err, EIO, "the server's host keys can't be passed to rclone");
+        return error_set(err, EIO, "cannot pass the server's host keys to rclone");
     return 0;
 }
 
@@ -159,9 +159,10 @@ static int sftp_choose_key(struct sftp_login *login, const char *config, const c
             break;
         return 0;
     }
-    return error_set(err, ENOTSUP,
-                     "ssh logs in, but in a way that rclone's own SSH client lacks: it needs a key "
-                     "in the agent, or a plain key in an IdentityFile whose path has no %% or $");
+    return error_set(
+        err, ENOTSUP,
+        "rclone doesn't support the authentication method that ssh used. Add a key to the SSH "
+        "agent, or use a plain key in an IdentityFile with no %% or $ in its path");
 }
 
 // ---- the login ----
@@ -169,14 +170,14 @@ static int sftp_choose_key(struct sftp_login *login, const char *config, const c
 // The last line that is no debug message says why ssh has failed. Changes `log`.
 static int sftp_explain_failure(char *log, struct error *err)
 {
-    char reason[300] = "no reason given";
+    char reason[300] = "unknown error";
     while (log) {
         const char *line = strsep(&log, "\r\n");
         if (*line && strncmp(line, "debug", 5) != 0)
             snprintf(reason, sizeof(reason), "%s", line);
     }
     printable_make(reason, strlen(reason), false);
-    return error_set(err, EACCES, "ssh can't log in without a question: %s", reason);
+    return error_set(err, EACCES, "non-interactive SSH login failed: %s", reason);
 }
 
 static int sftp_log_in(struct sftp_login *login, const char *destination, const char *config,
@@ -211,7 +212,7 @@ static int sftp_log_in(struct sftp_login *login, const char *destination, const 
     if (!r)
         r = bounded_read(errors, TEXT_LIMIT, &log, NULL);
     if (r)
-        return error_set_errno(err, -r, "logging in with ssh");
+        return error_set_errno(err, -r, "cannot log in over SSH");
     if (!strstr(log, "\nAuthenticated to "))
         return sftp_explain_failure(log, err);
     return sftp_choose_key(login, config, log, err);
@@ -238,9 +239,10 @@ int sftp_login_find(struct sftp_login *login, const char *destination, struct er
     snprintf(file, sizeof(file), "%s/known_hosts", directory.path);
     auto_close int keys = open(file, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
     if (keys < 0)
-        return error_set_errno(err, errno, "creating '%s'", file);
+        return error_set_errno(err, errno, "cannot create '%s'", file);
     if (!sftp_collect_keys(login, config, keys))
-        return error_set(err, EACCES, "known_hosts has no key of the server: log in once with ssh");
+        return error_set(err, EACCES,
+                         "the server isn't in known_hosts. Log in once with ssh to add it");
     r = sftp_log_in(login, destination, config, file, err);
     return r ? r : sftp_export_keys(login, file, err);
 }

@@ -38,7 +38,7 @@ enum {
 
 static int source_running_interrupted(struct error *err, const char *what)
 {
-    return error_set(err, EAGAIN, "%s, so the backup is incomplete: try again", what);
+    return error_set(err, EAGAIN, "the backup was interrupted because %s. Try again", what);
 }
 
 // Gives the errors that another attempt may avoid the code EAGAIN.
@@ -46,7 +46,7 @@ static int source_running_explain(int result, struct error *err)
 {
     const struct error why = *err;
     if (result == -ECONNRESET || result == -EPIPE)
-        return source_running_interrupted(err, "the machine has stopped or migrated");
+        return source_running_interrupted(err, "the machine stopped or migrated");
     return result && (error_is(err, "wrong-state") || error_is(err, "busy") ||
                       error_is(err, "invalid-params"))
                ? source_running_interrupted(err, why.message)
@@ -143,7 +143,7 @@ static int source_running_take_point(struct source_disk *disk, const json_t *ans
 {
     struct uuid point;
     if (uuid_parse(json_field_text(answer, "point"), &point) != 0)
-        return error_set(err, EPROTO, "the machine's answer has no valid point");
+        return error_set(err, EPROTO, "the machine returned an invalid backup point");
     uuid_format(&point, disk->next_point);
     return 0;
 }
@@ -158,15 +158,15 @@ static int source_running_check_file(const struct source_disk *disk, const json_
         st.st_ino != (ino_t)json_integer_value(json_object_get(answer, "inode")))
         return error_set(
             err, ESTALE,
-            "'%s' is no longer the file that the machine writes to: put that file back",
+            "'%s' was replaced while the machine was using it. Put the original file back",
             disk->config->path);
     if (disk->reader.layers->is_base &&
         (fstat(disk->files.fds[BLOCK_IN_MAP], &st) != 0 ||
          st.st_ino != (ino_t)json_integer_value(json_object_get(answer, "overlay_inode"))))
-        return error_set(
-            err, ESTALE,
-            "the map of '%s' is no longer the file that the machine writes to: put that file back",
-            disk->config->path);
+        return error_set(err, ESTALE,
+                         "the map for '%s' was replaced while the machine was using it. Put the "
+                         "original file back",
+                         disk->config->path);
     if (disk->config->is_qcow2) // only the machine can resize it, and its map is void then
         return 0;
     const uint64_t size = (uint64_t)lseek(image, 0, SEEK_END);
@@ -186,7 +186,7 @@ static int source_running_read_map(struct source_disk *disk, int fd, const char 
     if (!r && !change_map_merge(map, data, length))
         r = -EPROTO;
     const uint32_t generation = r ? 0 : change_map_find(map, since);
-    r = r ? error_set_errno(err, -r, "reading the machine's map of changes")
+    r = r ? error_set_errno(err, -r, "cannot read the machine's change map")
           : backup_source_set_changes(disk, map, generation, err);
     change_map_free(map);
     return r ? r : generation != 0;
@@ -212,7 +212,7 @@ static int source_running_ask(const struct backup_reading *b, struct source_disk
     auto_close int overlay = memfd_create("overlay", MFD_CLOEXEC);
     json_auto_t *answer = NULL;
     if (map < 0 || overlay < 0)
-        return error_set_errno(err, errno, "creating a file in memory");
+        return error_set_errno(err, errno, "cannot create an in-memory file");
     if (!since || uuid_parse(since, &(struct uuid){0}) != 0)
         since = "";
     int r =
@@ -292,13 +292,13 @@ static unsigned source_buffer_add(struct source_buffer *buffer, const char *key,
                                   struct error *err)
 {
     if (buffer->count == DESCRIPTORS_IN_MESSAGE)
-        error_set(err, E2BIG, "the machine has too many disks for a backup while it runs");
+        error_set(err, E2BIG, "the machine has too many disks for a live backup");
     if (err->code)
         return 0;
     int fd = is_large ? open(source_buffer_directory(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600)
                       : memfd_create(key, MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0) {
-        error_set_errno(err, errno, "creating the buffer for the last changes in '%s' (TMPDIR)",
+        error_set_errno(err, errno, "cannot create the change buffer in '%s' (TMPDIR)",
                         source_buffer_directory());
         return 0;
     }
@@ -353,7 +353,8 @@ static void source_buffer_close(struct source_buffer *buffer)
 static int source_buffer_await(int fd, struct error *err)
 {
     return wait_ready(fd, POLLIN, clock_monotonic_ns() + BUFFER_MS * NSEC_PER_MSEC) < 0
-               ? error_set(err, ETIMEDOUT, "the machine takes too long to copy its last changes")
+               ? error_set(err, ETIMEDOUT,
+                           "timed out waiting for the machine to copy its final changes")
                : 0;
 }
 
@@ -384,7 +385,7 @@ static int source_buffer_fill(struct source_buffer *buffer, const struct backup_
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     auto_close int pause_socket = ends[1];
     buffer->fds[0] = ends[0];
     json_t *params = json_pack("{s:O, s:{s:i}, s:I, s:i}", "files", buffer->files, "gate", "fd", 0,
@@ -411,7 +412,7 @@ static int source_buffer_plan(const struct source_buffer *buffer, struct source_
     bool is_marked;
     block_reader_close(&disk->reader);
     int r = block_files_duplicate(&files, &copy);
-    r = r ? error_set_errno(err, -r, "reading the last changes")
+    r = r ? error_set_errno(err, -r, "cannot read the final changes")
           : block_reader_open(&disk->reader, &copy, path, err);
     if (!r && disk->reader.size != size)
         r = source_running_interrupted(err, "a disk was resized");
@@ -476,13 +477,13 @@ struct source_progress {
 static int source_running_refuse(const struct backup_reading *b, struct error *err)
 {
     char size[32];
-    return error_set(err, ENOBUFS,
-                     "the guest changes its disks faster than the backup stores them, and the last "
-                     "changes don't fit into the buffer of %s: allow a larger one (--buffer; it "
-                     "takes at most half of the free space in %s)%s",
-                     units_format_size(source_buffer_size(b->options), size, sizeof(size)),
-                     source_buffer_directory(),
-                     b->options->slow_guest ? "" : ", or slow the guest's writes (--slow-guest)");
+    return error_set(
+        err, ENOBUFS,
+        "the backup can't keep up with the guest's writes, and the remaining changes don't fit in "
+        "the %s buffer. Increase --buffer (limited to half the free space in %s)%s",
+        units_format_size(source_buffer_size(b->options), size, sizeof(size)),
+        source_buffer_directory(),
+        b->options->slow_guest ? "" : ", or throttle the guest with --slow-guest");
 }
 
 // The rest is too large, and rounds don't make it smaller.

@@ -52,7 +52,7 @@ static int clone_create_login(struct new_clone *c, const json_t *seed, struct er
     const struct disk_config *old =
         machine_config_find_disk(config, (unsigned)json_field_number(seed, "number"));
     if (!old)
-        return error_set(err, EBADMSG, "the template %s is damaged: it lacks its seed",
+        return error_set(err, EBADMSG, "template %s is corrupt: its cloud-init seed is missing",
                          c->from->id);
     const unsigned index = (unsigned)(old - config->disks), number = old->number, slot = old->slot;
     snprintf(original, sizeof(original), "%s", old->path);
@@ -140,7 +140,7 @@ int clone_create(struct new_clone *c, struct error *err)
         return record;
     if (saved_machine_exists(runtime_dir, name)) {
         close(record);
-        return error_set(err, EEXIST, "another command has just made a machine named '%s'", name);
+        return error_set(err, EEXIST, "machine '%s' was just created by another command", name);
     }
     c->record = record;
     int r = seed ? clone_create_login(c, seed, err) : 0;
@@ -173,7 +173,7 @@ int clone_start(const struct new_clone *c, struct error *err)
                                      : machine_spawn_saved(c->config.name, &request, err);
     if (status == STATUS_OK)
         return 0;
-    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
+    return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
 }
 
 int clone_introduce(const struct clone_template *from, const struct machine_config *config,

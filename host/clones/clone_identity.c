@@ -17,8 +17,8 @@ int clone_identity_check(const struct machine_config *config, struct error *err)
         if (net->kind == NET_TAP || net->kind == NET_SOCKET)
             return error_set(
                 err, ENOTSUP,
-                "net%u is connected to the %s '%s', which only one machine can use: give the "
-                "machine a named network (ferry net create) or `--net user` instead",
+                "net%u is connected to %s '%s', which can't be shared between machines. Use a "
+                "named network (ferry net create) or `--net user` instead",
                 net->number, net->kind == NET_TAP ? "tap" : "socket", net->interface);
     }
     return 0;
@@ -30,15 +30,14 @@ static void clone_identity_renew_nic(struct net_config *net, json_t *notes)
 {
     if (!port_forwards_cover(NULL, net->forwards))
         json_array_append_new(
-            notes,
-            json_sprintf("the published ports of net%u stay with the original", net->number));
+            notes, json_sprintf("clones don't inherit published ports on net%u", net->number));
     if (net->rules.address)
         json_array_append_new(
             notes,
-            json_sprintf("the fixed IP address of net%u stays with the original", net->number));
+            json_sprintf("clones don't inherit the static IP address on net%u", net->number));
     if (net->rules.is_router)
         json_array_append_new(notes,
-                              json_sprintf("only the original is a router on net%u", net->number));
+                              json_sprintf("clones don't act as routers on net%u", net->number));
     free(net->forwards);
     net->forwards = NULL;
     net->rules.is_router = false;
@@ -54,13 +53,13 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
         clone_identity_renew_nic(&config->nets[i], notes);
     login_drop_credentials(config);
     if (uuid_generate_random(&config->uuid) != 0)
-        return error_set(err, EIO, "can't get random bytes for a UUID");
+        return error_set(err, EIO, "cannot generate a random UUID");
     machine_config_choose_macs(config);
     if (!config->vsock.socket)
         return 0;
     json_auto_t *socket = json_sprintf("%s.%s", config->vsock.socket, name);
-    json_array_append_new(notes,
-                          json_sprintf("a clone's vsock socket is %s.NAME", config->vsock.socket));
+    json_array_append_new(
+        notes, json_sprintf("each clone's vsock socket is %s.NAME", config->vsock.socket));
     return socket ? machine_config_set_text(&config->vsock.socket, json_string_value(socket), err)
                   : error_set(err, ENOMEM, "out of memory");
 }
@@ -119,7 +118,7 @@ int clone_identity_await_boot(struct guest_client *guest, void (*note)(const cha
     if (r == -ETIMEDOUT)
         return error_set(
             err, ETIMEDOUT,
-            "cloud-init hasn't finished within %d minutes: try again later, or use --disks-only",
+            "cloud-init didn't finish within %d minutes. Try again later, or use --disks-only",
             LIMIT_MINUTES);
     return guest_client_explain(guest, r, err);
 }
@@ -144,10 +143,10 @@ int clone_identity_give(const struct runtime_dir *dir, const char *name,
     struct guest_client *guest = NULL;
     int r = config->guest_program ? guest_client_open(&guest, dir, name, err) : 0;
     if (!r && (!guest || !guest_client_state(guest).program_runs))
-        r = error_set(err, ENOTCONN, "the guest doesn't run ferry-guest");
+        r = error_set(err, ENOTCONN, "the guest agent isn't running");
     // The random numbers can't wait.
     if (!r)
         r = guest_reseed(guest, err) ?: clone_identity_await_boot(guest, NULL, err) ?: clone_identity_send(guest, config, original, login, err);
     guest_client_close(guest);
-    return r ? error_prefix(err, "giving the guest its identity") : 0;
+    return r ? error_prefix(err, "cannot set the guest's identity") : 0;
 }

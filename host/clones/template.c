@@ -108,7 +108,7 @@ static int template_create_directory(struct clone_template *t,
     uint8_t bytes[TEMPLATE_ID_SIZE / 2];
     int r = -ENOENT;
     if (request->note)
-        request->note("copying the machine to a template");
+        request->note("creating a template from the machine");
     // This frees the space that interrupted commands have taken.
     inventory_templates_collect(t->root, NULL, &(struct error){0});
     for (int i = 0; i < ATTEMPTS && r == -ENOENT && !(r = random_bytes(bytes, sizeof(bytes)));
@@ -120,7 +120,7 @@ static int template_create_directory(struct clone_template *t,
     t->janitor = r ? 0 : janitor_start(template_clean, t);
     if (!r)
         r = host_path_join(t->root, TEMPLATES_DIRECTORY, above, NULL) ?: sync_directory_of(above) ?: sync_directory_of(t->directory);
-    return r ? error_set_errno(err, -r, "making a template in '%s'", t->root) : 0;
+    return r ? error_set_errno(err, -r, "cannot create a template in '%s'", t->root) : 0;
 }
 
 // ---- finding a template ----
@@ -174,7 +174,7 @@ int template_find(struct clone_template *t, const char *runtime_dir, const json_
 {
     t->runtime_dir = runtime_dir;
     int r = saved_machine_root(runtime_dir, t->root, err);
-    return r || template_search(t, key) ? r : error_set(err, ENOENT, "there is no such template");
+    return r || template_search(t, key) ? r : error_set(err, ENOENT, "template not found");
 }
 
 // ---- from a snapshot to a template ----
@@ -297,7 +297,7 @@ static int template_write_record(struct clone_template *t, struct error *err)
                     json_object_set(record, "template", t->facts) == 0;
     auto_free char *text = is_whole ? json_dumps(record, JSON_INDENT(2)) : NULL;
     int r = text ? replace_file(t->lock, TEMPLATE_RECORD, text, 0600) : -ENOMEM;
-    return r ? error_set_errno(err, -r, "writing '%s/" TEMPLATE_RECORD "'", t->directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/" TEMPLATE_RECORD "'", t->directory) : 0;
 }
 
 // ---- the template of a named snapshot ----
@@ -399,7 +399,7 @@ static int template_of_described(struct clone_template *t, const struct template
     if (r)
         return r;
     if (mkdir(work, 0700) != 0)
-        return error_set_errno(err, errno, "making '%s'", work);
+        return error_set_errno(err, errno, "cannot create '%s'", work);
     t->has_memory = has_memory;
     t->facts =
         json_pack("{s:s, s:s, s:O*}", "kind", request->cache_key ? "cache" : "machine", "source",
@@ -451,7 +451,7 @@ static int template_of_stopped(struct clone_template *t, const struct template_r
     auto_configs struct machine_configs configs = {0};
     if (!saved_machine_exists(t->runtime_dir, name))
         return machine_configs_read(&configs, NULL, t->runtime_dir, name, err)
-                   ?: error_set(err, EAGAIN, "'%s' is just being created: try again", name);
+                   ?: error_set(err, EAGAIN, "'%s' is still being created. Try again", name);
     // The lock of the record proves that the machine is stopped, and keeps it stopped.
     auto_close int record = saved_migration_open(t->runtime_dir, name, false, err);
     int r = record < 0 ? record : saved_machine_check_current(t->runtime_dir, name, err);
@@ -472,7 +472,7 @@ static int template_of_machine(struct clone_template *t, const struct template_r
     auto_close int turn = request->cache_key ? template_lock_key(t, request->cache_key, F_OFD_SETLK)
                                              : template_lock_key(t, name, F_OFD_SETLKW);
     if (turn == -EAGAIN)
-        return error_set(err, EALREADY, "another command is making the template");
+        return error_set(err, EALREADY, "another command is creating the template");
     if (request->cache_key && template_search(t, request->cache_key))
         return 0;
     int r = runtime_dir_open(&dir, t->runtime_dir, err);

@@ -54,7 +54,7 @@ static int template_files_store(const struct snapshot_source *source,
     if (fd >= 0)
         fchmod(fd, 0400); // not every file system has modes
     r = fd < 0 ? fd : sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s'", path) : 0;
 }
 
 static int template_files_write_disk(const struct snapshot_source *source,

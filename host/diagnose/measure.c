@@ -112,11 +112,11 @@ static void why_add_previous_run(const struct runtime_dir *dir, const char *name
     const json_t *stats = json_object_get(json_object_get(measurement, "machines"), name);
     const char *title = json_field_text(stats, "title"), *time = json_field_text(end, "ended");
     const char *death = json_field_text(end, "death");
-    json_t *text = *death ? json_sprintf("The process of its previous run %s.", death)
-                          : json_sprintf("Its previous run has ended%s%s: %s.", *time ? " at " : "",
+    json_t *text = *death ? json_sprintf("On the previous run, the machine's process %s.", death)
+                          : json_sprintf("The previous run ended%s%s: %s.", *time ? " at " : "",
                                          time, json_field_text(end, "reason"));
     json_t *action =
-        json_sprintf("ferry logs --previous %s, also with --vmm", *title ? title : name);
+        json_sprintf("ferry logs --previous %s (add --vmm for the VMM log)", *title ? title : name);
     json_array_append_new(findings, json_pack("{s:s, s:f, s:o, s:o}", "kind", "previous-run",
                                               "weight", 0.0, "text", text, "action", action));
 }

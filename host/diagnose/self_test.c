@@ -121,7 +121,7 @@ static int self_test_time(const struct self_test_host *host, char *result, struc
     if (!r)
         r = self_test_run_until(&busy, "gap ready", err);
     snprintf(result, RESULT_SIZE,
-             "TSC at %" PRIu64 " MHz; clocks are monotonic, and keep the host's pace",
+             "TSC at %" PRIu64 " MHz; clocks are monotonic and in sync with the host",
              self_test_guest_number(&busy, "tsc_hz=") / 1000000);
     if (!r)
         r = self_test_guest_await(&busy, PASSED, err);
@@ -138,7 +138,7 @@ static int self_test_disk(const struct self_test_host *host, char *result, struc
                                                    .cpus = 1,
                                                    .disk = "disk.raw,size=8M"};
     int r = self_test_run_until(&guest, PASSED, err);
-    snprintf(result, RESULT_SIZE, "1 MiB written, flushed and compared in %" PRIu64 " ms",
+    snprintf(result, RESULT_SIZE, "1 MiB written, flushed and verified in %" PRIu64 " ms",
              self_test_guest_number(&guest, " ms="));
     return r;
 }
@@ -176,7 +176,7 @@ static int self_test_default_network(const struct self_test_host *host, char *re
                                                        "test=net mode=echo ip=dhcp seconds=60",
                                                    .cpus = 1,
                                                    .net = "user"};
-    snprintf(result, RESULT_SIZE, "a guest gets its address by DHCP");
+    snprintf(result, RESULT_SIZE, "guest obtained an address via DHCP");
     return self_test_run_until(&guest, "net ready", err);
 }
 
@@ -193,7 +193,7 @@ static int self_test_qcow2(const struct self_test_host *host, char *result, stru
     const int r = run_program(create, "qemu-utils", err);
     if (r)
         return r == -ENOENT ? NOT_INSTALLED : r;
-    snprintf(result, RESULT_SIZE, "a guest writes and reads through qemu-nbd");
+    snprintf(result, RESULT_SIZE, "guest I/O through qemu-nbd works");
     return self_test_run_until(&guest, PASSED, err);
 }
 
@@ -205,10 +205,10 @@ static int self_test_share(const struct self_test_host *host, char *result, stru
     if (helper_share_check(err) != 0)
         return NOT_INSTALLED;
     if (mkdirat(host->dir.fd, guest.share, 0700) != 0)
-        return error_set_errno(err, errno, "creating a folder");
-    snprintf(result, RESULT_SIZE, "virtiofsd serves a machine");
+        return error_set_errno(err, errno, "cannot create a test directory");
+    snprintf(result, RESULT_SIZE, "guest booted with virtiofsd");
     const int r = self_test_run_until(&guest, PASSED, err);
-    return r ? error_prefix(err, "trying virtiofsd") : 0;
+    return r ? error_prefix(err, "virtiofsd test failed") : 0;
 }
 
 static int self_test_save(const struct self_test_guest *guest, struct error *err)
@@ -217,7 +217,7 @@ static int self_test_save(const struct self_test_guest *guest, struct error *err
     struct control_client *client = NULL;
     auto_close int fd = openat(host->dir.fd, SNAPSHOT, O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "creating the snapshot's file");
+        return error_set_errno(err, errno, "cannot create the snapshot file");
     int r =
         machine_client_connect(&host->dir, guest->name, self_test_remaining_ms(host), &client, err);
     if (!r)
@@ -248,6 +248,7 @@ static int self_test_snapshot(const struct self_test_host *host, char *result, s
 // Starts the target, and adds its address and its token to the parameters of migrate.start.
 static int self_test_listen(struct self_test_guest *target, json_t *params, struct error *err)
 {
+    // vocabulary: allow (matches the receiver's output)
     int r = self_test_run_until(target, "listening at tcp://", err);
     if (r)
         return r;
@@ -266,7 +267,7 @@ static int self_test_await_migration(const struct self_test_host *host,
         json_auto_t *event = NULL;
         int r = control_client_next_event(client, self_test_remaining_ms(host), &event, err);
         if (r)
-            return error_set_errno(err, -r, "waiting for the end of the migration");
+            return error_set_errno(err, -r, "migration didn't complete");
         if (strcmp(json_field_text(event, "event"), "migration") != 0)
             continue;
         const json_t *status = json_object_get(event, "data");
@@ -359,7 +360,7 @@ static int self_test_run_steps(struct self_test_host *host, enum self_test_exten
         host->deadline_ns = limit < end ? limit : end;
         int r = now < end
                     ? steps[i].run(host, result, &err)
-                    : error_set(&err, ETIMEDOUT, "not tried: earlier steps have used up the time");
+                    : error_set(&err, ETIMEDOUT, "skipped: earlier steps used up the time limit");
         if (r)
             report(opaque, steps[i].name, r < 0 ? SELF_TEST_FAILED : SELF_TEST_SKIPPED,
                    err.message);
@@ -379,7 +380,7 @@ static int self_test_run_in_directory(int interrupt_fd, enum self_test_extent ex
     char path[] = "/var/tmp/ferry-self-test.XXXXXX";
     struct self_test_host host = {.dir.fd = -1, .interrupt_fd = interrupt_fd};
     if (!mkdtemp(path))
-        return error_set_errno(err, errno, "creating a directory in /var/tmp");
+        return error_set_errno(err, errno, "cannot create a directory in /var/tmp");
     int r = runtime_dir_open(&host.dir, path, err);
     if (!r)
         r = self_test_guest_install(&host, err);
@@ -401,7 +402,7 @@ int self_test_run(enum self_test_extent extent, self_test_report *report, void *
     sigaddset(&signals, SIGPIPE);
     auto_close int interrupt_fd = signalfd(-1, &signals, SFD_CLOEXEC);
     if (interrupt_fd < 0)
-        return error_set_errno(err, errno, "preparing for signals");
+        return error_set_errno(err, errno, "cannot set up signal handling");
     // A signal stays pending, and ends the process after the cleanup.
     sigprocmask(SIG_BLOCK, &signals, &before);
     int r = self_test_run_in_directory(interrupt_fd, extent, report, opaque, err);

@@ -29,7 +29,7 @@ int self_test_guest_install(const struct self_test_host *host, struct error *err
     size_t size = (uintptr_t)self_test_kernel_end - (uintptr_t)self_test_kernel;
     auto_close int fd = openat(host->dir.fd, KERNEL, O_WRONLY | O_CREAT | O_CLOEXEC, 0600);
     int r = fd < 0 ? -errno : file_range_write(fd, self_test_kernel, size, 0);
-    return r ? error_set_errno(err, -r, "writing the test guest to '%s'", host->dir.path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write the test guest to '%s'", host->dir.path) : 0;
 }
 
 static int self_test_guest_describe(const struct self_test_guest *guest,
@@ -38,7 +38,7 @@ static int self_test_guest_describe(const struct self_test_guest *guest,
     if (machine_config_init(config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     if (uuid_generate_random(&config->uuid) != 0)
-        return error_set(err, EIO, "can't get random bytes for a UUID");
+        return error_set(err, EIO, "cannot generate a random UUID");
     snprintf(config->name, sizeof(config->name), "%s", guest->name);
     config->memory = GUEST_MEMORY;
     config->cpus = guest->cpus;
@@ -90,7 +90,7 @@ static _Noreturn void self_test_guest_child(const struct self_test_guest *guest,
     if (input < 0 || dup2(input, STDIN_FILENO) < 0 || dup2(output, STDOUT_FILENO) < 0 ||
         dup2(output, STDERR_FILENO) < 0 || fchdir(guest->host->dir.fd) != 0 ||
         setenv("FERRY_DATA_DIR", guest->host->dir.path, 1) != 0)
-        error_set_errno(&err, errno, "preparing the machine's process");
+        error_set_errno(&err, errno, "cannot set up the machine process");
     else
         self_test_guest_become(guest, &err);
     fprintf(stderr, "%s\n", err.message);
@@ -101,14 +101,14 @@ int self_test_guest_start(struct self_test_guest *guest, struct error *err)
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "creating a pipe");
+        return error_set_errno(err, errno, "cannot create a pipe");
     auto_close int output = ends[1];
     fflush(NULL);
     pid_t pid = fork();
     if (pid == 0)
         self_test_guest_child(guest, output);
     if (pid < 0) {
-        int r = error_set_errno(err, errno, "starting a process");
+        int r = error_set_errno(err, errno, "cannot start a process");
         close(ends[0]);
         return r;
     }
@@ -131,11 +131,11 @@ static int self_test_guest_read_line(struct self_test_guest *guest, struct error
         struct pollfd fds[] = {{guest->output, POLLIN, 0}, {guest->host->interrupt_fd, POLLIN, 0}};
         int ms = self_test_remaining_ms(guest->host);
         if (!ms || poll(fds, 2, ms) <= 0)
-            return error_set(err, ETIMEDOUT, "timeout after the line '%s'", guest->line);
+            return error_set(err, ETIMEDOUT, "timed out (last output: '%s')", guest->line);
         if (fds[1].revents)
             return error_set(err, EINTR, "interrupted");
         if (read(guest->output, &c, 1) != 1)
-            return error_set(err, EIO, "the machine has ended: %s", guest->line);
+            return error_set(err, EIO, "the machine stopped: %s", guest->line);
         if (c != '\n' && c != '\r' && length < sizeof(line) - 1)
             line[length++] = c;
     }

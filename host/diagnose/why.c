@@ -50,12 +50,14 @@ static bool why_check_state(struct why *why)
     else if (strcmp(state, "lease-lost") == 0)
         snprintf(action, sizeof(action), "ferry cluster status");
     if (*json_field_text(why->stats, "waits_for"))
-        why_add(why, "space", 1, "df", "It is paused: %s.",
+        why_add(why, "space", 1, "df", "The machine is paused: %s.",
                 json_field_text(why->stats, "waits_for"));
     else if (strcmp(state, "lease-lost") == 0)
-        why_add(why, "state", 1, action, "It is stopped, because its host has lost the cluster.");
+        why_add(why, "state", 1, action,
+                "The machine is stopped because its host lost contact with the cluster.");
     else
-        why_add(why, "state", 1, action, "It doesn't run: it is %s.", *state ? state : "gone");
+        why_add(why, "state", 1, action, "The machine isn't running (state: %s).",
+                *state ? state : "gone");
     return true;
 }
 
@@ -72,8 +74,8 @@ static void why_check_deleted_disks(struct why *why)
             snprintf(action, sizeof(action), "ferry disk export %s/%s FILE, or ferry stop %s",
                      why->name, id, why->name);
         why_add(why, "deleted-disk", 1, action,
-                "It has the only copy of %s ('%.250s'), because a file of that disk was deleted or "
-                "replaced.",
+                "A file used by %s ('%.250s') was deleted or replaced, so the running machine "
+                "holds the only copy.",
                 id, json_field_text(disk, "path"));
     }
 }
@@ -93,7 +95,7 @@ json_t *why_analyse(const char *name, const json_t *before, const json_t *after)
     if (!why.findings || why_check_state(&why))
         return why.findings;
     if (!why.old_stats || why.seconds <= 0) {
-        why_add(&why, "new", 0, "", "It has just started: there is nothing to compare yet.");
+        why_add(&why, "new", 0, "", "The machine just started, so there isn't enough data yet.");
         return why.findings;
     }
     why_check_cpu(&why);

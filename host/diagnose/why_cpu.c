@@ -111,31 +111,32 @@ static void explain_wait(struct why *why, const struct use *use)
     snprintf(action, sizeof(action), "ferry set %s --cpu-weight %.0f", why->name,
              2 * (use->weight > 0 ? use->weight : 100));
     if (*use->affinity && others.idle > 0.5) {
-        snprintf(because, sizeof(because), "it may only use CPU %.60s, and other CPUs are idle",
-                 use->affinity);
+        snprintf(because, sizeof(because),
+                 "it's pinned to CPU %.60s, even though other CPUs are idle", use->affinity);
         snprintf(action, sizeof(action), "ferry set %s --cpu-affinity none", why->name);
     } else if (others.stolen > use->waited / 2) {
-        snprintf(because, sizeof(because),
-                 "this host is a virtual machine, and gets %.0f %% less CPU time than it needs",
+        snprintf(because, sizeof(because), "this host is itself a VM with %.0f%% CPU steal time",
                  100 * others.stolen / (others.host > 0 ? others.host : 1));
-        snprintf(action, sizeof(action), "give this host more CPU time, or use another host");
+        snprintf(action, sizeof(action),
+                 "allocate more CPU time to this host, or use another host");
     } else if (machines && ratio > 1.25) {
-        snprintf(because, sizeof(because), "`%s` has %s its weight", others.name,
+        snprintf(because, sizeof(because), "'%s' has %s its CPU weight", others.name,
                  format_times(ratio, times, sizeof(times)));
         snprintf(action, sizeof(action), "ferry set %s --cpu-weight %.0f", why->name,
                  others.weight);
     } else if (machines && others.count > 1) {
-        snprintf(because, sizeof(because), "`%s` and %u more machine%s want the same CPUs",
-                 others.name, others.count - 1, others.count == 2 ? "" : "s");
+        snprintf(because, sizeof(because),
+                 "'%s' and %u other machine%s are competing for the same CPUs", others.name,
+                 others.count - 1, others.count == 2 ? "" : "s");
     } else if (machines) {
-        snprintf(because, sizeof(because), "`%s` wants the same CPUs", others.name);
+        snprintf(because, sizeof(because), "'%s' is competing for the same CPUs", others.name);
     } else {
-        snprintf(because, sizeof(because), "other programs of this host use its CPUs");
-        snprintf(action, sizeof(action), "see what runs on the host (top), or use another host");
+        snprintf(because, sizeof(because), "other host processes are using the same CPUs");
+        snprintf(action, sizeof(action), "check the host's load with top, or use another host");
     }
     why_add(why, "cpu-wait", use->waited, action,
-            "%.0f %% of the time that it had work, it waited for a CPU, because %s.", 100 * share,
-            because);
+            "The machine spent %.0f%% of its runnable time waiting for a CPU because %s.",
+            100 * share, because);
 }
 
 void why_check_cpu(struct why *why)
@@ -146,26 +147,26 @@ void why_check_cpu(struct why *why)
     bool waits = use.waited >= LEAST_WAIT && use.waited >= LEAST_SHARE * (use.used + use.waited);
     if (throttled > 0) {
         snprintf(action, sizeof(action),
-                 "wait for the migration to finish, or: ferry migrate %s --cancel", why->name);
+                 "wait for the migration to finish, or run: ferry migrate %s --cancel", why->name);
         why_add(why, "migration", throttled, action,
-                "A migration slows the machine down by %.0f %%, because the guest writes faster "
-                "than the link carries.",
+                "A migration is throttling the machine by %.0f%% because the guest is writing data "
+                "faster than it can be transferred.",
                 100 * throttled);
     } else if (waits && use.cap > 0) {
         snprintf(action, sizeof(action), "ferry set %s --cpu-cap none", why->name);
-        why_add(why, "cpu-cap", use.waited, action, "It is throttled by its own cap of %.0f %%.",
-                100 * use.cap);
+        why_add(why, "cpu-cap", use.waited, action,
+                "The machine is throttled by its %.0f%% CPU cap.", 100 * use.cap);
     } else if (waits) {
         explain_wait(why, &use);
     }
     if (use.vcpus && use.used >= NEARLY_ALL * use.vcpus)
-        why_add(why, "cpu-busy", use.used / use.vcpus, "start it with more --cpus",
-                use.vcpus == 1 ? "Its guest keeps its only CPU busy."
-                               : "Its guest keeps all its %u CPUs busy.",
+        why_add(why, "cpu-busy", use.used / use.vcpus, "add vCPUs with --cpus",
+                use.vcpus == 1 ? "The guest is saturating its only vCPU."
+                               : "The guest is saturating all %u vCPUs.",
                 use.vcpus);
     else if (use.most >= NEARLY_ALL)
-        why_add(why, "cpu-one", 0.5, "let the program in the guest use several CPUs",
-                "Its guest keeps one of its %u CPUs busy, and the others are idle at times.",
+        why_add(why, "cpu-one", 0.5, "spread the guest's workload across more vCPUs",
+                "The guest is saturating one of its %u vCPUs while the rest are partly idle.",
                 use.vcpus);
 }
 
@@ -173,8 +174,8 @@ void why_add_nothing(struct why *why)
 {
     struct use use = use_of(why, why->old_stats, why->stats);
     if (use.used < IDLE)
-        why_add(why, "idle", 0, "", "Nothing slows it down: its guest is idle.");
+        why_add(why, "idle", 0, "", "No bottlenecks found. The guest is idle.");
     else
-        why_add(why, "nothing", 0, "", "Nothing slows it down. It uses %.0f %% of a CPU.",
-                100 * use.used);
+        why_add(why, "nothing", 0, "",
+                "No bottlenecks found. The machine is using %.0f%% of one CPU.", 100 * use.used);
 }

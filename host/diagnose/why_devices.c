@@ -71,7 +71,7 @@ static void check_limit(struct why *why, const char *what, const json_t *before,
     snprintf(action, sizeof(action), "ferry set %s --%s %.32s,bps=0,iops=0", why->name,
              strncmp(id, "net", 3) == 0 ? "net" : "disk", id);
     why_add(why, "limit", requests > waits ? waits / requests : 1, action,
-            "Its %s %s is held back by its own limit.", what, id);
+            "I/O on %s device %s is throttled by its rate limit.", what, id);
 }
 
 static void why_devices_check_disk(struct why *why, const json_t *before, const json_t *after)
@@ -86,15 +86,14 @@ static void why_devices_check_disk(struct why *why, const json_t *before, const 
     bool slower = others > 0 && mean > MUCH * others && mean > COMPARED_MS;
     if (errors > 0) {
         snprintf(action, sizeof(action), "ferry logs %s --vmm", why->name);
-        why_add(why, "disk-errors", 1, action, "%.0f requests of its disk %s failed.", errors, id);
+        why_add(why, "disk-errors", 1, action, "%.0f I/O requests failed on %s.", errors, id);
     }
     // Requests that never complete appear in no latency.
     if (!answers.count && json_field_number(before, "waiting") &&
         json_field_number(after, "waiting") &&
         !json_is_false(json_object_get(after, "connected"))) {
-        why_add(why, "disk-stalled", 1,
-                "check the storage that holds the image: its mount, its server, and dmesg",
-                "It waits for its disk %s, whose storage hasn't answered for %.0f s or more.", id,
+        why_add(why, "disk-stalled", 1, "check the disk image's storage (mount, server and dmesg)",
+                "I/O on %s is stalled: the storage hasn't responded for at least %.0f s.", id,
                 why->seconds);
         return;
     }
@@ -106,14 +105,14 @@ static void why_devices_check_disk(struct why *why, const json_t *before, const 
         return;
     if (slower)
         snprintf(compared, sizeof(compared),
-                 others < 1 ? ", the host's other disks in %.1f ms"
-                            : ", the host's other disks in %.0f ms",
+                 others < 1 ? ", compared with %.1f ms for other disks on this host"
+                            : ", compared with %.0f ms for other disks on this host",
                  others);
     why_add(why, "disk", busy,
-            slower ? "move its image to one of the faster disks"
+            slower ? "move the image to a faster disk"
                    : "check the host disk that holds the image (iostat -x 1), or use a faster one",
-            mean < 1 ? "It waits for its disk %s, which answers in %.2f ms%s."
-                     : "Its disk %s answers in %.0f ms%s.",
+            mean < 1 ? "The machine is I/O-bound on %s, where latency averages %.2f ms%s."
+                     : "Average latency on %s is %.0f ms%s.",
             id, mean, compared);
 }
 
@@ -123,13 +122,13 @@ static void why_devices_check_net(struct why *why, const json_t *before, const j
     double dropped = why_growth(old, drops, "received") + why_growth(old, drops, "sent");
     double requests = requests_of(before, after);
     if (json_is_false(json_object_get(after, "connected")))
-        why_add(why, "lost", 1, "see `ferry info`", "Its network card %s isn't connected: %s.",
+        why_add(why, "lost", 1, "see `ferry info`", "NIC %s is disconnected: %s.",
                 json_field_text(after, "id"), json_field_text(after, "reason"));
     check_limit(why, "network", before, after);
     if (dropped / why->seconds >= 1)
         why_add(why, "drops", dropped / (dropped + requests),
-                "give its guest more CPU time, or send less at a time",
-                "Its network %s drops %.0f packets a second, because one side is too slow.",
+                "allocate more CPU time to the guest, or reduce traffic",
+                "NIC %s is dropping %.0f packets per second because one end can't keep up.",
                 json_field_text(after, "id"), dropped / why->seconds);
 }
 
@@ -141,9 +140,9 @@ static void check_server(struct why *why, const json_t *device, bool is_disk)
     char action[160];
     if (!json_is_false(json_object_get(device, "connected")))
         return;
-    snprintf(action, sizeof(action), is_disk ? "start the disk's server" : "ferry restart %s",
+    snprintf(action, sizeof(action), is_disk ? "start the storage server" : "ferry restart %s",
              why->name);
-    why_add(why, "lost", 1, action, "Its %s %s has lost its server: %s.",
+    why_add(why, "lost", 1, action, "The server for %s '%s' disconnected: %s.",
             is_disk ? "disk" : "shared folder", id, reason);
 }
 
@@ -153,7 +152,7 @@ static void why_devices_check_networks(struct why *why)
     size_t i;
     json_array_foreach (json_object_get(why->stats, "networks"), i, difference)
         why_add(why, "network", json_is_true(json_object_get(difference, "fault")) ? 1 : 0.1,
-                json_field_text(difference, "action"), "In its network '%s', %s.",
+                json_field_text(difference, "action"), "On network '%s', %s.",
                 json_field_text(difference, "network"), json_field_text(difference, "text"));
 }
 

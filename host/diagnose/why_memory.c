@@ -21,18 +21,18 @@ static void check_swap(struct why *why)
     double rate =
         (why_growth(old, now, "swapped_in_bytes") + why_growth(old, now, "swapped_out_bytes")) /
         why->seconds;
-    char action[160] = "start it with more --memory", speed[32], taken[32];
+    char action[160] = "increase the machine's --memory", speed[32], taken[32];
     if (rate < LEAST_SWAP)
         return;
     units_format_size((uint64_t)rate, speed, sizeof(speed));
     if (target > 0 && target < size) {
         snprintf(action, sizeof(action), "ferry balloon %s %.0fM", why->name, size / (1 << 20));
         why_add(why, "swap", rate / FULL_SWAP, action,
-                "The guest swaps (%s a second), because its balloon holds %s of its memory.", speed,
-                units_format_size((uint64_t)(size - target), taken, sizeof(taken)));
+                "The guest is swapping (%s/s) because the balloon is holding %s of its memory.",
+                speed, units_format_size((uint64_t)(size - target), taken, sizeof(taken)));
     } else {
         why_add(why, "swap", rate / FULL_SWAP, action,
-                "The guest swaps (%s a second), because it has too little memory.", speed);
+                "The guest is swapping (%s/s) because it's low on memory.", speed);
     }
 }
 
@@ -41,9 +41,9 @@ static void check_host_memory(struct why *why)
     double faults = why_growth(why->old_stats, why->stats, "major_faults") / why->seconds;
     if (faults * FAULT_TIME >= LEAST_WEIGHT)
         why_add(why, "host-swap", faults * FAULT_TIME,
-                "free memory on the host; after ferry restore: wait until the memory is loaded, or "
+                "free up host memory; if you just ran ferry restore, wait for memory to load or "
                 "use --preload",
-                "The host reads the machine's memory back from a disk, %.0f times a second.",
+                "The host is paging the machine's memory in from disk (%.0f faults per second).",
                 faults);
 }
 
@@ -60,8 +60,8 @@ static void check_exits(struct why *why)
     exits /= why->seconds;
     if (exits * EXIT_TIME >= LEAST_WEIGHT)
         why_add(why, "exits", exits * EXIT_TIME,
-                "make the guest print less to its serial console (quiet), and use virtio devices",
-                "Its guest uses emulated devices %.0f times a second, which is slow.", exits);
+                "reduce serial console output (boot with 'quiet') and use virtio devices",
+                "The guest is accessing slow emulated devices %.0f times per second.", exits);
 }
 
 void why_check_memory(struct why *why)

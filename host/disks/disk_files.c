@@ -36,7 +36,7 @@ static int disk_files_claim(const char *path, const struct disk_facts *facts, in
     struct error why = {0};
     const char *refusal = disk_rules_refuse_deletion(facts);
     if (refusal)
-        return error_set(err, EPERM, "'%s' is not deleted: %s", path, refusal);
+        return error_set(err, EPERM, "cannot delete '%s': %s", path, refusal);
     const int flags = O_CLOEXEC | O_NOFOLLOW | O_NOCTTY | O_NONBLOCK;
     *fd = path_open(path, O_RDWR | flags, 0);
     bool read_only = *fd == -EACCES;
@@ -45,7 +45,7 @@ static int disk_files_claim(const char *path, const struct disk_facts *facts, in
     if (*fd == -ENOENT || *fd == -ELOOP)
         return block_image_refuse_unfilled(path, err);
     if (*fd < 0)
-        return error_set_errno(err, -*fd, "deleting '%s'", path);
+        return error_set_errno(err, -*fd, "cannot delete '%s'", path);
     // Other errors mean that the file system has no locks.
     return block_image_claim(*fd, path, read_only, &why) == -EAGAIN
                ? error_set(err, EBUSY, "%s", why.message)
@@ -74,7 +74,7 @@ int disk_files_delete(const char *path, const struct disk_facts *facts, struct e
         r = backing_record_delete(path);
     if (!r && fd >= 0)
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot delete '%s'", path) : 0;
 }
 
 int disk_files_delete_medium(const char *path, struct error *err)
@@ -83,7 +83,7 @@ int disk_files_delete_medium(const char *path, struct error *err)
     if (fd >= 0 && block_image_claim(fd, path, true, err) == -EAGAIN)
         return -EAGAIN;
     int r = fd < 0 ? fd : disk_files_unlink(path);
-    return r ? error_set_errno(err, -r, "deleting '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot delete '%s'", path) : 0;
 }
 
 void disk_files_undo_creation(const char *path)
@@ -123,7 +123,7 @@ int disk_files_delete_directory(const char *path, const char *first, int *record
         r = image_remove_tree(AT_FDCWD, target);
     if (!r) // otherwise a power failure would bring the machine back without its disks
         r = sync_directory_of(path);
-    return r && r != -ENOENT ? error_set_errno(err, -r, "removing '%s'", path) : 0;
+    return r && r != -ENOENT ? error_set_errno(err, -r, "cannot remove '%s'", path) : 0;
 }
 
 int disk_files_move(const char *from, const char *to, struct error *err)
@@ -131,7 +131,7 @@ int disk_files_move(const char *from, const char *to, struct error *err)
     int r = path_move(from, to);
     if (!r)
         r = sync_directory_of(to) ?: sync_directory_of(from);
-    return r ? error_set_errno(err, -r, "moving '%s' to '%s'", from, to) : 0;
+    return r ? error_set_errno(err, -r, "cannot move '%s' to '%s'", from, to) : 0;
 }
 
 int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
@@ -139,8 +139,7 @@ int disk_files_delete_moved(const char *path, bool is_copied, struct error *err)
     int r = is_copied ? disk_files_unlink(path) ?: sync_directory_of(path) : 0;
     if (!r && access(path, F_OK) != 0)
         r = disk_files_delete_map(path) ?: backing_record_delete(path);
-    return r ? error_set_errno(err, -r, "the disk has moved, but deleting '%s' has failed", path)
-             : 0;
+    return r ? error_set_errno(err, -r, "moved the disk but couldn't delete '%s'", path) : 0;
 }
 
 bool disk_files_can_share(int from, int dir)
@@ -224,7 +223,7 @@ int disk_files_open_in_place(const char *path, uint64_t size, bool keeps_content
         r = -errno;
     if (r && fd >= 0)
         close(fd);
-    return r ? error_set_errno(err, -r, "overwriting the old copy '%s'", path) : fd;
+    return r ? error_set_errno(err, -r, "cannot overwrite old copy '%s'", path) : fd;
 }
 
 static int disk_files_move_map(const char *staged, const char *path)
@@ -256,5 +255,5 @@ int disk_files_replace(const char *staged, const char *path, bool has_map, struc
         r = path_rename(staged, target ? target : path);
     if (!r)
         r = sync_directory_of(staged);
-    return r ? error_set_errno(err, -r, "renaming '%s' to '%s'", staged, path) : 0;
+    return r ? error_set_errno(err, -r, "cannot rename '%s' to '%s'", staged, path) : 0;
 }

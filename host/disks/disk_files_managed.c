@@ -15,7 +15,7 @@ int disk_files_delete_side_file(const char *path, const char *suffix, struct err
     int r = snprintf(name, sizeof(name), "%s%s", path, suffix) < (int)sizeof(name)
                 ? path_remove(name)
                 : -ENAMETOOLONG;
-    return r && r != -ENOENT ? error_set_errno(err, -r, "deleting '%s%s'", path, suffix) : 0;
+    return r && r != -ENOENT ? error_set_errno(err, -r, "cannot delete '%s%s'", path, suffix) : 0;
 }
 
 // Delete the epoch file last. Without it, the remaining files would look like a user's files.
@@ -45,5 +45,5 @@ int disk_files_publish(const char *unfinished, const char *path, struct error *e
     path_remove(unfinished);
     if (!r)
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot create '%s'", path) : 0;
 }

@@ -50,8 +50,8 @@ int disk_files_check_restore(const char *staged, const char *path, struct error 
         return 0; // the need is unknown, so only the attempt can tell
     if (next.st_blocks - now.st_blocks <= (int64_t)(space.available / 512))
         return 0;
-    return error_set_errno(err, ENOSPC,
-                           "overwriting '%s', which has several hard links or another owner", path);
+    return error_set_errno(
+        err, ENOSPC, "cannot overwrite '%s', which is hard-linked or owned by another user", path);
 }
 
 int disk_files_hold_contents(int fd, const char *staged, const char *path, bool keep_links)
@@ -96,5 +96,5 @@ int disk_files_restore(const char *staged, const char *path, bool keep_links, st
     // files are missing, their storage is unavailable.
     if (!r || (r == -ENOENT && exists))
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "moving '%s' into place", staged) : 0;
+    return r ? error_set_errno(err, -r, "cannot move '%s' into place", staged) : 0;
 }

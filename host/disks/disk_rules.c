@@ -21,21 +21,20 @@ enum disk_state disk_rules_state_of_copy(enum disk_change change)
 const char *disk_rules_refuse_replacement(const struct disk_facts *facts)
 {
     if (facts->is_needed)
-        return "a machine or a snapshot needs the file";
+        return "a machine or snapshot depends on it";
     if (facts->is_requested || facts->state == DISK_STATE_INCOMPLETE)
         return NULL;
     if (facts->state == DISK_STATE_DIVERGED || facts->relation == DISK_DIVERGED)
-        return "the copies of the disk have diverged";
+        return "the disk's copies have diverged";
     if (facts->relation == DISK_NEWER)
-        return "the file is newer than the other copy of the disk";
+        return "the file is newer than the disk's other copy";
     if (facts->state != DISK_STATE_OLD)
-        return "nothing proves that the file is an old copy";
-    return facts->relation == DISK_UNRELATED ? "nothing proves that a newer copy still exists"
-                                             : NULL;
+        return "the file isn't known to be an old copy";
+    return facts->relation == DISK_UNRELATED ? "no newer copy is known to exist" : NULL;
 }
 
 const char *disk_rules_refuse_deletion(const struct disk_facts *facts)
 {
     return facts->made_by_ferry ? disk_rules_refuse_replacement(facts)
-                                : "ferry has not made the file";
+                                : "the file wasn't created by ferry";
 }

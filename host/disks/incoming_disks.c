@@ -84,12 +84,12 @@ int incoming_disks_check_variables(const struct inventory *inventory,
     struct error why = {0};
     if (stamp.size && !incoming_disks_predates_outgoing(machine, &stamp))
         return error_set(err, EEXIST,
-                         "the UEFI variables can't replace '%s' on the target, which may have "
-                         "changed since the machine left: move that file away",
+                         "cannot overwrite UEFI variables '%s' on the destination: the file may "
+                         "have changed since the machine migrated away. Move it aside",
                          path);
     return inventory_check_unneeded(inventory, path, machine, &why)
                ? error_set(err, EBUSY,
-                           "the UEFI variables can't replace their old copy on the target: %s",
+                           "cannot overwrite the old UEFI variables on the destination: %s",
                            why.message)
                : 0;
 }
@@ -170,14 +170,15 @@ static int incoming_disks_judge(const struct inventory *inventory,
         return INCOMING_NEW;
     if (refusal)
         return error_set(err, EEXIST,
-                         "disk%u can't replace '%s' on the target: %s. Move that file away, or "
-                         "let it be overwritten (ferry disk outdate %s)",
+                         "cannot copy disk%u over '%s' on the destination: %s. Move the file "
+                         "aside, or allow overwriting it: ferry disk outdate %s",
                          disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
     if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)
         return (int)incoming_disks_find_way(old);
     return old->made_by_ferry
                ? INCOMING_NEW
-               : error_set(err, EBUSY, "disk%u can't replace its old copy on the target: %s",
+               : error_set(err, EBUSY,
+                           "cannot overwrite the old copy of disk%u on the destination: %s",
                            disk->number, need.message);
 }
 
@@ -253,8 +254,8 @@ int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *
     int r = *fd < 0 ? 0 : block_image_claim(*fd, path, false, err);
     if (!r && disk_stamp_compare(stamp, path) != DISK_UNCHANGED)
         r = error_set(err, ESTALE,
-                      "'%s' on the target was changed during the migration, so the copies of the "
-                      "disk have diverged",
+                      "'%s' was modified on the destination during the migration, so the disk's "
+                      "copies have diverged",
                       path);
     return r;
 }
@@ -278,7 +279,7 @@ static int incoming_disks_begin_one(const struct incoming_disks *incoming,
     if (r)
         return r;
     if (way != INCOMING_IN_PLACE && lstat(path, &st) == 0)
-        return error_set(err, EEXIST, "there is a disk '%s' here already", path);
+        return error_set(err, EEXIST, "disk '%s' already exists on this host", path);
     struct inventory_disk *copy = way == INCOMING_IN_PLACE && disk->is_qcow2
                                       ? inventory_add_disk(machine, disk)
                                       : inventory_add_file(machine, path, disk->base);

@@ -200,7 +200,8 @@ int inventory_save(const struct inventory *inventory, const struct inventory_mac
     relocation_note_root(document, inventory->root);
     auto_close int dir = open(machine->directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     r = dir < 0 ? -errno : json_record_save(dir, INVENTORY_FILE, document, FORMAT_VERSION);
-    return r ? error_set_errno(err, -r, "writing '%s/" INVENTORY_FILE "'", machine->directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/" INVENTORY_FILE "'", machine->directory)
+             : 0;
 }
 
 static int inventory_read_entry(struct inventory_machine *machine, const json_t *object,
@@ -240,7 +241,7 @@ static int inventory_read_saved(const struct inventory *inventory,
     const json_t *copies = json_object_get(document, "copies");
     r = json_record_check_version(document, FORMAT_VERSION, &why);
     if (!r && !json_is_array(copies))
-        r = error_set(&why, EINVAL, "it has no valid list of disks");
+        r = error_set(&why, EINVAL, "missing or invalid disk list");
     for (size_t i = 0; i < json_array_size(copies) && !r; i++)
         r = inventory_read_entry(machine, json_array_get(copies, i), &moved, &why);
     if (!r || r == -ENOMEM)
@@ -271,7 +272,7 @@ static int inventory_read_document(const struct inventory *inventory,
     const json_t *config_json = json_object_get(document, "description") ?: document;
     if (!r && (!(config_members_in(config_json) & CONFIG_DISKS) ||
                machine_config_read_part(config, config_json, CONFIG_FILES, ORIGIN_HOST, &why)))
-        r = error_set(&why, EINVAL, "'%s' has no valid list of disks", path);
+        r = error_set(&why, EINVAL, "missing or invalid disk list in '%s'", path);
     if (r)
         machine->damage = why;
     return r;
@@ -395,7 +396,7 @@ static int inventory_read_snapshots(const struct inventory *inventory,
     auto_free char **names = directory_names(dir, "snapshots");
     int r = 0;
     if (!names && errno != ENOENT) {
-        error_set_errno(&machine->damage, errno, "reading '%s/snapshots'", machine->directory);
+        error_set_errno(&machine->damage, errno, "cannot read '%s/snapshots'", machine->directory);
         machine->has_unknown_needs = true;
     }
     for (char **name = names; name && *name && !r; name++)
@@ -535,11 +536,11 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     outgoing = NULL;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (migration == SAVED_DAMAGED)
-        error_set(&machine->damage, EINVAL, "'%s/" MIGRATION_RECORD "' is damaged", directory);
+        error_set(&machine->damage, EINVAL, "'%s/" MIGRATION_RECORD "' is corrupt", directory);
     if (is_link && (dir < 0 || faccessat(dir, "description.json", F_OK, 0) != 0)) {
         machine->has_unknown_needs = machine->is_unreachable = true;
         error_set(&machine->damage, ENODEV,
-                  "the link '%s' leads to no machine: mount its storage, or delete the link",
+                  "link '%s' doesn't point to a machine. Mount its storage, or delete the link",
                   directory);
         return 0;
     }
@@ -594,7 +595,7 @@ int inventory_open(struct inventory *inventory, const char *root, const char *na
 {
     *inventory = (struct inventory){.root = strdup(root)};
     int r = inventory->root ? inventory_read_machines(inventory, name, flags) : -ENOMEM;
-    return r ? error_set_errno(err, -r, "reading the inventory of disks in '%s'", root) : 0;
+    return r ? error_set_errno(err, -r, "cannot read the disk inventory in '%s'", root) : 0;
 }
 
 void inventory_unlock(struct inventory *inventory)

@@ -7,8 +7,8 @@
 #include "vmm/qcow2/qcow2_chain.h"
 
 #define WOULD_DESTROY(WHAT)                                                                        \
-    "writing to '%s' would destroy the " WHAT                                                      \
-    " '%s', which is based on that file. Use a copy or ',ro', or "
+    "writing to '%s' would corrupt " WHAT                                                          \
+    " '%s', which uses it as a backing file. Use a copy, add ',ro', or "
 
 bool inventory_needs_base(const char *path, const char *base)
 {
@@ -60,10 +60,10 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
         if (is_used)
             return error_set(
                 err, EBUSY,
-                WOULD_DESTROY("disk") "give the disk up (ferry set %s --remove disk%d, "
-                                      "then ferry disk rm)",
+                WOULD_DESTROY(
+                    "disk") "remove the disk (ferry set %s --remove disk%d, then ferry disk rm)",
                 path, name, machine->name, disk->number);
-        return error_set(err, EBUSY, WOULD_DESTROY("disk") "give the disk up (ferry disk rm %s)",
+        return error_set(err, EBUSY, WOULD_DESTROY("disk") "remove the disk: ferry disk rm %s",
                          path, name, name);
     }
     return 0;
@@ -77,9 +77,10 @@ static int inventory_check_snapshot_bases(const struct inventory_machine *machin
     json_array_foreach (machine->needs, i, need)
         if (strcmp(json_field_text(need, "as"), "base") == 0 &&
             inventory_is_same_file(path, json_field_text(need, "path")))
-            return error_set(err, EBUSY,
-                             WOULD_DESTROY("snapshot") "remove the snapshot (ferry snapshot rm)",
-                             path, json_field_text(need, "user"));
+            return error_set(
+                err, EBUSY,
+                WOULD_DESTROY("snapshot") "remove the snapshot with `ferry snapshot rm`", path,
+                json_field_text(need, "user"));
     return 0;
 }
 
@@ -97,7 +98,7 @@ int inventory_check_bases(const char *root, const struct machine_config *config,
         for (unsigned k = 0; k < config->disk_count; k++)
             if (inventory_is_same_file(path, config->disks[k].base) &&
                 inventory_needs_base(config->disks[k].path, config->disks[k].base))
-                return error_set(err, EBUSY, WOULD_DESTROY("disk") "leave one of them out", path,
+                return error_set(err, EBUSY, WOULD_DESTROY("disk") "omit one of the disks", path,
                                  config->disks[k].path);
         if (!inventory.root)
             r = inventory_open(&inventory, root, NULL, INVENTORY_EVERYTHING | INVENTORY_ONLY_PATHS,

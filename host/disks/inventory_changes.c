@@ -17,8 +17,8 @@ static int inventory_refuse_incomplete(const struct inventory_machine *machine, 
                                        struct error *err)
 {
     return error_set(err, ESTALE,
-                     "'%s' is an incomplete copy, because a migration of '%s' to this host has not "
-                     "finished: migrate the machine again, or remove it here (ferry rm %s)",
+                     "'%s' is a partial copy from an unfinished migration of '%s' to this host. "
+                     "Retry the migration, or remove the machine from this host: ferry rm %s",
                      path, machine->name, machine->name);
 }
 
@@ -35,8 +35,8 @@ static int inventory_check_file(const struct inventory_machine *machine,
         disk->state == DISK_STATE_SHARED || disk->state == DISK_STATE_DETACHED)
         return 0;
     return error_set(err, EBUSY,
-                     "'%s' %s an old copy: its machine '%s' was migrated to another host. Migrate "
-                     "the machine back, or let ferry forget the file's owner (ferry disk rm %s)",
+                     "'%s' %s an old copy, because machine '%s' migrated to another host. Migrate "
+                     "the machine back, or stop tracking the file: ferry disk rm %s",
                      wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
                      machine->name, inventory_name_disk(machine, disk, name));
 }
@@ -71,11 +71,13 @@ static int inventory_finish_return(const struct inventory_disk *disk, struct err
 {
     char staged[PATH_MAX];
     if (access(inventory_staging_path(disk->path, &disk->identity, staged), F_OK) != 0)
-        return disk->is_missing ? error_set_errno(err, ENOENT, "the disk '%s'", disk->path) : 0;
+        return disk->is_missing
+                   ? error_set_errno(err, ENOENT, "cannot access disk '%s'", disk->path)
+                   : 0;
     if (!disk->is_missing && disk_stamp_compare(&disk->stamp, disk->path) != DISK_UNCHANGED)
         return error_set(err, ESTALE,
-                         "the copy '%s' has arrived to replace '%s', which may have been changed "
-                         "since: move that file away",
+                         "migrated copy '%s' can't replace '%s', which may have been modified "
+                         "since the migration. Move the old file aside",
                          staged, disk->path);
     return disk_files_replace(staged, disk->path, disk->base, err);
 }
@@ -332,9 +334,9 @@ int inventory_hold_added(struct inventory *inventory, const char *root,
             r = inventory_open(inventory, root, config->name, INVENTORY_LOCK, err);
         }
         if (!r && access(disk->path, F_OK) != 0)
-            r = error_set_errno(err, errno, "the disk '%s'", disk->path);
+            r = error_set_errno(err, errno, "cannot access disk '%s'", disk->path);
         if (!r && inventory_needs_base(disk->path, disk->base) && access(disk->base, F_OK) != 0)
-            r = error_set_errno(err, errno, "the base '%s'", disk->base);
+            r = error_set_errno(err, errno, "cannot access backing file '%s'", disk->base);
     }
     return r;
 }
@@ -379,7 +381,7 @@ int inventory_delete(const struct inventory *inventory, struct inventory_machine
                                      .relation = inventory_compare_with_current(machine, disk)};
     bool forgets = is_requested && !disk->made_by_ferry;
     if (forgets && inventory_is_plugged(machine, disk))
-        return error_set(err, EBUSY, "'%s' is in use: unplug it first (ferry set NAME --remove ID)",
+        return error_set(err, EBUSY, "'%s' is in use. Unplug it first: ferry set NAME --remove ID",
                          disk->path);
     bool is_used = disk->number >= 0 && migration_record_is_here(machine->migration);
     int r = forgets && !is_used ? 0 : inventory_check_unneeded(inventory, disk->path, NULL, err);
@@ -398,10 +400,11 @@ int inventory_outdate(const struct inventory *inventory, const struct inventory_
                       struct inventory_disk *disk, struct error *err)
 {
     if (machine->migration != SAVED_MIGRATED)
-        return error_set(err, EBUSY, "'%s' is not known to be on another host", machine->name);
+        return error_set(err, EBUSY, "'%s' isn't recorded as migrated to another host",
+                         machine->name);
     if (disk->state != DISK_STATE_OLD && disk->state != DISK_STATE_DIVERGED &&
         disk->state != DISK_STATE_UNKNOWN)
-        return error_set(err, EINVAL, "'%s' is not a copy left by a migration: its state is '%s'",
+        return error_set(err, EINVAL, "'%s' wasn't left behind by a migration (state: %s)",
                          disk->path, disk_state_names[disk->state]);
     disk->state = DISK_STATE_OLD;
     disk->stamp = disk_stamp_read(disk->path);
@@ -447,7 +450,7 @@ static int inventory_check_strays(const struct inventory_machine *machine, struc
         return 0;
     return error_set(
         err, EPERM,
-        "ferry has not made '%s/%s': move it out of the machine's directory, or delete it",
+        "'%s/%s' wasn't created by ferry. Move it out of the machine's directory, or delete it",
         machine->directory, stray);
 }
 
@@ -474,7 +477,8 @@ static int inventory_check_directory(const struct inventory *inventory,
     for (size_t m = 0; m < inventory->machine_count; m++) {
         const struct inventory_machine *other = &inventory->machines[m];
         if (other != machine && inventory_is_same_file(machine->directory, other->directory))
-            return error_set(err, EBUSY, "'%s' and '%s' are one directory: delete the wrong link",
+            return error_set(err, EBUSY,
+                             "'%s' and '%s' are the same directory. Delete the incorrect link",
                              machine->directory, other->directory);
     }
     return 0;
@@ -492,27 +496,27 @@ int inventory_check_removal(const struct inventory *inventory,
         const struct disk_facts facts = inventory_facts_of_removal(disk);
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(err, EBUSY,
-                          "'%s' may be on another host, but still uses the file '%s', which "
-                          "is the disk's only copy. Move the disk on that host first (ferry disk "
-                          "move). If the machine no longer exists anywhere, run: ferry disk rm %s",
+                          "'%s' may be on another host and still using '%s', the only copy of its "
+                          "disk. Run `ferry disk move` on that host first. If the machine no "
+                          "longer exists anywhere, run: ferry disk rm %s",
                           machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&
                  inventory_is_other_file(machine, disk))
-            r = error_set(err, EPERM,
-                          "another file has taken the path '%s' since the machine has used it: "
-                          "move that file away, or delete it",
-                          disk->path);
+            r = error_set(
+                err, EPERM,
+                "'%s' was replaced after the machine last used it. Move or delete the file",
+                disk->path);
         else if (inventory_deletes_with(machine, disk))
             r = is_running ? 0 : disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))
             r = error_set(err, EPERM,
-                          "ferry has not made the disk '%s': move it out of the machine's "
+                          "disk '%s' wasn't created by ferry. Move it out of the machine's "
                           "directory, or delete it",
                           disk->path);
     }
     if (!r && inventory_is_mount_point(machine->directory))
-        r = error_set(err, EBUSY, "'%s' is a mount point: unmount it, and repeat the command",
+        r = error_set(err, EBUSY, "'%s' is a mount point. Unmount it and try again",
                       machine->directory);
     return r ? r : inventory_check_strays(machine, err);
 }

@@ -94,12 +94,12 @@ int inventory_check_storage(const struct inventory_disk *disk, struct error *err
 {
     if (inventory_is_uncovered(disk))
         return error_set(err, ENODEV,
-                         "the storage '%s' isn't mounted, so '%s' may be an older copy: mount it. "
-                         "If you have moved the disk there, say `ferry start --force` once",
+                         "'%s' isn't mounted, so '%s' may be an outdated copy. Mount the storage "
+                         "or, if you moved the disk there yourself, run `ferry start --force` once",
                          disk->mount, disk->path);
     if (disk->mount && disk->is_missing && !inventory_is_mount_point(disk->mount))
-        return error_set(err, ENODEV, "the storage '%s' isn't mounted, so '%s' is missing",
-                         disk->mount, disk->path);
+        return error_set(err, ENODEV, "'%s' isn't mounted, so '%s' is unavailable", disk->mount,
+                         disk->path);
     return 0;
 }
 
@@ -140,8 +140,8 @@ static int inventory_check_mounted_for(const char *root, const char *name, const
             continue;
         if (inventory_shares_mount(disk, path, directory) && inventory_check_storage(disk, NULL))
             return error_set(err, ENODEV,
-                             "the storage '%s', which has a disk of '%s', isn't mounted: mount "
-                             "it. If it is gone for good: `mount --bind %s %s`",
+                             "'%s' holds a disk for '%s' but isn't mounted. Mount it or, if the "
+                             "storage is permanently lost, run: mount --bind %s %s",
                              disk->mount, name, disk->mount, disk->mount);
     }
     return r;

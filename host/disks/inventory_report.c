@@ -60,19 +60,20 @@ int inventory_find(const struct inventory *inventory, const char *reference,
                 continue;
             if (*disk)
                 return error_set(err, EINVAL,
-                                 "'%s' is ambiguous between '%s' of '%s' and '%s' of '%s': give a "
-                                 "unique name, path or UUID (see `ferry disk ls --wide`)",
+                                 "'%s' matches both '%s' (machine '%s') and '%s' (machine '%s'). "
+                                 "Specify a unique name, path or UUID (see `ferry disk ls --wide`)",
                                  reference, (*disk)->path, (*machine)->name, each->disks[i].path,
                                  each->name);
             *machine = each;
             *disk = &each->disks[i];
         }
     }
-    return *disk ? 0
-                 : error_set(err, ENOENT,
-                             "there is no disk '%s' (see `ferry disk ls`). For a cluster's disk, "
-                             "add --cluster",
-                             reference);
+    return *disk
+               ? 0
+               : error_set(
+                     err, ENOENT,
+                     "disk '%s' not found (see `ferry disk ls`). For a cluster disk, add --cluster",
+                     reference);
 }
 
 // ---- who needs a file ----
@@ -131,15 +132,14 @@ static int inventory_check_needs(const struct inventory *inventory,
         if (!matches(wanted, path))
             continue;
         if (strchr(user, '@'))
-            return error_set(err, EBUSY,
-                             "the snapshot '%s' needs '%s': remove the snapshot first (ferry "
-                             "snapshot rm)",
-                             user, path);
-        return error_set(
-            err, EBUSY,
-            "the machine '%s' needs '%s': remove the disk from that machine (ferry set "
-            "%s --remove ID), or remove the machine (ferry rm %s)",
-            user, path, user, user);
+            return error_set(
+                err, EBUSY,
+                "snapshot '%s' depends on '%s'. Remove the snapshot first with `ferry snapshot rm`",
+                user, path);
+        return error_set(err, EBUSY,
+                         "machine '%s' depends on '%s'. Detach the disk (ferry set %s --remove "
+                         "ID), or remove the machine (ferry rm %s)",
+                         user, path, user, user);
     }
     return needs ? 0 : error_set(err, ENOMEM, "out of memory");
 }
@@ -151,8 +151,8 @@ int inventory_check_readable(const struct inventory *inventory,
         const struct inventory_machine *machine = &inventory->machines[m];
         if (machine != except && machine->has_unknown_needs)
             return error_set(err, EBUSY,
-                             "it isn't known which files the machine '%s' needs (%s): repair or "
-                             "remove what is damaged first",
+                             "cannot determine which files machine '%s' uses: %s. Repair or remove "
+                             "the affected files first",
                              machine->name, machine->damage.message);
     }
     return 0;
@@ -179,7 +179,9 @@ int inventory_check_not_base(const struct inventory *inventory, const char *path
         const char *user = json_field_text(need, "user");
         if (!json_is_true(json_object_get(need, "attached")) &&
             inventory_is_same_file(path, json_field_text(need, "path")))
-            return error_set(err, EBUSY, "'%s' needs '%s' as it is: change a copy", user, path);
+            return error_set(err, EBUSY,
+                             "'%s' depends on the contents of '%s'. Modify a copy instead", user,
+                             path);
     }
     return needs ? inventory_check_readable(inventory, NULL, err)
                  : error_set(err, ENOMEM, "out of memory");
@@ -332,7 +334,7 @@ static int inventory_check_disk(const struct inventory_machine *machine,
         return -err->code;
     if (disk->state == DISK_STATE_DIVERGED)
         return error_set(err, ESTALE,
-                         "'%s' has diverged: it was changed after a migration had copied it",
+                         "'%s' has diverged: it was modified after a migration copied it",
                          disk->path);
     if (disk->state == DISK_STATE_INCOMPLETE)
         return error_set(err, ESTALE, "'%s' is incomplete: a migration hasn't finished copying it",
@@ -347,7 +349,7 @@ static int inventory_check_disk(const struct inventory_machine *machine,
     const int kind = r ? r : block_overlay_find_kind(disk->path, err);
     r = kind < 0 ? kind : 0;
     if (!disk->base && kind == BLOCK_OVERLAY_NEEDED)
-        r = error_set(err, EINVAL, "'%s' is an overlay, and its base is unknown", disk->path);
+        r = error_set(err, EINVAL, "'%s' is an overlay with an unknown backing file", disk->path);
     if (!r && inventory_needs_base(disk->path, disk->base))
         r = block_overlay_open(disk->path, disk->base, &config, &files, err);
     block_files_close(&files);

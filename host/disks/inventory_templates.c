@@ -99,7 +99,7 @@ static int templates_open(struct stored_templates *templates, const char *root, 
     auto_free char **ids = dir < 0 ? NULL : directory_names(dir, TEMPLATES_DIRECTORY);
     if (!ids)
         return errno == ENOENT ? 0
-                               : error_set_errno(err, errno, "reading the templates in '%s'", root);
+                               : error_set_errno(err, errno, "cannot list templates in '%s'", root);
     while (ids[count])
         count++;
     templates->all = calloc(count + 1, sizeof(*templates->all));
@@ -108,7 +108,7 @@ static int templates_open(struct stored_templates *templates, const char *root, 
     if (lock) {
         templates->lock = inventory_lock_root(dir);
         if (templates->lock < 0)
-            return error_set_errno(err, -templates->lock, "locking '%s'", root);
+            return error_set_errno(err, -templates->lock, "cannot lock '%s'", root);
     }
     for (size_t i = 0; i < count; i++)
         templates->count +=
@@ -173,12 +173,12 @@ static int templates_check_unneeded(const struct stored_template *t,
 {
     if (!t->is_locked)
         return error_set(err, EBUSY,
-                         "another command is using the template %s: wait for it to finish", t->id);
+                         "template %s is in use by another command. Wait for it to finish", t->id);
     json_auto_t *users = templates_find_users(t, inventory, needs);
     if (!users)
         return error_set(err, ENOMEM, "out of memory");
     if (json_array_size(users))
-        return error_set(err, EBUSY, "'%s' needs the template %s",
+        return error_set(err, EBUSY, "'%s' depends on template %s",
                          json_string_value(json_array_get(users, 0)), t->id);
     return inventory_check_readable(inventory, NULL, err);
 }
@@ -238,8 +238,8 @@ int inventory_templates_cache_limit(uint64_t *bytes, struct error *err)
         return 0;
     *bytes = CACHE_BYTES;
     return text && *text
-               ? error_set(err, EINVAL, TEMPLATE_CACHE_VARIABLE ": '%s' is not a size such as 20G",
-                           text)
+               ? error_set(err, EINVAL,
+                           TEMPLATE_CACHE_VARIABLE ": invalid size '%s' (example: 20G)", text)
                : 0;
 }
 
@@ -337,7 +337,7 @@ int inventory_templates_remove(const char *root, const char *id, struct error *e
     for (size_t i = 0; i < templates.count; i++)
         if (strcmp(templates.all[i].id, id) == 0)
             return templates_delete(&templates.all[i], &inventory, needs, NULL, err);
-    return error_set(err, ENOENT, "there is no template '%s'", id);
+    return error_set(err, ENOENT, "template '%s' not found", id);
 }
 
 int inventory_templates_collect(const char *root, struct prune_list *list, struct error *err)

@@ -34,7 +34,7 @@ static bool answer_claim(int socket, struct lock_helper *helper,
     struct lock_helper_answer answer = {.id = request->id};
     int r = lock_helper_kind()->claim(helper, request, &answer.error);
     if (r < 0 && !answer.error.code)
-        error_set_errno(&answer.error, -r, "claiming disk '%s'", helper->path);
+        error_set_errno(&answer.error, -r, "cannot claim disk '%s'", helper->path);
     if (r < 0)
         lock_helper_kind()->release(helper);
     send(socket, &answer, sizeof(answer), MSG_NOSIGNAL);
@@ -82,7 +82,7 @@ static int lock_helper_start(const struct disk_config *disk, struct error *err)
 {
     struct lock_helper helper = {.path = disk->path, .fd = -1};
     if (strlen(disk->path) >= PATH_MAX)
-        return error_set_errno(err, ENAMETOOLONG, "disk '%s'", disk->path);
+        return error_set_errno(err, ENAMETOOLONG, "cannot lock disk '%s'", disk->path);
     int socket, r = lock_helper_kind()->prepare(&helper, err);
     if (r < 0)
         return r;
@@ -120,7 +120,7 @@ static int open_local_epoch(const struct disk_config *disk, bool create, struct 
         return r;
     snprintf(directory, sizeof(directory), "%.*s", (int)(strrchr(path, '/') - path), path);
     r = data_dir_create(directory);
-    return r ? error_set_errno(err, -r, "making '%s'", directory)
+    return r ? error_set_errno(err, -r, "cannot create '%s'", directory)
              : disk_epoch_open(-1, path, create, err);
 }
 
@@ -144,7 +144,7 @@ static int lock_helper_open_epoch(const struct disk_config *disk, int image_fd, 
 {
     if (block_nbd_is_address(disk->path))
         return error_set(err, ENOTSUP,
-                         "disk '%s': a cluster's machine can write to files only, as an NBD server "
+                         "disk '%s': cluster machines can only write to files, because NBD servers "
                          "can't lock out other hosts",
                          disk->path);
     return disk_epoch_open(image_fd, disk->path, create, err);

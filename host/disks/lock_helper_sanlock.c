@@ -68,7 +68,7 @@ static int name_file(const struct lock_helper *helper, char file[PATH_MAX], stru
 {
     return snprintf(file, PATH_MAX, "%s.epoch", helper->path) < PATH_MAX
                ? 0
-               : error_set(err, ENAMETOOLONG, "disk '%s'", helper->path);
+               : error_set(err, ENAMETOOLONG, "disk path '%s' is too long", helper->path);
 }
 
 // Drops the block device's cached pages first, because another host may have written the epoch.

@@ -11,7 +11,7 @@
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/lock_helper.h"
 
-#define OR_FORCE ", or stop the machine and `ferry vm start --force` it"
+#define OR_FORCE ", or stop the machine and use `ferry vm start --force`"
 
 bool managed_disk_is_file(const struct disk_config *disk)
 {
@@ -41,34 +41,34 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
     switch (managed_disk_judge(disk, expected, is_new, &found)) {
     case DISK_VERDICT_UNPROVEN:
         return error_set(err, ESTALE,
-                         "disk%u isn't here, and the cluster's backup can't tell where it is. Stop "
-                         "the machine, and name its host (`ferry disk ls --cluster`). If the disk "
-                         "was never used: `ferry vm start --force`",
+                         "disk%u isn't here, and its location isn't in the cluster backup. Stop "
+                         "the machine and specify its host (`ferry disk ls --cluster`). If the "
+                         "disk was never used: `ferry vm start --force`",
                          disk->number);
     case DISK_VERDICT_GIVEN_UP:
         return error_set(err, ESTALE,
-                         "a migration has given up this copy of disk%u; the disk is on host '%s': "
-                         "put a backup with its '.epoch' in its place" OR_FORCE,
+                         "this copy of disk%u is stale: the disk migrated to host '%s'. Replace it "
+                         "and its '.epoch' file from a backup" OR_FORCE,
                          disk->number, expected->holder);
     case DISK_VERDICT_UNDECIDED:
         return error_set(err, ESTALE,
-                         "disk%u may have migrated since the cluster's backup: name its host "
+                         "disk%u may have migrated since the cluster backup. Specify its host "
                          "(`ferry disk ls --cluster`)" OR_FORCE,
                          disk->number);
     case DISK_VERDICT_OTHER_DISK:
-        return error_set(err, ESTALE,
-                         "the file of disk%u is another disk than the machine had: put the right "
-                         "one back" OR_FORCE,
-                         disk->number);
+        return error_set(
+            err, ESTALE,
+            "disk%u was replaced with a different disk. Put the original file back" OR_FORCE,
+            disk->number);
     case DISK_VERDICT_DIVERGED:
         return error_set(err, ESTALE,
-                         "the file of disk%u has diverged from the copy that the machine used "
-                         "last: put that copy back" OR_FORCE,
+                         "disk%u has diverged from the copy that the machine last used. Put that "
+                         "copy back" OR_FORCE,
                          disk->number);
     case DISK_VERDICT_OLDER:
         return error_set(err, ESTALE,
-                         "the file of disk%u is an older copy (epoch %" PRIu64 ", not %" PRIu64
-                         "): mount the right file system" OR_FORCE,
+                         "disk%u is an outdated copy (epoch %" PRIu64 ", expected %" PRIu64
+                         "). Mount the correct file system" OR_FORCE,
                          disk->number, found.epoch, expected->record.epoch);
     default:
         return 0;
@@ -151,12 +151,12 @@ int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_co
     auto_close int image =
         has_stamp ? path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0) : -1;
     if (has_stamp && image < 0)
-        return error_set_errno(err, -image, "opening '%s'", path);
+        return error_set_errno(err, -image, "cannot open '%s'", path);
     auto_close int fd = disk_epoch_open(image, path, true, err);
     if (fd < 0)
         return fd;
     int r = disk_epoch_mark_copy(fd, image, machine, copy, epoch);
-    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s.epoch'", path) : 0;
 }
 
 static int managed_disk_identify(const struct disk_config *disk,
@@ -206,8 +206,8 @@ int managed_disk_hold(int epoch_fd, const char *path, struct error *err)
     if (block_image_claim(epoch_fd, path, true, NULL) == 0 && fstat(epoch_fd, &st) == 0 &&
         st.st_nlink)
         return 0;
-    return error_set(err, EBUSY,
-                     "the new copy '%s' is being deleted, or can't be locked: try again", path);
+    return error_set(err, EBUSY, "the new copy '%s' is being deleted or can't be locked. Try again",
+                     path);
 }
 
 int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidence *found,
@@ -215,7 +215,7 @@ int managed_disk_examine_locked(const char *path, int *lock, struct disk_evidenc
 {
     *lock = disk_epoch_open(-1, path, false, NULL);
     if (*lock >= 0 && block_image_claim(*lock, path, false, NULL) != 0)
-        return error_set(err, EBUSY, "a machine is using or receiving '%s'", path);
+        return error_set(err, EBUSY, "'%s' is in use by a machine or migration", path);
     disk_epoch_examine(path, found);
     return 0;
 }

@@ -109,7 +109,8 @@ int migration_record_apply(int fd, enum migration_event event,
         return error_set(err, ENOMEM, "out of memory");
     int r = file_range_write(fd, text, (size_t)length, 0);
     free(text);
-    return r ? error_set_errno(err, -r, "recording the machine's location in its data directory")
+    return r ? error_set_errno(err, -r,
+                               "cannot record the machine's location in its data directory")
              : 0;
 }
 

@@ -95,7 +95,7 @@ static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config
     s->path = json_string(disk->path);
     s->buffer = memfd_create("contents", MFD_CLOEXEC);
     if (s->buffer < 0)
-        return error_set_errno(err, errno, "creating a file in memory");
+        return error_set_errno(err, errno, "cannot create an in-memory file");
     int r = qcow2_chain_read_header(image, disk->path, &header, backing, err)
                 ?: backing_record_check_disk(disk, BACKING_LIVE, err);
     if (r)
@@ -103,7 +103,7 @@ static int qcow2_source_connect(struct qcow2_source *s, const struct disk_config
     s->source.size = header.size - header.size % sector;
     r = qcow2_source_ask(s, 0, 0, &answer, err);
     if (!r && json_field_number(answer, "size") != s->source.size)
-        r = error_set(err, EAGAIN, "'%s' was resized or replaced: try again", disk->path);
+        r = error_set(err, EAGAIN, "'%s' was resized or replaced. Try again", disk->path);
     return r;
 }
 
@@ -138,7 +138,7 @@ int qcow2_contents_open(struct block_reader *reader, const struct disk_config *d
     auto_close int image =
         machine ? path_open(disk->path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0) : -1;
     if (machine && image < 0)
-        return error_set_errno(err, -image, "disk image '%s' can't be opened", disk->path);
+        return error_set_errno(err, -image, "cannot open disk image '%s'", disk->path);
     return qcow2_contents_open_file(reader, disk, image, machine, err);
 }
 
@@ -158,7 +158,7 @@ int qcow2_contents_check(const struct disk_config *disk, struct error *err)
     if (r || free_space_measure(chain.layers[0].fd, NULL, &space) != 0 ||
         disk_files_measure_copy(disk->path) <= space.available)
         return r;
-    return error_set_errno(err, ENOSPC, "copying '%s' in its directory", disk->path);
+    return error_set_errno(err, ENOSPC, "cannot create a temporary copy next to '%s'", disk->path);
 }
 
 static int qcow2_contents_copy_file(const char *path, const char *copy, bool is_in_use)
@@ -173,7 +173,7 @@ static int qcow2_contents_copy_file(const char *path, const char *copy, bool is_
     if (!r && is_in_use) // the current bitmaps exist only in the server's memory
         r = qcow2_header_drop_bitmaps(to);
     if (r > 0)
-        log_warning("the restored '%s' won't have its dirty bitmaps, because the machine is "
+        log_warning("dirty bitmaps in '%s' won't survive the restore because the machine is "
                     "running. Tools that use them will need a full backup",
                     path);
     if (r >= 0 && fsync(to) != 0)
@@ -195,7 +195,7 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     const struct file_stamp before = file_stamp_read(disk->path);
     r = strcmp(path, disk->path) == 0 ? 0 : qcow2_contents_copy_file(disk->path, path, is_in_use);
     if (r)
-        return error_set_errno(err, -r, "copying '%s' to '%s'", disk->path, path);
+        return error_set_errno(err, -r, "cannot copy '%s' to '%s'", disk->path, path);
     const struct file_stamp after = file_stamp_read(disk->path);
     if (!file_stamp_equal(&before, &after))
         return error_set(err, EBUSY, "cannot copy '%s': it's being modified. Try again",
@@ -203,7 +203,7 @@ int qcow2_contents_prepare(const struct disk_config *disk, const char *path, uin
     // Damaged metadata may be the very reason for a restore, so the copy must not inherit it.
     if (strcmp(path, disk->path) != 0 && qcow2_helper_repair(&file, err) != 0)
         return error_prefix(err,
-                            "cannot reuse '%s' (if it's damaged, replace it using qemu-img create)",
+                            "cannot reuse '%s' (if it's corrupt, replace it using qemu-img create)",
                             disk->path);
     r = qcow2_chain_open(&chain, &file, false, err);
     size -= size % SECTOR; // as a guest sees it
@@ -267,5 +267,5 @@ int qcow2_contents_write(const struct disk_config *disk, const char *path,
     if (!r)
         r = block_nbd_flush(w.server);
     w.server->ops->destroy(w.server);
-    return r ? error_set_errno(err, -r, "writing the new contents of '%s'", disk->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write to '%s'", disk->path) : 0;
 }

@@ -52,7 +52,7 @@ int relocation_load(const char *root, const char *path, json_t **document, struc
     json_error_t why;
     auto_close int fd = regular_file_open(AT_FDCWD, path);
     if (fd < 0)
-        return error_set_errno(err, -fd, "reading '%s'", path);
+        return error_set_errno(err, -fd, "cannot read '%s'", path);
     *document = json_file_read(fd, JSON_REJECT_DUPLICATES, &why);
     if (!*document)
         return error_set(err, EINVAL, "%s, line %d: %s", path, why.line, why.text);
@@ -151,7 +151,7 @@ static int relocation_change_files(const struct relocation *moved, const json_t 
         auto_free char *path = strdup(json_field_text(json_array_get(files, i), "path"));
         r = relocation_apply(moved, &path, err);
         if (!r && json_object_set_new(json_array_get(files, i), "path", json_string(path)))
-            r = error_set(err, EINVAL, "the list of files is damaged");
+            r = error_set(err, EINVAL, "the file list is corrupt");
     }
     return r;
 }

@@ -45,8 +45,8 @@ static int sanlock_lease_fail(int code, const char *what, const char *path, stru
 {
     if (code == -ECONNREFUSED || code == -ENOENT || code == -ECONNRESET)
         return error_set(err, ECONNREFUSED,
-                         "%s '%s': sanlock's daemon doesn't run (systemctl start sanlock)", what,
-                         path);
+                         "%s '%s': the sanlock daemon isn't running. Run: systemctl start sanlock",
+                         what, path);
     return error_set(err, EIO, "%s '%s': sanlock: %s", what, path,
                      code > -200 ? strerror(-code) : library.sanlock_strerror(code));
 }
@@ -95,7 +95,7 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
         return error_set(err, ENAMETOOLONG, "'%s'", directory);
     r = library.sanlock_read_lockspace(&space, 0, &timeout);
     if (r < 0)
-        return sanlock_lease_fail(r, "the lockspace", space.host_id_disk.path, err);
+        return sanlock_lease_fail(r, "cannot access lockspace", space.host_id_disk.path, err);
     for (;;) {
         enum membership now = find_membership(space.name);
         if (now == MEMBER_OF)
@@ -108,7 +108,7 @@ int sanlock_join(const char *directory, const char *host, struct error *err)
             space.flags = 0;
             r = library.sanlock_add_lockspace_timeout(&space, SANLK_ADD_ASYNC, timeout);
             if (r < 0 && r != -EEXIST && r != -EINPROGRESS && r != -EAGAIN)
-                return sanlock_lease_fail(r, "joining the lockspace", space.host_id_disk.path, err);
+                return sanlock_lease_fail(r, "cannot join lockspace", space.host_id_disk.path, err);
         }
         retry_pause(&retry);
     }
@@ -143,20 +143,20 @@ static int sanlock_lease_read_lease(struct lease *lease, const char *file, struc
     r = library.sanlock_read_resource(&lease->resource, 0);
     lease->resource.flags = 0;
     lease->resource.lver = 0;
-    return r < 0 ? sanlock_lease_fail(r, "reading the lease in", file, err) : 0;
+    return r < 0 ? sanlock_lease_fail(r, "cannot read the lease in", file, err) : 0;
 }
 
 int sanlock_lease_register(struct error *err)
 {
     int r = sanlock_lease_load(err), socket = r ? r : library.sanlock_register();
     if (!r && socket < 0)
-        return sanlock_lease_fail(socket, "registering this process for", "its disks", err);
+        return sanlock_lease_fail(socket, "cannot register for", "disk leases", err);
     // Make sanlock send SIGKILL at once: a machine treats SIGTERM as a press of its power button.
     if (socket >= 0) {
         r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM);
         if (r < 0) {
             close(socket);
-            return sanlock_lease_fail(r, "registering this process for", "its disks", err);
+            return sanlock_lease_fail(r, "cannot register for", "disk leases", err);
         }
     }
     return socket;
@@ -177,11 +177,11 @@ int sanlock_lease_format(const char *file, const char *name, struct error *err)
              (int)(slash - file), file);
     r = library.sanlock_read_lockspace(&space, 0, &timeout);
     if (r < 0)
-        return sanlock_lease_fail(r, "the lockspace", space.host_id_disk.path, err);
+        return sanlock_lease_fail(r, "cannot access lockspace", space.host_id_disk.path, err);
     memcpy(lease.resource.lockspace_name, space.name, SANLK_NAME_LEN);
     snprintf(lease.resource.name, SANLK_NAME_LEN, "%s", name);
     r = library.sanlock_write_resource(&lease.resource, 0, 0, 0);
-    return r < 0 ? sanlock_lease_fail(r, "formatting the lease in", file, err) : 0;
+    return r < 0 ? sanlock_lease_fail(r, "cannot initialize the lease in", file, err) : 0;
 }
 
 static bool is_held(int code)
@@ -213,10 +213,10 @@ int sanlock_lease_take(int socket, const char *file, struct error *err)
         return error_set(err, EAGAIN, "the lease in '%s' is held by another process or host", file);
     if (r == -ENOSPC)
         return error_set(err, ENOTCONN,
-                         "'%s': this host has not joined the pool's lockspace (`sanlock client "
-                         "status`)",
+                         "cannot lock '%s': this host hasn't joined the pool's lockspace (see "
+                         "`sanlock client status`)",
                          file);
-    return r < 0 ? sanlock_lease_fail(r, "taking the lease in", file, err) : 0;
+    return r < 0 ? sanlock_lease_fail(r, "cannot acquire the lease in", file, err) : 0;
 }
 
 int sanlock_lease_drop(int socket, const char *file)

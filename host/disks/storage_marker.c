@@ -114,7 +114,7 @@ int storage_marker_check_writable(const char *path, struct error *err)
     struct storage_marker marker;
     auto_close int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     auto_close int fd = directory < 0 ? -errno : storage_marker_open(directory, O_RDWR, &marker);
-    return fd == -EROFS ? error_set(err, EROFS, "'%s' has become read-only", path) : 0;
+    return fd == -EROFS ? error_set(err, EROFS, "'%s' is now read-only", path) : 0;
 }
 
 bool storage_marker_covers(const char *directory, const char *path)
@@ -143,11 +143,11 @@ int storage_marker_check(const char *file, const json_t *expected, struct error 
     auto_close int directory = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     auto_close int fd = directory < 0 ? -errno : storage_marker_open(directory, O_RDONLY, &found);
     if (path[0] && fd < 0 && fd != -ENOENT)
-        return error_set_errno(err, -fd, "reading '%s/" STORAGE_MARKER_NAME "'", path);
+        return error_set_errno(err, -fd, "cannot read '%s/" STORAGE_MARKER_NAME "'", path);
     if (path[0] && (fd < 0 || strcmp(found.id, json_field_text(expected, "marker")) != 0))
         return error_set(err, ESTALE,
-                         "'%.60s' is missing the cluster's storage marker: mount the storage, or "
-                         "run `ferry cluster adopt-storage HOST POOL`",
+                         "'%.60s' is missing the cluster's storage marker. Mount the storage, or "
+                         "run: ferry cluster adopt-storage HOST POOL",
                          path);
     if (storage_marker_is_copy(found.stamp, json_field_text(expected, "accepted")))
         return error_set(err, ESTALE, "'%.60s': " STORAGE_IS_COPY, path);
@@ -156,8 +156,8 @@ int storage_marker_check(const char *file, const json_t *expected, struct error 
     if (fd < 0 || strcmp(found.stamp, json_field_text(expected, "stamp")) != 0 ||
         !storage_marker_covers(path, file))
         return error_set(err, ESTALE,
-                         "this host hasn't proved that its disk%u is the file that the machine has "
-                         "used last, and not a copy",
+                         "cannot verify that disk%u on this host is the file the machine last used "
+                         "rather than a copy",
                          (unsigned)json_field_number(expected, "number"));
     return 0;
 }

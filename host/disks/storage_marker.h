@@ -13,8 +13,8 @@
 
 #define STORAGE_MARKER_NAME ".ferry-storage"
 #define STORAGE_IS_COPY                                                                            \
-    "it is a copy of the cluster's storage, and may be older: mount the storage, or run `ferry "   \
-    "cluster adopt-storage HOST POOL`"
+    "this is a possibly outdated copy of the cluster's storage. Mount the original, or run: "      \
+    "ferry cluster adopt-storage HOST POOL"
 
 struct storage_marker {
     char id[17]; // hexadecimal digits

@@ -21,10 +21,11 @@ static int command_record_create_file(const struct runtime_dir *dir, const char 
 {
     char path[PATH_MAX];
     if (runtime_dir_path(dir, name, file, path) != 0)
-        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+        return error_set(err, ENAMETOOLONG, "path too long for machine '%s'", name);
     *fd = open(path, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return *fd < 0 || flock(*fd, LOCK_EX) != 0 ? error_set_errno(err, errno, "creating '%s'", path)
-                                               : 0;
+    return *fd < 0 || flock(*fd, LOCK_EX) != 0
+               ? error_set_errno(err, errno, "cannot create '%s'", path)
+               : 0;
 }
 
 // The document only grows, so one write replaces it. Returns 0 or -errno.
@@ -54,7 +55,7 @@ int command_record_create(struct command_record *record, const struct runtime_di
         flock(dir->fd, LOCK_SH);
     record->document = json_pack("{s:o, s:s*}", "command", words, "moves", moves);
     r = command_record_write(record);
-    return r ? error_set_errno(err, -r, "recording the command in '%s'", dir->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot record the command in '%s'", dir->path) : 0;
 }
 
 void command_record_start(struct command_record *record)

@@ -61,8 +61,9 @@ enum command_mobility command_record_await_change(int fd, enum command_mobility 
                                                   unsigned timeout_ms,
                                                   const volatile sig_atomic_t *canceled);
 enum { COMMAND_START_MS = 30000, COMMAND_NOTE_MS = 2000, COMMAND_MOVE_MS = 600000 };
-#define COMMAND_MOVING_TEXT "its command is still moving, so keep the source host running"
+#define COMMAND_MOVING_TEXT                                                                        \
+    "its command is still being handed over, so keep the source host running"
 #define COMMAND_STAYS_TEXT                                                                         \
-    "the machine depends on this host until its command exits, so shutting this host down "        \
-    "will kill the machine. A command can't move if it runs in the foreground or was "             \
-    "started by ferry 0.4.0, or if this or an earlier target runs 0.4.0"
+    "shutting down this host before the machine's command exits will kill the machine. A command " \
+    "can't be handed over if it's running in the foreground, if ferry 0.4.0 started it, or if "    \
+    "the current or a previous destination runs 0.4.0"

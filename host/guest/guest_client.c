@@ -360,11 +360,11 @@ static int client_create(struct guest_client **out, int fd, guest_client_dial *d
     pthread_sigmask(SIG_SETMASK, &before, NULL);
     if (code) {
         client_free(c);
-        return error_set_errno(err, code, "starting a thread");
+        return error_set_errno(err, code, "cannot start a thread");
     }
     if (client_await(c, client_has_state, ACCESS_TIMEOUT_MS, -1) != 0) {
         guest_client_close(c);
-        return error_set(err, ETIMEDOUT, "the machine doesn't answer");
+        return error_set(err, ETIMEDOUT, "the machine isn't responding");
     }
     *out = c;
     return 0;
@@ -374,9 +374,10 @@ int guest_client_check_port(const struct control_client *control, struct error *
 {
     return control_client_has_feature(control, "guest-program")
                ? 0
-               : error_set(err, ENOTSUP,
-                           "the machine has no port for ferry-guest: only machines from images get "
-                           "one, unless they have --agent off");
+               : error_set(
+                     err, ENOTSUP,
+                     "the machine has no guest agent port. ferry's own agent is only available on "
+                     "image-based machines that don't use --agent off");
 }
 
 int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,
@@ -459,12 +460,12 @@ static int client_check_machine(const struct guest_client *c, struct error *err)
     if (c->panic[0] && (state->has_crashed || state->has_stopped))
         return client_explain_panic(c, err);
     if (state->has_crashed)
-        return error_set(err, ECONNRESET, "the guest has crashed");
+        return error_set(err, ECONNRESET, "the guest crashed");
     if (state->has_stopped)
-        return error_set(err, ECONNRESET, "the machine has ended (%s)", state->reason);
+        return error_set(err, ECONNRESET, "the machine stopped (%s)", state->reason);
     if (state->is_lost)
-        return error_set(err, ECONNRESET, "the connection to the machine%s is lost",
-                         state->has_migrated ? ", which has migrated," : "'s process");
+        return error_set(err, ECONNRESET, "lost connection to the machine%s",
+                         state->has_migrated ? " after it migrated" : "'s process");
     return 0;
 }
 
@@ -477,7 +478,7 @@ int guest_client_await_program(struct guest_client *c, int timeout_ms, struct er
 {
     int r = client_await(c, client_has_program, timeout_ms, c->stop_fd);
     if (r)
-        return error_set(err, -r, "ferry-guest doesn't run in the machine");
+        return error_set(err, -r, "the guest agent isn't running");
     pthread_mutex_lock(&c->lock);
     r = client_check_machine(c, err);
     pthread_mutex_unlock(&c->lock);
@@ -491,7 +492,7 @@ static int client_begin_session(struct guest_client *c, struct error *err)
     if (!stream || random_bytes(&stream->session, sizeof(stream->session)) != 0 ||
         socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
         free(stream);
-        return error_set_errno(err, errno, "beginning a session");
+        return error_set_errno(err, errno, "cannot start a session");
     }
     if (c->may_move)
         stream->session = MOVABLE_SESSION;
@@ -510,7 +511,7 @@ struct guest_channel *guest_client_begin(struct guest_client *c, int silence_ms,
     c->patience_ms = c->may_move || (c->dial && is_patient) ? GUEST_RECONNECT_MS : 0;
     int r = client_check_machine(c, err);
     if (!r && !c->state.program_runs)
-        r = error_set(err, ENOTCONN, "ferry-guest doesn't run in the machine");
+        r = error_set(err, ENOTCONN, "the guest agent isn't running");
     if (!r)
         r = client_begin_session(c, err);
     if (!r)
@@ -536,8 +537,9 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
         client_explain_panic(c, err);
     else if (client_check_machine(c, err) == 0)
         error_set(err, ECONNRESET, "%s",
-                  c->state.was_reset ? "the guest was reset, or has rebooted"
-                                     : "ferry-guest was stopped, or the guest shuts down");
+                  c->state.was_reset
+                      ? "the guest rebooted or was reset"
+                      : "the guest agent was stopped, or the guest is shutting down");
     pthread_mutex_unlock(&c->lock);
     return result;
 }

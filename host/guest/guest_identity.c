@@ -49,5 +49,5 @@ int guest_identity_set(struct guest_client *client, const struct guest_identity 
     if (r)
         return r;
     r = guest_run_script(client, ferry_guest_identity, variables, err);
-    return r == -EREMOTEIO ? error_prefix(err, "in the guest") : r;
+    return r == -EREMOTEIO ? error_prefix(err, "guest error") : r;
 }

@@ -36,7 +36,7 @@ int guest_script_query(struct guest_client *client, const char *script,
     for (size_t i = 0; variables[i].name; i++) {
         if (i == VARIABLES_LIMIT || snprintf(lines[i], VARIABLE_SIZE, "%s=%s", variables[i].name,
                                              variables[i].value ?: "") >= VARIABLE_SIZE)
-            return error_set(err, E2BIG, "the variable %s is too long for the guest",
+            return error_set(err, E2BIG, "variable %s is too long to pass to the guest",
                              variables[i].name);
         environment[i] = lines[i];
     }
@@ -58,5 +58,5 @@ int guest_run_script(struct guest_client *client, const char *script,
         *newline = newline[1] ? ' ' : 0;
     return result.status == 1 && *result.output
                ? error_set(err, EREMOTEIO, "%.300s", result.output)
-               : error_set(err, EREMOTEIO, "%.300s (status %d)", result.output, result.status);
+               : error_set(err, EREMOTEIO, "%.300s (exit status %d)", result.output, result.status);
 }

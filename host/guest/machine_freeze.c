@@ -112,7 +112,7 @@ static void machine_freeze_end_program(struct machine_freeze *freeze)
     // A paused guest thaws when it continues.
     if (machine_freeze_route(freeze)->program_can_answer(freeze) &&
         guest_thaw(freeze->guest, freeze->session, &err) != 0)
-        message_print("warning: thawing the guest's file systems: %s\n", err.message);
+        message_print("warning: cannot thaw the guest's file systems: %s\n", err.message);
     machine_freeze_disconnect(freeze);
 }
 
@@ -130,8 +130,8 @@ static void machine_freeze_end_agent(struct machine_freeze *freeze)
     const char *text = json_string_value(status);
     if (!text || strcmp(text, "thawed") != 0)
         fprintf(stderr,
-                "warning: the guest's file systems may still be frozen%s%s (try `ferry reset "
-                "%s` if it hangs)\n",
+                "warning: the guest's file systems may still be frozen%s%s. If the guest hangs, "
+                "run: ferry reset %s\n",
                 r ? ": " : "", r ? err.message : "", freeze->machine);
 }
 

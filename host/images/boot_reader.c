@@ -25,14 +25,14 @@ int image_boot_files_path(const struct image *image, char *out, struct error *er
     int length = end ? (int)(end - image->path) : 0;
     return snprintf(out, PATH_MAX, "%.*s/boot-files", length, image->path) < PATH_MAX
                ? 0
-               : error_set(err, ENAMETOOLONG, "the path of the image directory is too long");
+               : error_set(err, ENAMETOOLONG, "the image directory path is too long");
 }
 
 static int create_output(int box, struct error *err)
 {
     auto_close int fd = openat(box, "output", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = fd < 0 || ftruncate(fd, OUTPUT_SIZE) != 0 ? -errno : 0;
-    return r ? error_set_errno(err, -r, "creating a disk in the image directory") : 0;
+    return r ? error_set_errno(err, -r, "cannot create a disk in the image directory") : 0;
 }
 
 static int boot_reader_prepare(struct image_boot_reader *reader, const struct image *image,
@@ -43,11 +43,11 @@ static int boot_reader_prepare(struct image_boot_reader *reader, const struct im
     if (r)
         return r;
     if (access(path, F_OK) == 0)
-        return error_set(err, EEXIST, "the image already has its boot files");
+        return error_set(err, EEXIST, "the image's boot files already exist");
     int n = snprintf(reader->directory, sizeof(reader->directory), "%s/work/%s/box",
                      reader->store.path, reader->work->key);
     if (n < 0 || (size_t)n >= sizeof(reader->directory))
-        return error_set(err, ENAMETOOLONG, "the path of the image directory is too long");
+        return error_set(err, ENAMETOOLONG, "the image directory path is too long");
     snprintf(reader->disk, PATH_MAX, "%s/disk", reader->directory);
     snprintf(reader->seed, PATH_MAX, "%s/seed.iso", reader->directory);
     snprintf(reader->output, PATH_MAX, "%s/output", reader->directory);
@@ -89,7 +89,7 @@ int image_boot_reader_keep(const struct image_boot_reader *reader, const struct 
     auto_close int fd = openat(reader->box, "output", O_WRONLY | O_NOFOLLOW | O_CLOEXEC);
     if (fd < 0 || ftruncate(fd, size) != 0 || fchmod(fd, 0400) != 0 || fsync(fd) != 0 ||
         rename(reader->output, path) != 0)
-        r = error_set_errno(err, errno, "storing the boot files '%s'", path);
+        r = error_set_errno(err, errno, "cannot save boot files to '%s'", path);
     return r;
 }
 

@@ -29,7 +29,7 @@ static int catalogue_check_keys(const json_t *object, const char *const *known, 
         while (known[i] && strcmp(known[i], key) != 0)
             i++;
         if (!known[i])
-            return error_set(err, EINVAL, "%s: '%s' is not a key of %s", origin, key, what);
+            return error_set(err, EINVAL, "%s: unknown key '%s' in %s", origin, key, what);
     }
     return 0;
 }
@@ -82,9 +82,9 @@ static int add_image(struct catalogue *catalogue, const char *name, json_t *entr
                                         "image_signature", "tried",   NULL};
     if (!image_name_is_valid(name) || !json_is_object(entry))
         return error_set(err, EINVAL,
-                         "%s: '%s' is not an image (examples of names: debian:12, mine)", origin,
+                         "%s: invalid image entry '%s' (example names: debian:12, mine)", origin,
                          name);
-    int r = catalogue_check_keys(entry, known, "an image", origin, err);
+    int r = catalogue_check_keys(entry, known, "an image entry", origin, err);
     if (r)
         return r;
     static const char *const addresses[] = {"url", "checksums", "signature", "image_signature",
@@ -107,15 +107,15 @@ int catalogue_add(struct catalogue *catalogue, const char *text, size_t length, 
     json_t *value, *file = json_loadb(text, length, JSON_REJECT_DUPLICATES, &why);
     if (!file)
         return error_set(err, EINVAL, "%s, line %d: %s", origin, why.line, why.text);
-    int r = json_is_object(file) ? catalogue_check_keys(file, known, "a catalogue", origin, err)
-                                 : error_set(err, EINVAL, "%s: not an object", origin);
+    int r = json_is_object(file) ? catalogue_check_keys(file, known, "the catalog", origin, err)
+                                 : error_set(err, EINVAL, "%s: expected a JSON object", origin);
     json_object_foreach (json_object_get(file, "images"), key, value) {
         if (!r)
             r = add_image(catalogue, key, value, origin, err);
     }
     json_object_foreach (json_object_get(file, "mirrors"), key, value) {
         if (!r && !json_is_string(value))
-            r = error_set(err, EINVAL, "%s: mirror of '%s': not an address", origin, key);
+            r = error_set(err, EINVAL, "%s: the mirror for '%s' must be a URL", origin, key);
         if (!r && (catalogue_take_login(catalogue, value) != 0 ||
                    json_object_set(catalogue->mirrors, key, value) != 0))
             r = error_set(err, ENOMEM, "%s: out of memory", origin);
@@ -129,11 +129,11 @@ static int catalogue_add_file(struct catalogue *catalogue, const char *path, str
     struct stat st;
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK);
     if (fd < 0 || fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "reading '%s'", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     auto_free char *text =
         S_ISREG(st.st_mode) && st.st_size <= FILE_LIMIT ? malloc(FILE_LIMIT) : NULL;
     ssize_t n = text ? read(fd, text, FILE_LIMIT) : -1;
-    return n < 0 ? error_set(err, EINVAL, "'%s' can't be read, or is too large", path)
+    return n < 0 ? error_set(err, EINVAL, "'%s' is unreadable or too large", path)
                  : catalogue_add(catalogue, text, (size_t)n, path, err);
 }
 
@@ -151,7 +151,7 @@ static int catalogue_add_directory(struct catalogue *catalogue, const char *dire
     int r = 0;
     auto_free char **names = directory_names(AT_FDCWD, directory);
     if (!names && errno != ENOENT && errno != ENOTDIR)
-        return error_set_errno(err, errno, "reading '%s'", directory);
+        return error_set_errno(err, errno, "cannot read '%s'", directory);
     for (char **name = names; name && *name && !r; name++)
         if (is_catalogue(*name) &&
             snprintf(path, sizeof(path), "%s/%s", directory, *name) < PATH_MAX)
@@ -177,7 +177,7 @@ int catalogue_load(struct catalogue *catalogue, struct error *err)
     const char *text = catalogue_text(&length);
     *catalogue = (struct catalogue){
         .images = json_object(), .mirrors = json_object(), .logins = json_object()};
-    int r = catalogue_add(catalogue, text, length, "ferry's catalogue", err);
+    int r = catalogue_add(catalogue, text, length, "built-in catalog", err);
     if (!r)
         r = catalogue_add_directory(catalogue, "/etc/ferry/images.d", err);
     if (!r)
@@ -323,12 +323,11 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     const char *name = find_name(catalogue, reference);
     const char *similar = name ? NULL : find_similar(catalogue, reference);
     if (!name)
-        return error_refuse(
-            err, "invalid-params", ENOENT,
-            "there is no image '%s' in the catalogue%s%s%s (ferry image search lists "
-            "the available images)",
-            reference, similar ? ": did you mean '" : "", similar ? similar : "",
-            similar ? "'?" : "");
+        return error_refuse(err, "invalid-params", ENOENT,
+                            "image '%s' not found in the catalog%s%s%s. To list available images, "
+                            "run: ferry image search",
+                            reference, similar ? " (did you mean '" : "", similar ? similar : "",
+                            similar ? "'?)" : "");
     const json_t *entry = json_object_get(catalogue->images, name);
     const json_t *firmware = json_object_get(entry, "firmware");
     const char *fixed = json_field_text(entry, "checksum");
@@ -343,23 +342,22 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     snprintf(image->distribution, sizeof(image->distribution), "%.*s", (int)strcspn(name, ":"),
              name);
     if (catalogue_read_addresses(catalogue, entry, image) != 0)
-        return error_set(err, EINVAL, "image '%s' in the catalogue: 'url' is not an address", name);
+        return error_set(err, EINVAL, "catalog image '%s': 'url' must be a valid URL", name);
     if (catalogue_read_keys(entry, image) != 0)
-        return error_set(
-            err, EINVAL,
-            "image '%s' in the catalogue: 'keys' must name the keys that sign its checksums", name);
-    if (!catalogue_read_cpu(entry, image))
         return error_set(err, EINVAL,
-                         "image '%s' in the catalogue: 'cpu' must be x86-64-v2, -v3 or -v4", name);
+                         "catalog image '%s': 'keys' must list the keys that sign its checksums",
+                         name);
+    if (!catalogue_read_cpu(entry, image))
+        return error_set(err, EINVAL, "catalog image '%s': 'cpu' must be x86-64-v2, -v3 or -v4",
+                         name);
     if (*fixed && checksum_parse(fixed, &checksum) != 0)
         return error_set(err, EINVAL,
-                         "image '%s' in the catalogue: 'checksum' must be sha256:... or sha512:...",
-                         name);
+                         "catalog image '%s': 'checksum' must be sha256:... or sha512:...", name);
     if (!*fixed && !*image->checksums)
-        return error_set(err, EINVAL,
-                         "image '%s' in the catalogue has neither 'checksum' nor 'checksums': "
-                         "ferry downloads nothing that it can't verify",
-                         name);
+        return error_set(
+            err, EINVAL,
+            "catalog image '%s': 'checksum' or 'checksums' is required to verify the download",
+            name);
     snprintf(image->checksum, sizeof(image->checksum), "%s", fixed);
     return 0;
 }

@@ -45,16 +45,15 @@ struct conversion {
 
 static int refuse_size(uint64_t size, uint64_t limit, struct error *err)
 {
-    return error_set(err, EFBIG,
-                     "its disk has %llu MiB, more than the limit of %llu MiB (--max-size)",
+    return error_set(err, EFBIG, "the disk size (%llu MiB) exceeds the %llu MiB limit (--max-size)",
                      (unsigned long long)size >> 20, (unsigned long long)limit >> 20);
 }
 
 static int refuse_growth(struct error *err)
 {
     return error_set(err, EFBIG,
-                     "it unpacks to more than %d times its size: no distribution's image does "
-                     "that, and it could fill this host's disk",
+                     "the file expands to over %d times its size, which is abnormal for an OS "
+                     "image and could fill the host's disk",
                      GROWTH);
 }
 
@@ -69,16 +68,16 @@ static int convert_explain(const struct confined_program *program, const char *p
 {
     const char *name = strrchr(program->arguments[0], '/') + 1;
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "the file needs %s: install the package %s", name, package);
+        return error_set(err, ENOENT, "this file requires %s. Install the %s package", name,
+                         package);
     // These programs exit with the same status for all errors, so only their message shows the
     // cause.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
-        return error_set(
-            err, ENOSPC,
-            "the disk is full: free some space (ferry prune images), or choose another "
-            "directory (--image-dir)");
+        return error_set(err, ENOSPC,
+                         "out of disk space. Free some with `ferry prune images`, or use a "
+                         "different --image-dir");
     if (r > 0)
-        return error_set(err, EINVAL, "%s reports: %s", name, program->complaint);
+        return error_set(err, EINVAL, "%s failed: %s", name, program->complaint);
     if (r && !err->code)
         return error_set_errno(err, -r, "%s", name);
     return r;
@@ -151,7 +150,7 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
     image_report_begin(c->report, IMAGE_STEP_UNPACK, c->report->progress.what);
     image_report_update(c->report, 0, (uint64_t)lseek(c->source, 0, SEEK_END));
     lseek(c->source, 0, SEEK_SET);
-    int r = fd < 0 ? error_set_errno(err, errno, "creating a file") : 0;
+    int r = fd < 0 ? error_set_errno(err, errno, "cannot create a file") : 0;
     if (!r)
         r = confined_program_run(&program, err);
     if (r > 0 && r == unpacker->warning)
@@ -159,17 +158,17 @@ static int unpack(const struct image_work *work, const struct unpacker *unpacker
     if (r == -EOVERFLOW)
         r = refuse_growth(err);
     else if (r == -EFBIG)
-        r = error_set(err, EFBIG, "it unpacks to more than the limit of %llu MiB",
+        r = error_set(err, EFBIG, "the unpacked file exceeds the %llu MiB limit",
                       (unsigned long long)limit >> 20);
     else
         r = convert_explain(&program, unpacker->package, r, err);
     if (!r) {
         r = sparse_end(&c->writer);
         if (r)
-            error_set_errno(err, -r, "unpacking");
+            error_set_errno(err, -r, "cannot unpack the image");
     }
     if (!r && renameat(work->fd, "unpacked", work->fd, "source") != 0)
-        r = error_set_errno(err, errno, "unpacking");
+        r = error_set_errno(err, errno, "cannot unpack the image");
     cleanup_close(&fd);
     work_box_close(work, box);
     return r;
@@ -295,7 +294,7 @@ static int convert_examine(int box, uint64_t limit, struct conversion *c, uint64
     json_int_t bytes = json_integer_value(json_object_get(info, "virtual-size"));
     *size = bytes > 0 ? (uint64_t)bytes : 0;
     if (!*size)
-        r = error_set(err, EINVAL, "qemu-img finds no disk in the file");
+        r = error_set(err, EINVAL, "qemu-img found no disk in the file");
     else if (refers_to_files(info))
         r = error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
     else if (json_is_true(json_object_get(info, "encrypted")))
@@ -303,7 +302,7 @@ static int convert_examine(int box, uint64_t limit, struct conversion *c, uint64
     else if (*size > limit)
         r = refuse_size(*size, limit, err);
     else if (json_array_size(json_object_get(info, "snapshots")))
-        image_report_note(c->report, "not imported: the snapshots inside the qcow2 file");
+        image_report_note(c->report, "not imported: internal qcow2 snapshots");
     return r ? r : convert_check_vmdk(info, err);
 }
 
@@ -317,9 +316,10 @@ static int convert_check_tables(int box, struct conversion *c, struct error *err
     int r = confined_program_run(&program, err);
     if (r == ONLY_LEAKS || r == NOT_SUPPORTED)
         return 0;
-    return r <= 0 ? r
-                  : error_set(err, EINVAL, "the file is damaged or cut off: get it again (%s)",
-                              program.complaint);
+    return r <= 0
+               ? r
+               : error_set(err, EINVAL, "the file is corrupt or truncated (%s). Get a fresh copy",
+                           program.complaint);
 }
 
 // Whether the range in a line of `qemu-img map` lies within its file. Compressed ranges have no
@@ -361,7 +361,7 @@ static int convert_check_length(int box, struct conversion *c, struct error *err
     program.output = convert_take_map;
     c->length = 0;
     int r = confined_program_run(&program, err);
-    return r == -ENODATA ? error_set(err, EINVAL, "the file is cut off: get it again")
+    return r == -ENODATA ? error_set(err, EINVAL, "the file is truncated. Get a fresh copy")
                          : convert_explain(&program, "qemu-utils", r, err);
 }
 
@@ -422,7 +422,7 @@ static int convert(int box, struct conversion *c, uint64_t size, struct error *e
     image_report_update(c->report, 0, size);
     c->disk = openat(box, "disk", O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (c->disk < 0)
-        return error_set_errno(err, errno, "creating a disk");
+        return error_set_errno(err, errno, "cannot create a disk");
     int r = confined_program_run(&program, err);
     return r == -EOVERFLOW ? refuse_growth(err) : convert_explain(&program, "qemu-utils", r, err);
 }
@@ -441,7 +441,7 @@ static int convert_fill_box(const struct image_work *work, int box, enum image_f
         snprintf(name, sizeof(name), CONVERT_EXTENT, i);
         r = renameat(work->fd, name, box, name);
     }
-    return r ? error_set_errno(err, errno, "converting") : 0;
+    return r ? error_set_errno(err, errno, "cannot convert the image") : 0;
 }
 
 static int convert_in_box(const struct image_work *work, enum image_format format, uint64_t limit,
@@ -465,7 +465,7 @@ static int convert_in_box(const struct image_work *work, enum image_format forma
                st.st_nlink != 1 || (uint64_t)st.st_size != *size))
         r = error_set(err, EIO, "qemu-img produced an incomplete disk");
     if (!r && renameat(box, "disk", work->fd, "disk") != 0)
-        r = error_set_errno(err, errno, "converting");
+        r = error_set_errno(err, errno, "cannot convert the image");
     cleanup_close(&c->disk);
     work_box_close(work, box);
     return r;
@@ -494,19 +494,19 @@ static const char *convert_find_refusal(int fd, enum image_format format)
 {
     switch (format) {
     case IMAGE_FORMAT_CDROM:
-        return "the file is a CD or an installer (ISO 9660), not an installed disk: start the "
-               "uncompressed file with `ferry run FILE`";
+        return "the file is a CD or installer (ISO 9660), not a disk image. Boot the uncompressed "
+               "file with: ferry run FILE";
     case IMAGE_FORMAT_KERNEL:
-        return "the file is a kernel, not a disk: start it with `ferry run FILE`";
+        return "the file is a kernel, not a disk image. Boot it with: ferry run FILE";
     case IMAGE_FORMAT_ARCHIVE:
     case IMAGE_FORMAT_SPLIT_VMDK:
     case IMAGE_FORMAT_XML:
     case IMAGE_FORMAT_TORRENT:
-        return "the file is an archive or a description, not a disk: give the uncompressed file to "
-               "`ferry image import`";
+        return "the file is an archive or descriptor, not a disk image. Pass the uncompressed file "
+               "to `ferry image import`";
     case IMAGE_FORMAT_VMDK:
-        return convert_is_vmdk_extent(fd) ? "the file is only one extent of a split VMDK disk: "
-                                            "import the small .vmdk file that lists the extents"
+        return convert_is_vmdk_extent(fd) ? "the file is a single extent of a split VMDK. Import "
+                                            "the small .vmdk descriptor file instead"
                                           : NULL;
     case IMAGE_FORMAT_RAW:
         return convert_has_bytes(fd, 0, "LUKS\xba\xbe", 6) ? IMAGE_FORMAT_IS_ENCRYPTED : NULL;
@@ -534,7 +534,7 @@ static int convert_open_source(const struct image_work *work, struct conversion 
 {
     cleanup_close(&c->source);
     c->source = openat(work->fd, "source", O_RDWR | O_NOFOLLOW | O_CLOEXEC);
-    return c->source < 0 ? error_set_errno(err, errno, "reading the image")
+    return c->source < 0 ? error_set_errno(err, errno, "cannot read the image")
                          : convert_find_format(c->source, c->request->has_any_content, format, err);
 }
 
@@ -553,7 +553,7 @@ static int keep_raw(const struct image_work *work, uint64_t limit, struct conver
         r = sparse_dig(c->source);
     if (!r && renameat(work->fd, "source", work->fd, "disk") != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "storing the disk") : 0;
+    return r ? error_set_errno(err, -r, "cannot store the disk") : 0;
 }
 
 int convert_check_programs(const char *file, struct error *err)
@@ -561,15 +561,14 @@ int convert_check_programs(const char *file, struct error *err)
     size_t length = strlen(file);
     if (access(QEMU_IMG, X_OK) != 0)
         return error_set(err, ENOENT,
-                         "converting images needs qemu-img: install the package "
-                         "qemu-utils");
+                         "converting images requires qemu-img. Install the qemu-utils package");
     for (int i = 0; i < UNPACKERS; i++) {
         const struct unpacker *u = &unpackers[i];
         size_t suffix = strlen(u->suffix);
         if (length > suffix && strcmp(file + length - suffix, u->suffix) == 0 &&
             access(u->arguments[0], X_OK) != 0)
-            return error_set(err, ENOENT, "unpacking '%s' needs %s: install the package %s", file,
-                             u->arguments[0], u->package);
+            return error_set(err, ENOENT, "unpacking '%s' requires %s. Install the %s package",
+                             file, u->arguments[0], u->package);
     }
     return 0;
 }
@@ -578,8 +577,8 @@ static void warn_of_missing_sandbox(void)
 {
     struct error why = {0};
     if (!confined_program_hides_files(&why))
-        log_warning("images are converted by programs that can read this user's other files: this "
-                    "host has neither landlock nor namespaces for them (%s)",
+        log_warning("image conversion tools can read this user's other files because neither "
+                    "Landlock nor namespaces are available (%s)",
                     why.message);
 }
 
@@ -591,7 +590,7 @@ static int unpack_source(const struct image_work *work, enum image_format *forma
     if (!r)
         r = convert_open_source(work, c, format, err);
     if (!r && image_format_is_compressed(*format))
-        r = error_set(err, EINVAL, "the file is compressed more than once");
+        r = error_set(err, EINVAL, "nested compression isn't supported");
     return r;
 }
 
@@ -637,14 +636,15 @@ static int convert_check_content(const struct image_work *work, bool was_raw, ui
     if (needed <= size)
         return 0;
     if (was_raw)
-        return error_set(err, EINVAL,
-                         "the file is cut off before the end of a partition or file system: get it "
-                         "again. If the rest is unused, enlarge the file (truncate -s %llu)",
-                         needed);
-    image_report_note(
-        c->report,
-        "the disk may be cut off: a partition or file system needs %llu bytes (--disk-size)",
-        needed);
+        return error_set(
+            err, EINVAL,
+            "the file ends in the middle of a partition or file system. Get a fresh copy or, if "
+            "the missing part is unused, extend the file with `truncate -s %llu`",
+            needed);
+    image_report_note(c->report,
+                      "the disk may be truncated: a partition or file system requires %llu bytes "
+                      "(see --disk-size)",
+                      needed);
     return 0;
 }
 
@@ -666,7 +666,7 @@ int convert_decompress(const struct image_work *work, int fd, const struct conve
     const struct unpacker *unpacker = convert_find_unpacker(image_format_of(fd));
     auto_free struct conversion *c = convert_begin(request);
     if (!c || !unpacker)
-        return error_set_errno(err, c ? EINVAL : ENOMEM, "unpacking");
+        return error_set_errno(err, c ? EINVAL : ENOMEM, "cannot unpack the image");
     c->source = fd;
     warn_of_missing_sandbox();
     int r = unpack(work, unpacker, request->limit, c, err);
@@ -674,7 +674,7 @@ int convert_decompress(const struct image_work *work, int fd, const struct conve
         return r;
     int plain = regular_file_open(work->fd, "source");
     unlinkat(work->fd, "source", 0);
-    return plain < 0 ? error_set_errno(err, -plain, "unpacking") : plain;
+    return plain < 0 ? error_set_errno(err, -plain, "cannot unpack the image") : plain;
 }
 
 static int convert_file(const struct image_work *work, struct conversion *c, uint64_t *size,

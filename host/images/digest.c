@@ -53,12 +53,12 @@ static int digest_compute(void *arguments, struct error *err)
     const uint64_t size = atomic_load(&worker->total);
     if (!task->of_data && digest_input_imitates_disk(HELPER_FIRST_FD, size, DIGEST_OF_DATA_SIZE))
         return error_set(err, EINVAL,
-                         "the file is no disk image, and would get the digest of another image: "
-                         "check where it comes from");
+                         "the file isn't a disk image, and its digest would collide with another "
+                         "image's. Check where it came from");
     if (gnutls_hash_init(&task->hash256, GNUTLS_DIG_SHA256) != 0 ||
         (task->kind != CHECKSUM_SHA256 &&
          gnutls_hash_init(&task->other_hash, is_sha1 ? GNUTLS_DIG_SHA1 : GNUTLS_DIG_SHA512) != 0))
-        return error_set(err, EIO, "GnuTLS can't compute checksums");
+        return error_set(err, EIO, "cannot compute checksums with GnuTLS");
     int r = digest_input_read(&(struct digest_input){.fd = HELPER_FIRST_FD,
                                                      .size = size,
                                                      .of_data = task->of_data,
@@ -69,7 +69,7 @@ static int digest_compute(void *arguments, struct error *err)
     if (task->other_hash)
         digest_finish(task->other_hash, is_sha1 ? 20 : 64, &task->other);
     atomic_store(&task->is_ready, true);
-    return r ? error_set_errno(err, -r, "reading the file") : 0;
+    return r ? error_set_errno(err, -r, "cannot read the file") : 0;
 }
 
 HELPER_KIND(digest_helper, .name = "ferry-digest", .prepare = digest_prepare,
@@ -81,7 +81,7 @@ int digest_start(const struct digest_request *request, struct digest_job **start
     struct stat st;
     struct digest_job *job = fstat(request->fd, &st) == 0 ? malloc(sizeof(*job)) : NULL;
     if (!job)
-        return error_set_errno(err, errno, "reading the file");
+        return error_set_errno(err, errno, "cannot read the file");
     job->checksum = request->checksum;
     const struct digest_task task = {.worker.total = (uint64_t)st.st_size,
                                      .of_data = request->of_data,
@@ -123,8 +123,8 @@ int digest_wait(struct digest_job *job, char *digest, struct image_report *repor
         // Don't print the actual checksum: it would leak information about a file that the caller
         // may not read.
         r = error_set(err, EBADMSG,
-                      "its checksum isn't %.16s...: the download is corrupt, or the server has an "
-                      "old file: try again later",
+                      "checksum mismatch (expected %.16s...): the download is corrupt or the "
+                      "server's copy is outdated. Try again later",
                       checksum->digits);
     if (!r)
         memcpy(digest, task->sha256.digits, IMAGE_DIGEST_SIZE);

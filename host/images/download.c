@@ -126,14 +126,13 @@ static const char *download_advise(CURLcode code, long status)
     case CURLE_COULDNT_RESOLVE_HOST:
     case CURLE_COULDNT_RESOLVE_PROXY:
     case CURLE_COULDNT_CONNECT:
-        return ": check this host's network. If it needs a proxy, https_proxy must name it";
+        return ". Check the network connection. If you use a proxy, set https_proxy";
     case CURLE_PEER_FAILED_VERIFICATION:
-        return ": check this host's clock. SSL_CERT_FILE can name your own CA certificate";
+        return ". Check the system clock. To use your own CA, set SSL_CERT_FILE";
     case CURLE_HTTP_RETURNED_ERROR:
-        return status == 404
-                   ? " (not found): the image has probably moved. Perhaps a newer ferry knows the "
-                     "new URL; you can also set the URL in a file in /etc/ferry/images.d"
-                   : "";
+        return status == 404 ? " (not found). The image has probably moved. Try upgrading ferry, "
+                               "or set the new URL in a file under /etc/ferry/images.d"
+                             : "";
     default:
         return "";
     }
@@ -144,27 +143,27 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
 {
     const char *url = t->url;
     if (t->write_error == EFBIG)
-        return error_set(err, EFBIG, "'%s' is larger than the limit of %llu MiB", url,
+        return error_set(err, EFBIG, "'%s' exceeds the %llu MiB limit", url,
                          (unsigned long long)t->limit >> 20);
     if (t->write_error == ENOSPC || t->write_error == EDQUOT)
         return error_set(err, ENOSPC,
-                         "downloading '%s': the disk is full after %llu MiB: free some space "
-                         "(ferry prune images), or choose another directory (--image-dir)",
+                         "cannot download '%s': out of disk space after %llu MiB. Free some with "
+                         "`ferry prune images`, or use a different --image-dir",
                          url, (unsigned long long)t->offset >> 20);
     if (t->write_error)
-        return error_set_errno(err, t->write_error, "storing '%s'", url);
+        return error_set_errno(err, t->write_error, "cannot save '%s'", url);
     if (t->proxy_status >= 300)
         return error_set(err, EIO,
-                         "downloading '%s': the proxy answers with status %ld: check https_proxy",
+                         "cannot download '%s': the proxy returned HTTP %ld. Check https_proxy",
                          url, t->proxy_status);
     if (code == CURLE_HTTP_RETURNED_ERROR)
         return error_set(err, status == 404 || status == 410 ? ENOENT : EIO,
-                         "downloading '%s': the server answers with status %ld%s", url, status,
+                         "cannot download '%s': the server returned HTTP %ld%s", url, status,
                          download_advise(code, status));
     if (code == CURLE_UNSUPPORTED_PROTOCOL)
-        return error_set(err, EPROTONOSUPPORT, "downloading '%s': only https is allowed", url);
-    return error_set(err, EIO, "downloading '%s': %s%s", url, curl_library.curl_easy_strerror(code),
-                     download_advise(code, status));
+        return error_set(err, EPROTONOSUPPORT, "cannot download '%s': only HTTPS is allowed", url);
+    return error_set(err, EIO, "cannot download '%s': %s%s", url,
+                     curl_library.curl_easy_strerror(code), download_advise(code, status));
 }
 
 // Returns 0, -EAGAIN if a retry makes sense, or another -errno.
@@ -221,14 +220,14 @@ int download_file(const struct download *download, int fd, struct image_report *
 {
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "downloading '%s'", download->url);
+        return error_set_errno(err, errno, "cannot download '%s'", download->url);
     const uint64_t size = (uint64_t)st.st_size;
     struct download_transfer t = {.worker = {.done = size, .resumed = size},
                                   .http = download->http,
                                   .limit = download->limit,
                                   .offset = size};
     if (snprintf(t.url, sizeof(t.url), "%s", download->url) >= (int)sizeof(t.url))
-        return error_set(err, ENAMETOOLONG, "the address '%.80s...' is too long", download->url);
+        return error_set(err, ENAMETOOLONG, "URL '%.80s...' is too long", download->url);
     if (download->login)
         hex_unescape(download->login, strlen(download->login), t.login, sizeof(t.login));
     const struct helper_request request = {
@@ -247,15 +246,15 @@ int download_text(const struct download *download, char **text, size_t *length,
     struct stat st;
     auto_close int fd = memfd_create("download", MFD_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "downloading '%s'", download->url);
+        return error_set_errno(err, errno, "cannot download '%s'", download->url);
     int r = download_file(download, fd, report, err);
     if (!r && fstat(fd, &st) != 0)
-        r = error_set_errno(err, errno, "reading '%s'", download->url);
+        r = error_set_errno(err, errno, "cannot read '%s'", download->url);
     *text = r ? NULL : calloc(1, (size_t)st.st_size + 1);
     if (!r && (!*text || pread(fd, *text, (size_t)st.st_size, 0) != st.st_size)) {
         free(*text);
         *text = NULL;
-        r = error_set(err, ENOMEM, "reading '%s': out of memory", download->url);
+        r = error_set(err, ENOMEM, "cannot read '%s': out of memory", download->url);
     }
     if (!r)
         *length = (size_t)st.st_size;

@@ -42,11 +42,11 @@ static const struct magic magics[] = {
     {0, 4, "PK\x03\x04", IMAGE_FORMAT_ARCHIVE, NULL},
     {0, 6, "7z\xbc\xaf\x27\x1c", IMAGE_FORMAT_ARCHIVE, NULL},
     {0, 4, "COWD", 0, IMAGE_FORMAT_NEEDS_PARENT},
-    {0, 4, "Rar!", 0, "RAR archives are not supported: unpack the archive first"},
-    {0, 4, "\x04\x22\x4d\x18", 0, "LZ4 is not supported: unpack the file first (lz4 -d)"},
+    {0, 4, "Rar!", 0, "RAR archives aren't supported. Extract the archive first"},
+    {0, 4, "\x04\x22\x4d\x18", 0, "LZ4 isn't supported. Decompress the file first with `lz4 -d`"},
     {0, 6, "Withou", 0,
-     "Parallels disks are not supported: convert the disk first (qemu-img convert)"},
-    {0, 3, "QED", 0, "QED disks are not supported: convert the disk first (qemu-img convert)"},
+     "Parallels disks aren't supported. Convert the disk first with `qemu-img convert`"},
+    {0, 3, "QED", 0, "QED disks aren't supported. Convert the disk first with `qemu-img convert`"},
 };
 
 // How raw disks begin: with a partition table, a boot sector, or a file system without either.
@@ -95,9 +95,9 @@ static int check_qcow2(const uint8_t *bytes, size_t length, struct error *err)
     if (*header.backing)
         return error_set(err, EINVAL, IMAGE_FORMAT_NEEDS_PARENT);
     if (header.has_data_file)
-        return error_set(err, EINVAL,
-                         "its data are in another file: merge both first (qemu-img convert -O "
-                         "qcow2)");
+        return error_set(
+            err, EINVAL,
+            "the disk uses an external data file. Merge it first with `qemu-img convert -O qcow2`");
     if (header.is_encrypted)
         return error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
     return 0;
@@ -170,9 +170,7 @@ int image_format_find(const uint8_t *bytes, size_t length, const struct boot_dis
     else if (image_format_is_xml(bytes, length))
         *format = IMAGE_FORMAT_XML;
     else if (!is_disk(bytes, length))
-        return error_set(
-            err, ENODATA,
-            "the file is not a disk: it has neither a partition table nor a file system");
+        return error_set(err, ENODATA, "not a disk image: no partition table or file system found");
     return 0;
 }
 
@@ -185,7 +183,7 @@ int image_format_find_in_file(int fd, struct boot_disk *disk, enum image_format 
     ssize_t n = pread(fd, bytes, IMAGE_FORMAT_BYTES, 0);
     int r = n < 0 ? -errno : boot_disk_probe_fd(disk, fd);
     if (r)
-        return error_set_errno(err, -r, "reading the file");
+        return error_set_errno(err, -r, "cannot read the file");
     r = image_format_find(bytes, (size_t)n, disk, format, err);
     if (r == -EINVAL || !image_format_is_plain(*format) || !image_format_is_fixed_vhd(fd))
         return r;

@@ -35,9 +35,9 @@ enum image_format {
 enum { IMAGE_FORMAT_BYTES = 68 * 1024 }; // how much of a file is read
 
 #define IMAGE_FORMAT_NEEDS_PARENT                                                                  \
-    "the disk has only the changes to another file, its parent or backing file: merge both "       \
-    "first, for example with qemu-img convert -O qcow2"
-#define IMAGE_FORMAT_IS_ENCRYPTED "the disk is encrypted: decrypt it first (qemu-img convert)"
+    "the disk depends on a parent or backing file. Flatten it first, for example with `qemu-img "  \
+    "convert -O qcow2`"
+#define IMAGE_FORMAT_IS_ENCRYPTED "the disk is encrypted. Decrypt it first with `qemu-img convert`"
 
 // Finds the format by a file's first bytes, and by what boot_disk_probe() has found. Returns 0, or
 // a message and one of these errors: -EINVAL if the format isn't supported, or if the disk needs a

@@ -32,12 +32,12 @@ static int image_store_check_owner(int fd, const char *path, struct error *err)
 {
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "image directory '%s'", path);
+        return error_set_errno(err, errno, "cannot access image directory '%s'", path);
     if (st.st_uid == geteuid() && !(st.st_mode & 022))
         return 0;
     return error_set(err, EPERM,
-                     "image directory '%s' belongs to another user, or others can write to it: "
-                     "choose another with --image-dir or FERRY_IMAGE_DIR",
+                     "image directory '%s' is owned or writable by another user. Choose a "
+                     "different one with --image-dir or FERRY_IMAGE_DIR",
                      path);
 }
 
@@ -47,20 +47,21 @@ int image_store_open(struct image_store *store, const char *path, struct error *
     char wanted[PATH_MAX];
     int n = path ? snprintf(wanted, sizeof(wanted), "%s", path) : 0;
     if (n < 0 || n >= PATH_MAX || (!path && image_store_default_path(wanted, err) != 0) || !*wanted)
-        return error_set(err, EINVAL,
-                         "no directory for images: name one with --image-dir or FERRY_IMAGE_DIR");
+        return error_set(
+            err, EINVAL,
+            "no usable image directory. Specify one with --image-dir or FERRY_IMAGE_DIR");
     int r = data_dir_create(wanted);
     if (r)
-        return error_set_errno(err, -r, "creating the image directory '%s'", wanted);
+        return error_set_errno(err, -r, "cannot create image directory '%s'", wanted);
     int fd = open(wanted, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening the image directory '%s'", wanted);
+        return error_set_errno(err, errno, "cannot open image directory '%s'", wanted);
     r = image_store_check_owner(fd, wanted, err);
     for (size_t i = 0; i < sizeof(parts) / sizeof(parts[0]) && !r; i++)
         if (mkdirat(fd, parts[i], 0700) != 0 && errno != EEXIST)
-            r = error_set_errno(err, errno, "making '%s/%s'", wanted, parts[i]);
+            r = error_set_errno(err, errno, "cannot create '%s/%s'", wanted, parts[i]);
     if (!r && !realpath(wanted, store->path))
-        r = error_set_errno(err, errno, "image directory '%s'", wanted);
+        r = error_set_errno(err, errno, "cannot access image directory '%s'", wanted);
     if (r) {
         close(fd);
         return r;
@@ -80,11 +81,11 @@ int image_store_lock(const struct image_store *store, struct error *err)
 {
     int fd = openat(store->fd, "lock", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening '%s/lock'", store->path);
+        return error_set_errno(err, errno, "cannot open '%s/lock'", store->path);
     if (TEMP_FAILURE_RETRY(flock(fd, LOCK_EX)) != 0) {
         int code = errno;
         close(fd);
-        return error_set_errno(err, code, "locking '%s/lock'", store->path);
+        return error_set_errno(err, code, "cannot lock '%s/lock'", store->path);
     }
     return fd;
 }
@@ -171,15 +172,15 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
     snprintf(path, sizeof(path), "images/%s", digest);
     int dir = openat(store->fd, path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (dir < 0)
-        return error_set_errno(err, errno, "image '%.12s'", digest);
+        return error_set_errno(err, errno, "cannot open image '%.12s'", digest);
     *image = (struct image){.lock = dir};
     json_t *json = image_store_read_json(dir, "image.json");
     if (!json || fstatat(dir, "disk", &st, AT_SYMLINK_NOFOLLOW) != 0) {
         json_decref(json);
         image_release(image);
-        return error_set(err, EIO,
-                         "image '%.12s' in '%s' is damaged: remove it (ferry image rm %.12s)",
-                         digest, store->path, digest);
+        return error_set(
+            err, EIO, "image '%.12s' in '%s' is corrupt. To remove it, run: ferry image rm %.12s",
+            digest, store->path, digest);
     }
     // A shared lock. image_store_remove() needs the exclusive lock.
     TEMP_FAILURE_RETRY(flock(image->lock, LOCK_SH));
@@ -197,7 +198,7 @@ int image_store_open_image(const struct image_store *store, const char *digest, 
     if (snprintf(image->path, PATH_MAX, "%s/images/%s/disk", store->path, digest) < PATH_MAX)
         return 0;
     image_release(image);
-    return error_set(err, ENAMETOOLONG, "the path of the image directory is too long");
+    return error_set(err, ENAMETOOLONG, "the image directory path is too long");
 }
 
 void image_release(struct image *image)
@@ -239,15 +240,14 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
     if (length >= IMAGE_SHORTEST_DIGEST && strspn(reference, HEX_DIGITS) == length)
         image_store_each(store->fd, "images", check_digest, &search);
     if (search.found > 1)
-        return error_set(err, EINVAL, "several images begin with '%s': give more digits",
-                         reference);
+        return error_set(err, EINVAL, "image ID '%s' is ambiguous. Use a longer prefix", reference);
     if (!search.found && unreadable.code)
-        return error_set(err, EINVAL, "looking up the image '%s': %s", reference,
+        return error_set(err, EINVAL, "cannot look up image '%s': %s", reference,
                          unreadable.message);
     if (!search.found)
         return error_refuse(err, "invalid-params", ENOENT,
-                            "there is no image '%s' here (ferry image ls lists them, ferry image "
-                            "pull downloads)",
+                            "image '%s' not found locally (see `ferry image ls`). Download it with "
+                            "`ferry image pull`",
                             reference);
     memcpy(digest, search.digest, IMAGE_DIGEST_SIZE);
     return 0;
@@ -287,7 +287,7 @@ int image_store_find_path(const struct image_store *store, const char *path, str
         memcpy(digest, end - digits, digits);
     return image_digest_is_valid(digest)
                ? image_store_find(store, digest, image, err)
-               : error_set(err, ENOENT, "'%s' is not an image in an image store", path);
+               : error_set(err, ENOENT, "'%s' isn't in an image store", path);
 }
 
 // ---- lists ----
@@ -324,7 +324,7 @@ int image_store_list(const struct image_store *store,
         struct listing listing = {store, visit, opaque, named};
         r = image_store_each(store->fd, "images", visit_image, &listing);
     }
-    return r < 0 ? error_set_errno(err, -r, "reading '%s'", store->path) : r;
+    return r < 0 ? error_set_errno(err, -r, "cannot read '%s'", store->path) : r;
 }
 
 // ---- use ----
@@ -339,14 +339,14 @@ static int image_store_add_user(const struct image_store *store, const struct im
     char record[PATH_MAX], there[PATH_MAX + 32];
     snprintf(record, sizeof(record), "images/%s/users", image->digest);
     if (mkdirat(store->fd, record, 0700) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "making '%s/%s'", store->path, record);
+        return error_set_errno(err, errno, "cannot create '%s/%s'", store->path, record);
     uint32_t sum = crc32c(0, user, strlen(user));
     for (;; sum++) {
         snprintf(record, sizeof(record), "images/%s/users/%.100s-%08x", image->digest, name, sum);
         if (symlinkat(mark, store->fd, record) == 0)
             return 0;
         if (errno != EEXIST)
-            return error_set_errno(err, errno, "making '%s/%s'", store->path, record);
+            return error_set_errno(err, errno, "cannot create '%s/%s'", store->path, record);
         ssize_t n = readlinkat(store->fd, record, there, sizeof(there) - 1);
         there[n > 0 ? n : 0] = 0;
         if (strcmp(there, mark) == 0)
@@ -359,10 +359,10 @@ int image_store_use(const struct image_store *store, const struct image *image,
 {
     char directory[PATH_MAX], mark[PATH_MAX + 32];
     if (!realpath(data_directory, directory))
-        return error_set_errno(err, errno, "data directory '%s'", data_directory);
+        return error_set_errno(err, errno, "cannot access data directory '%s'", data_directory);
     snprintf(mark, sizeof(mark), "%s/image-%.12s", directory, image->digest);
     if (symlink(image->path, mark) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "making '%s'", mark);
+        return error_set_errno(err, errno, "cannot create '%s'", mark);
     return image_store_add_user(store, image, strrchr(directory, '/') + 1, directory, mark, err);
 }
 

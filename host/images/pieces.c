@@ -96,7 +96,7 @@ static int piece_list_write(int dir, const struct piece_list *list, struct error
                    : file_stream_write(fd, list->entries, (size_t)list->count * PIECE_ENTRY_SIZE);
     if (!r && (fsync(fd) != 0 || renameat(dir, "pieces.new", dir, "pieces") != 0))
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing the list of an image's pieces") : 0;
+    return r ? error_set_errno(err, -r, "cannot write the image's piece list") : 0;
 }
 
 static int piece_list_compute(int disk, struct piece_list *list)
@@ -136,7 +136,7 @@ int piece_list_obtain(const struct image *image, struct piece_list *list, struct
         return 0;
     auto_close int disk = openat(image->lock, "disk", O_RDONLY | O_NOFOLLOW | O_CLOEXEC);
     int r = disk < 0 ? -errno : piece_list_compute(disk, list);
-    r = r ? error_set_errno(err, -r, "reading '%s'", image->path)
+    r = r ? error_set_errno(err, -r, "cannot read '%s'", image->path)
           : piece_list_write(image->lock, list, err);
     if (r) {
         free(list->entries);
@@ -204,7 +204,8 @@ int arriving_image_open(struct arriving_image *arriving, const struct image_stor
         r = arriving_image_resume(arriving, have);
     if (r)
         arriving_image_close(arriving, store, true);
-    return r ? error_set_errno(err, -r, "creating files in '%s/work/%s'", store->path, key) : 0;
+    return r ? error_set_errno(err, -r, "cannot create files in '%s/work/%s'", store->path, key)
+             : 0;
 }
 
 int arriving_image_set_list(struct arriving_image *arriving, uint8_t *entries, struct error *err)
@@ -239,7 +240,7 @@ int arriving_image_finish(struct arriving_image *arriving, const struct image_st
     // image_store_add() moves this directory into the store.
     image_remove_tree(dir, "image");
     if (mkdirat(dir, "image", 0700) != 0)
-        return error_set_errno(err, errno, "storing the image in '%s'", store->path);
+        return error_set_errno(err, errno, "cannot store the image in '%s'", store->path);
     // If hard links aren't supported, the list is computed again.
     (void)!linkat(dir, "pieces", dir, "image/pieces", 0);
     (void)!linkat(dir, "transfer", dir, "image/transfer", 0);

@@ -57,5 +57,5 @@ void prune_temporary(struct prune_list *list, const char *directory, const char 
     if (!prune_offer(list, "temporary", path, path, prune_measure(dir, entry)))
         return;
     const int r = image_remove_tree(dir, entry);
-    prune_record(list, path, r ? error_set_errno(&why, -r, "deleting its files") : 0, &why);
+    prune_record(list, path, r ? error_set_errno(&why, -r, "cannot delete its files") : 0, &why);
 }

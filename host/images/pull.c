@@ -132,7 +132,8 @@ static int pull_open_source(struct pull *pull, struct error *err)
             return r;
     }
     int fd = openat(pull->work.fd, "source", O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, 0600);
-    return fd < 0 ? error_set_errno(err, errno, "creating a file in '%s'", pull->store->path) : fd;
+    return fd < 0 ? error_set_errno(err, errno, "cannot create a file in '%s'", pull->store->path)
+                  : fd;
 }
 
 // Some publishers sign the image instead of its checksum. This gets such a signature, and checks
@@ -167,7 +168,7 @@ static int download_and_verify(struct pull *pull, int fd, char *digest, struct e
                     &pull->report, err);
     if (!r && signature)
         r = signature_verify_image(&pull->work, pull->published, fd, signature, length, err);
-    return r ? error_prefix(err, "verifying '%s'", url) : 0;
+    return r ? error_prefix(err, "cannot verify '%s'", url) : 0;
 }
 
 // Fills in the fields of image.json that are known before the download.
@@ -193,7 +194,7 @@ static int store_disk(struct pull *pull, struct image_record *record, struct ima
     const struct convert_request request = {.limit = pull->limit, .report = &pull->report};
     int r = convert_source(&pull->work, &request, &record->image.size, err);
     if (r)
-        return error_prefix(err, "converting '%s'", FILE_NAME(published->url));
+        return error_prefix(err, "cannot convert '%s'", FILE_NAME(published->url));
     return image_store_add(pull->store, &pull->work, record, pull->name, image, err);
 }
 
@@ -281,7 +282,7 @@ static void pull_note_cpu(const struct pull *pull)
 {
     if (pull->published->cpu_level > 2)
         image_report_note(&pull->report,
-                          "%s boots only with a processor and a CPU model that have x86-64-v%u "
+                          "%s requires x86-64-v%u support in both the host CPU and the CPU model "
                           "(see `ferry cpu-model`)",
                           pull->published->name, pull->published->cpu_level);
 }
@@ -316,14 +317,14 @@ static int pull_try_download(struct pull *pull, struct error *err)
     struct image image;
     auto_close int fd = memfd_create("download", MFD_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "downloading '%s'", url);
+        return error_set_errno(err, errno, "cannot download '%s'", url);
     int r = download_file(&download, fd, &pull->report, err);
     if (r)
         return r == -EFBIG ? 0 : r;
     checksum_parse(pull->checksum, &checksum);
     r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, image.digest,
                     &pull->report, err);
-    return r ? error_prefix(err, "verifying '%s'", url) : 0;
+    return r ? error_prefix(err, "cannot verify '%s'", url) : 0;
 }
 
 static int pull_try(const struct image_store *store, const struct published_image *published,
@@ -405,13 +406,13 @@ int image_store_find_version(const struct image_store *store, const char *refere
     image_release(&image);
     if (*image.machine && image_store_has_parts(store, image.name))
         return error_set(err, ENOTSUP,
-                         "the imported machine '%s' also has further disks, a kernel or UEFI "
-                         "variables, but a cluster's image is one disk: start the machine with "
-                         "`ferry run %s`, or use the image %.12s, which is only its boot disk",
+                         "imported machine '%s' includes extra disks, a kernel or UEFI variables, "
+                         "but cluster images must be a single disk. Start it with `ferry run %s`, "
+                         "or use image %.12s, which contains only the boot disk",
                          image.name, image.name, image.digest);
     if (*image.machine)
         image_report_note(&(struct image_report){.options = options},
-                          "a cluster uses only the disk of the imported machine '%s': choose its "
+                          "clusters use only the disk from imported machine '%s'. Configure its "
                           "hardware with --cpus, --memory and --net",
                           reference);
     err->code = 0;
@@ -455,12 +456,11 @@ static int pull_version(const struct image_store *store, const struct image_vers
     int r = image_store_adopt(store, &record, "", image, err);
     if (r == -ENOENT && pull_import_again(&pull, &record, image) == 0)
         return 0;
-    return r == -ENOENT
-               ? error_set(err, ENOENT,
-                           "this host doesn't have the image '%s' (%.19s...), and the image has no "
-                           "URL: import the same file here (ferry image import)",
-                           version->name, version->checksum)
-               : r;
+    return r == -ENOENT ? error_set(err, ENOENT,
+                                    "image '%s' (%.19s...) isn't on this host and has no download "
+                                    "URL. Import the same file here with `ferry image import`",
+                                    version->name, version->checksum)
+                        : r;
 }
 
 // A version has only the checksum, which isn't signed if the publisher signs the image itself. So
@@ -489,14 +489,12 @@ int image_store_pull_version(const struct image_store *store, const struct image
     struct checksum checksum;
     image->lock = -1;
     if (!image_name_is_valid(version->name) || checksum_parse(version->checksum, &checksum) != 0)
-        return error_set(err, EINVAL, "image '%s': its name or its checksum is wrong",
-                         version->name);
+        return error_set(err, EINVAL, "image '%s' has an invalid name or checksum", version->name);
     int r = catalogue_load(&catalogue, err);
     if (r)
         return r;
     if (catalogue_find_mirror(&catalogue, version->url, published.url) != 0)
-        r = error_set(err, ENAMETOOLONG, "the address of the image '%s' is too long",
-                      version->name);
+        r = error_set(err, ENAMETOOLONG, "the URL for image '%s' is too long", version->name);
     published.logins = catalogue.logins;
     pull_add_image_signature(&catalogue, &published);
     memcpy(published.checksum, version->checksum, sizeof(published.checksum));

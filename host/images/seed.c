@@ -48,7 +48,7 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
 #undef BEGINNING
     };
     if (length > SEED_USER_DATA_LIMIT)
-        return error_set(err, EINVAL, "it has more than %d KiB", SEED_USER_DATA_LIMIT / 1024);
+        return error_set(err, EINVAL, "too large (maximum: %d KiB)", SEED_USER_DATA_LIMIT / 1024);
     // cloud-init skips white space before a configuration, but a script wouldn't run with it.
     const char *mark = memmem(text, length, beginnings[0].text, beginnings[0].length);
     if (mark && mark == (const char *)text + strspn(text, " \t\r\n"))
@@ -58,8 +58,8 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
             strncasecmp(text, beginnings[i].text, beginnings[i].length) == 0)
             return 0;
     return error_set(err, EINVAL,
-                     "cloud-init doesn't recognize the format: the first line of a configuration "
-                     "is '#cloud-config', and that of a script '#!/bin/sh'");
+                     "unrecognized cloud-init format: expected '#cloud-config' on the first line, "
+                     "or '#!/bin/sh' for a script");
 }
 
 void seed_make_host_name(const char *name, char *host, size_t size)
@@ -218,7 +218,7 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
 {
     int fd = path_open(path, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     if (fd < 0)
-        return error_set_errno(err, -fd, "creating the seed '%s'", path);
+        return error_set_errno(err, -fd, "cannot create cloud-init seed '%s'", path);
     int r = file_stream_write(fd, image, length);
     if (!r && fsync(fd) != 0)
         r = -errno;
@@ -227,7 +227,7 @@ static int seed_write_image(const char *path, const uint8_t *image, size_t lengt
     if (!r)
         return 0;
     path_remove(path);
-    return error_set_errno(err, -r, "writing the seed '%s'", path);
+    return error_set_errno(err, -r, "cannot write cloud-init seed '%s'", path);
 }
 
 int seed_write(const struct seed *seed, const char *path, struct error *err)
@@ -255,8 +255,9 @@ int seed_write(const struct seed *seed, const char *path, struct error *err)
         image = iso9660_create("CIDATA", files,
                                sizeof(files) / sizeof(files[0]) - !seed->has_program, &length);
     }
-    return image ? seed_write_image(path, image, length, err)
-                 : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
+    return image
+               ? seed_write_image(path, image, length, err)
+               : error_set(err, ENOMEM, "cannot create cloud-init seed '%s': out of memory", path);
 }
 
 int seed_write_early_script(const char *script, const char *path, struct error *err)
@@ -268,8 +269,9 @@ int seed_write_early_script(const char *script, const char *path, struct error *
     size_t length;
     auto_free uint8_t *image =
         iso9660_create("CIDATA", files, sizeof(files) / sizeof(files[0]), &length);
-    return image ? seed_write_image(path, image, length, err)
-                 : error_set(err, ENOMEM, "creating the seed '%s': out of memory", path);
+    return image
+               ? seed_write_image(path, image, length, err)
+               : error_set(err, ENOMEM, "cannot create cloud-init seed '%s': out of memory", path);
 }
 
 // ---- credentials ----

@@ -127,7 +127,7 @@ static int store_add_name(const struct image_store *store, const struct image_re
     if (!r && *name)
         r = image_store_set_name(store, name, image->digest, record->machine);
     if (r)
-        return error_set_errno(err, -r, "naming the image '%s'", name);
+        return error_set_errno(err, -r, "cannot set image name '%s'", name);
     if (*name)
         snprintf(image->name, sizeof(image->name), "%s", name);
     image_set_machine(image, record->machine);
@@ -141,7 +141,7 @@ int image_store_add(const struct image_store *store, struct image_work *work,
     image->lock = -1;
     int r = store_add_prepare(work, record);
     if (r)
-        return error_set_errno(err, -r, "storing the image in '%s'", store->path);
+        return error_set_errno(err, -r, "cannot store the image in '%s'", store->path);
     auto_close int lock = image_store_lock(store, err);
     if (lock < 0)
         return lock;
@@ -149,7 +149,7 @@ int image_store_add(const struct image_store *store, struct image_work *work,
     if (!r)
         r = image_store_sync(store, "images");
     if (r)
-        error_set_errno(err, -r, "storing the image in '%s'", store->path);
+        error_set_errno(err, -r, "cannot store the image in '%s'", store->path);
     else
         r = image_store_open_image(store, record->image.digest, image, NULL, err);
     if (!r)
@@ -240,7 +240,7 @@ int image_store_adopt(const struct image_store *store, const struct image_record
     if (!r) {
         r = store_add_describe(record, image);
         if (r)
-            error_set_errno(err, -r, "writing the record of image '%.12s'", image->digest);
+            error_set_errno(err, -r, "cannot write metadata for image '%.12s'", image->digest);
     }
     if (!r)
         r = store_add_name(store, record, name, image, err);

@@ -45,8 +45,9 @@ static int import_look_up(struct file_import *import, struct image_report *repor
     if (r)
         return r;
     if (import_file_has_changed(import))
-        return error_set(import->err, EAGAIN,
-                         "the file has changed meanwhile: import it when nothing writes to it");
+        return error_set(
+            import->err, EAGAIN,
+            "the file changed during the import. Try again when nothing is writing to it");
     r = image_store_adopt(import->store, import->record, import->name, import->image, import->err);
     return r == -ENOENT ? 1 : r;
 }
@@ -66,10 +67,9 @@ static int import_copy_in(const struct file_import *import, bool is_raw)
     struct sparse_writer writer = {.fd = fd, .limit = import->limit, .will_sync = is_raw};
     int r = fd < 0 ? -errno : sparse_copy(import->fd, &writer);
     if (r == -EFBIG)
-        return error_set(import->err, EFBIG,
-                         "the file is larger than the limit of %llu MiB (--max-size)",
+        return error_set(import->err, EFBIG, "the file exceeds the %llu MiB limit (--max-size)",
                          (unsigned long long)import->limit >> 20);
-    return r ? error_set_errno(import->err, -r, "copying the file") : 0;
+    return r ? error_set_errno(import->err, -r, "cannot copy the file") : 0;
 }
 
 // Copies the file into the work directory, and starts its digest. If it must have a checksum, that
@@ -80,7 +80,7 @@ static int import_take_in(struct file_import *import, bool is_raw)
     struct digest_request request = {.fd = import->fd};
     struct checksum checksum;
     if (fstat(import->fd, &import->before) != 0)
-        return error_set_errno(import->err, errno, "reading the file");
+        return error_set_errno(import->err, errno, "cannot read the file");
     if (record->checksum && checksum_parse(record->checksum, &checksum) == 0)
         request.checksum = &checksum;
     else

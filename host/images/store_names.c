@@ -214,9 +214,9 @@ int image_store_apply_name(const struct image_store *store, const char *name, st
     snprintf(path, sizeof(path), "machines/%s.json", name);
     json_auto_t *machine = image_store_read_json(image->lock, path);
     if (!machine)
-        return error_set(err, EIO,
-                         "the hardware of the imported machine '%s' can't be read: import it again",
-                         name);
+        return error_set(
+            err, EIO,
+            "cannot read the hardware settings for imported machine '%s'. Import it again", name);
     image_set_machine(image, machine);
     return 0;
 }
@@ -295,13 +295,13 @@ int image_store_upgrade_machine(const struct image_store *store, struct image *i
     auto_free char **names = image_store_list_names(store, image->digest);
     auto_close int disk = regular_file_open(image->lock, "disk");
     if (!names || disk < 0)
-        return error_set(err, EIO, "image '%.12s' can't be read", image->digest);
+        return error_set(err, EIO, "cannot read image '%.12s'", image->digest);
     const char *name = store_names_find_importer(store, image, names);
     json_object_set_new(machine, "uefi", json_boolean(image->firmware == FIRMWARE_UEFI));
     int r = name ? image_store_set_name(store, name, image->digest, machine) : 0;
     if (!name && *names)
-        log_warning("machines from the image '%s' no longer get the size and further disks of "
-                    "'%s': import that file again with --name if you need them",
+        log_warning("machines created from image '%s' no longer inherit the size and extra disks "
+                    "from '%s'. If you need them, reimport that file with --name",
                     *names, json_field_text(record, "source"));
     // The archive may have changed the firmware, too.
     image->firmware = boot_disk_choose_firmware(disk, image->firmware);
@@ -309,5 +309,6 @@ int image_store_upgrade_machine(const struct image_store *store, struct image *i
     json_object_del(record, "machine");
     if (!r)
         r = image_store_write_json(image->lock, "image.json", record);
-    return r ? error_set_errno(err, -r, "upgrading the record of image '%.12s'", image->digest) : 0;
+    return r ? error_set_errno(err, -r, "cannot upgrade metadata for image '%.12s'", image->digest)
+             : 0;
 }

@@ -32,7 +32,7 @@ static int remove_image(const struct image_store *store, struct image *image, st
     if (!r)
         r = image_remove_tree(store->fd, to);
     image_release(image);
-    return r ? error_set_errno(err, -r, "removing '%s/%s'", store->path, from) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove '%s/%s'", store->path, from) : 0;
 }
 
 static int refuse_used(const struct image_store *store, const struct image *image,
@@ -43,20 +43,17 @@ static int refuse_used(const struct image_store *store, const struct image *imag
     snprintf(path, sizeof(path), "%s/images/%s/disk", store->path, image->digest);
     if (!users && image_store_is_part(store, image->digest, user))
         return error_set(err, EBUSY,
-                         "image '%.12s' belongs to the imported machine '%s': remove that image "
-                         "first (ferry image rm %s)",
+                         "image '%.12s' is part of imported machine '%s'. Remove that image first: "
+                         "ferry image rm %s",
                          image->digest, user, user);
     if (!users)
         return store->check_unneeded ? store->check_unneeded(store->opaque, path, err) : 0;
     if (user[0] == '/')
-        return error_set(err, EBUSY,
-                         "image '%s' is the base of the disk '%s': delete that file first",
+        return error_set(err, EBUSY, "image '%s' is in use by disk '%s'. Delete that file first",
                          *image->name ? image->name : image->digest, user);
-    return error_set(err, EBUSY,
-                     "image '%s' is the base of the disk of %u machine%s: remove '%s' first "
-                     "(ferry rm %s)",
-                     *image->name ? image->name : image->digest, users, users == 1 ? "" : "s", user,
-                     user);
+    return error_set(
+        err, EBUSY, "image '%s' is in use by %u machine%s. Remove '%s' first: ferry rm %s",
+        *image->name ? image->name : image->digest, users, users == 1 ? "" : "s", user, user);
 }
 
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err)
@@ -151,5 +148,5 @@ int image_store_prune(const struct image_store *store, struct prune_list *list, 
     int r = image_store_each(store->fd, "work", prune_work, &pruning);
     if (!r)
         r = image_store_each(store->fd, "images", prune_image, &pruning);
-    return r ? error_set_errno(err, -r, "reading '%s'", store->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read '%s'", store->path) : 0;
 }

@@ -140,7 +140,7 @@ int image_work_open(const struct image_store *store, const char *key, struct ima
             continue;
     }
     if (r)
-        return error_set_errno(err, -r, "creating '%s/work/%s'", store->path, key);
+        return error_set_errno(err, -r, "cannot create '%s/work/%s'", store->path, key);
     const bool converts = strncmp(key, "import-", 7) == 0 || strncmp(key, "pull-", 5) == 0;
     work->janitor =
         converts ? janitor_start(image_work_clean, &(struct work_location){store->path, key}) : 0;

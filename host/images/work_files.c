@@ -15,7 +15,7 @@ int work_box_open(const struct image_work *work, struct error *err)
         r = -errno;
     int box = r ? r : openat(work->fd, "box", O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
     if (box < 0)
-        return error_set_errno(err, r ? -r : errno, "creating a directory in the image directory");
+        return error_set_errno(err, r ? -r : errno, "cannot create a directory in the image store");
     return box;
 }
 
@@ -31,7 +31,7 @@ int work_file_create(int dir, const char *name, const void *bytes, size_t length
     int r = fd < 0 ? -errno : file_stream_write(fd, bytes, length);
     if (fd >= 0 && close(fd) != 0 && !r)
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing '%s' in the image directory", name) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s' in the image directory", name) : 0;
 }
 
 int work_file_read(int dir, const char *name, size_t limit, char **text, size_t *length)

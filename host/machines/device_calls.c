@@ -103,10 +103,10 @@ int device_create_disks(const char *runtime_dir, struct machine_config *config, 
         return 0;
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
-            return error_set(err, EPERM,
-                             "disk image '%s' belongs to a machine which a cluster manages, as its "
-                             "'.epoch' file says",
-                             config->disks[i].path);
+            return error_set(
+                err, EPERM,
+                "disk image '%s' belongs to a cluster machine (it has an '.epoch' file)",
+                config->disks[i].path);
     int r = machine_config_check_texts(config, err) ?: saved_machine_root(runtime_dir, root, err)
                 ?: inventory_admit(root, config, 0, err) ?: image_check_disks(config, err);
     image_check_sizes(config);
@@ -201,7 +201,7 @@ int device_call_add_net(struct control_client *client, const struct machine_conf
     struct net_facts facts;
     char path[LOCAL_SOCKET_PATH_LIMIT];
     if (net->kind == NET_NONE)
-        return error_set(err, EINVAL, "the network 'none' can't be added");
+        return error_set(err, EINVAL, "'none' is not a valid network for a new NIC");
     int r = machine_files_check_nic(config, index, err);
     if (r == 0)
         r = machine_files_open_net(net, run_record_machine_path(client, path), true, fds, err);
@@ -251,11 +251,10 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
                     ? -ETIMEDOUT
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
         if (r == -ETIMEDOUT)
-            return error_set(
-                err, ETIMEDOUT,
-                "the guest hasn't released '%s' yet. It may be paused or busy, or may not "
-                "support ACPI PCI hot plug. Wait longer, or use --force",
-                id);
+            return error_set(err, ETIMEDOUT,
+                             "the guest hasn't released '%s' yet. It may be paused or busy, or may "
+                             "not support ACPI PCI hotplug. Keep waiting, or use --force",
+                             id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");
         const char *which = json_string_value(json_object_get(data, "id"));

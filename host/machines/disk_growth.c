@@ -20,7 +20,8 @@
 int disk_growth_measure(const struct disk_config *disk, uint64_t *size, struct error *err)
 {
     if (block_nbd_is_address(disk->path))
-        return error_set(err, ENOTSUP, "'%s' is on a storage server: resize it there", disk->path);
+        return error_set(err, ENOTSUP, "disk '%s' must be resized on its storage server",
+                         disk->path);
     if (disk->is_qcow2) {
         auto_chain struct qcow2_chain chain = {0};
         const int r = qcow2_chain_open(&chain, disk, false, err);
@@ -33,7 +34,7 @@ int disk_growth_measure(const struct disk_config *disk, uint64_t *size, struct e
         return fd;
     const off_t end = lseek(fd, 0, SEEK_END);
     if (end < 0)
-        return error_set_errno(err, errno, "disk '%s'", disk->path);
+        return error_set_errno(err, errno, "cannot get the size of disk '%s'", disk->path);
     *size = overlay_disk_size((uint64_t)end);
     return 0;
 }
@@ -85,7 +86,7 @@ int disk_growth_check(const char *runtime_dir, const struct disk_config *disk, u
     if (r)
         return r;
     if (stat(disk->path, &st) != 0)
-        return error_set_errno(err, errno, "disk '%s'", disk->path);
+        return error_set_errno(err, errno, "cannot access disk '%s'", disk->path);
     if (size == current)
         return 0;
     r = machine_check_disk_growth(disk, S_ISREG(st.st_mode), current, size, err);

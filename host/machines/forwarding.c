@@ -102,7 +102,8 @@ int forwarding_end(const char *directory, const char *name, bool keeps_others, s
         if (!forwarding_ask(directory, nic, keeps_others ? FORWARDING_RELEASE : FORWARDING_END) &&
             forwarding_ask(directory, nic, FORWARDING_DESCRIBE))
             return error_set(
-                err, EBUSY, "'%s' is migrating back to this host, which ends the forwarding", name);
+                err, EBUSY,
+                "'%s' is migrating back to this host. Forwarding will stop automatically", name);
     return 0;
 }
 

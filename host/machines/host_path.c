@@ -146,7 +146,7 @@ static int host_path_make_absolute(char **path, struct error *err)
         return 0;
     char here[PATH_MAX], *whole;
     if (!getcwd(here, sizeof(here)))
-        return error_set_errno(err, errno, "the current directory");
+        return error_set_errno(err, errno, "cannot get the current directory");
     // Resolve leading dots, so that the path remains valid if the current directory is deleted.
     const char *rest = *path;
     for (; strncmp(rest, "./", 2) == 0 || strncmp(rest, "../", 3) == 0;
@@ -212,7 +212,7 @@ static int host_path_record(const char *path, const struct machine_config *confi
     if (r)
         return r;
     r = path_links_record(links);
-    return r ? error_set_errno(err, -r, "recording the symbolic links of '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot record the symlinks in '%s'", path) : 0;
 }
 
 int host_path_record_machine(const struct machine_config *config,
@@ -256,8 +256,8 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
 static int host_path_refuse_socket(const char *path, struct error *err)
 {
     return error_set(err, EPERM,
-                     "the socket '%s' is in a shared folder, where the guest could link it to any "
-                     "socket of this host: choose another directory",
+                     "socket '%s' is in a shared folder, so the guest could redirect it to any "
+                     "host socket. Use a different directory",
                      path);
 }
 
@@ -331,9 +331,9 @@ static int host_path_check_neighbour(const char *machine, void *opaque)
         saved_machine_read(check->runtime_dir, machine, &other, NULL) != 0)
         return 0;
     if (host_path_check_sockets_from(check->config, &other, check->err) != 0)
-        return error_prefix(check->err, "the folder of '%s'", machine);
+        return error_prefix(check->err, "conflict with a folder shared with '%s'", machine);
     if (host_path_check_sockets_from(&other, check->config, check->err) != 0)
-        return error_prefix(check->err, "a device of '%s'", machine);
+        return error_prefix(check->err, "conflict with a device on '%s'", machine);
     return 0;
 }
 
@@ -360,7 +360,7 @@ int host_path_admit_shares(const struct machine_config *config, struct error *er
         const struct share_config *share = &config->shares[i];
         const int r = share->read_only ? 0 : path_links_record_shared(share->path);
         if (r && r != -ENOENT) // without a data directory, no link is recorded either
-            return error_set_errno(err, -r, "share '%s'", share->path);
+            return error_set_errno(err, -r, "cannot access shared folder '%s'", share->path);
     }
     return 0;
 }
@@ -378,8 +378,8 @@ static int host_path_check_private_from(const char *machine, void *opaque)
         !host_path_is_shared(check->path, &config))
         return 0;
     return error_set(check->err, EPERM,
-                     "'%s' is in a shared folder of '%s', whose guest could replace it by a link: "
-                     "choose another directory",
+                     "'%s' is in a folder shared with '%s', so the guest could replace it with a "
+                     "symlink. Use a different directory",
                      check->path, machine);
 }
 
@@ -404,11 +404,11 @@ int host_path_check_config(const char *path, const struct machine_config *config
                            host_path_check_private(resolved, runtime_dir, NULL, NULL) == -EPERM;
     if (!is_shared && !path_links_changed_since_shared(resolved))
         return 0;
-    return error_set(err, EPERM,
-                     "'%s' is in a folder that is or was shared, where a guest could change it to "
-                     "get any file of this host: check the description, and move it to another "
-                     "directory",
-                     path);
+    return error_set(
+        err, EPERM,
+        "'%s' is in a current or former shared folder, so a guest could have edited it to gain "
+        "access to any host file. Review the configuration, then move it to another directory",
+        path);
 }
 
 int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err)
@@ -462,11 +462,11 @@ void host_path_warn_of_shares(const struct machine_config *config, const char *r
                 !host_path_find_folder(resolved, share->path))
                 continue;
             fprintf(stderr,
-                    "warning: the shared folder '%s' contains ferry's own directory '%s', so the "
-                    "guest can %s: share a smaller folder\n",
+                    "warning: shared folder '%s' contains the ferry directory '%s', so the guest "
+                    "can %s. Share only the directory that the guest needs\n",
                     share->path, resolved,
-                    share->read_only ? "read the keys and disks of all machines"
-                                     : "take over all machines, and this user's account");
+                    share->read_only ? "read every machine's keys and disks"
+                                     : "take over your account and all machines");
             break;
         }
     }
@@ -534,7 +534,7 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
         if (r)
             return r;
         if (creates && mkdirat(above, name, 0777) != 0 && errno != EEXIST)
-            return error_set_errno(err, errno, "creating '%s'", name);
+            return error_set_errno(err, errno, "cannot create '%s'", name);
         dir = openat(above, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
         if (dir < 0)
             return error_set_errno(err, errno, "'%s'", place->rest);
@@ -559,7 +559,7 @@ int host_path_check_unshared(const char *path, const char *pattern,
     for (unsigned i = 0; i < config->share_count; i++)
         meets |= !config->shares[i].read_only &&
                  host_path_contains(path, pattern, config->shares[i].path);
-    return meets ? error_set(err, EPERM, "'%s' is in a shared folder, or contains one", path) : 0;
+    return meets ? error_set(err, EPERM, "'%s' contains or is inside a shared folder", path) : 0;
 }
 
 struct tree_check {
@@ -603,5 +603,5 @@ int host_path_join(const char *directory, const char *name, char *out, struct er
 {
     return snprintf(out, PATH_MAX, "%s/%s", directory, name) < PATH_MAX
                ? 0
-               : error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
+               : error_set(err, ENAMETOOLONG, "path '%s' is too long", directory);
 }

@@ -26,17 +26,17 @@ static int lives_at_cpl3(const struct machine_config *config, int fd, bool *answ
 {
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "kernel '%s'", config->kernel);
+        return error_set_errno(err, errno, "cannot access kernel '%s'", config->kernel);
     size_t size = S_ISREG(st.st_mode) ? (size_t)st.st_size : 0;
     int r = boot_image_check_sizes(size, 0, 0, err);
     if (r < 0)
-        return error_prefix(err, "kernel '%s'", config->kernel);
+        return error_prefix(err, "cannot load kernel '%s'", config->kernel);
     auto_free uint8_t *bytes = malloc(size ? size : 1);
     if (!bytes)
-        return error_set(err, ENOMEM, "kernel '%s': not enough memory to read it", config->kernel);
+        return error_set(err, ENOMEM, "cannot read kernel '%s': out of memory", config->kernel);
     ssize_t n = file_range_read(fd, bytes, size, 0); // less if the file became shorter
     if (n < 0)
-        return error_set_errno(err, (int)-n, "reading kernel '%s'", config->kernel);
+        return error_set_errno(err, (int)-n, "cannot read kernel '%s'", config->kernel);
     struct boot_images images = {.kernel = bytes,
                                  .kernel_size = (size_t)n,
                                  .kernel_name = config->kernel,
@@ -60,16 +60,16 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
         return r;
     if (config->firmware)
         return error_set(err, ENOTSUP,
-                         "this host's KVM emulates ring 0, which is too slow for firmware: use "
-                         "another host, or --force. " KVM_DEVICE_ADVICE);
+                         "KVM on this host emulates ring 0, which is too slow to boot firmware. "
+                         "Use another host or pass --force. " KVM_DEVICE_ADVICE);
     if (!config->debug_exit)
         return error_set(err, ENOTSUP,
-                         "kernel '%s': this host's KVM emulates ring 0, which is too slow for "
-                         "Linux: use another host, or --force. " KVM_DEVICE_ADVICE,
+                         "cannot boot kernel '%s': KVM on this host emulates ring 0, which is too "
+                         "slow for Linux. Use another host or pass --force. " KVM_DEVICE_ADVICE,
                          config->kernel);
-    fprintf(stderr, "warning: this host's KVM emulates ring 0: '%s' will be very slow\n",
+    fprintf(stderr, "warning: KVM on this host emulates ring 0, so '%s' will be very slow\n",
             config->kernel);
-    log_warning("this host's KVM emulates ring 0");
+    log_warning("KVM on this host emulates ring 0");
     return 0;
 }
 
@@ -82,7 +82,7 @@ int image_check_early(const char *runtime_dir, const struct machine_config *conf
     auto_close int kernel =
         config->kernel ? path_open(config->kernel, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0) : -1;
     if (config->kernel && kernel < 0)
-        return error_set_errno(err, -kernel, "kernel '%s'", config->kernel);
+        return error_set_errno(err, -kernel, "cannot open kernel '%s'", config->kernel);
     auto_close int kvm = kvm_device_open(err);
     if (kvm < 0)
         return kvm;
@@ -127,13 +127,13 @@ int image_check_cpu(const char *name, const struct machine_config *config, struc
                                      : cpu_model_requires(&model, feature);
         if (!cpu_feature_is_in(feature, &host.features))
             r = error_set(err, ENOTSUP,
-                          "%s needs x86-64-v%u, but this host lacks the CPU feature %s: use an "
-                          "older release of that system, or another host",
+                          "%s requires x86-64-v%u, but the host CPU doesn't support %s. Use an "
+                          "older OS release or another host",
                           name, level, feature->name);
         else if (!is_in_model)
             r = error_set(err, ENOTSUP,
-                          "%s needs x86-64-v%u, but the machine's CPU model lacks the feature %s: "
-                          "use --cpu x86-64-v%u",
+                          "%s requires x86-64-v%u, but the machine's CPU model doesn't include %s. "
+                          "Use --cpu x86-64-v%u",
                           name, level, feature->name, level);
     }
     return r;
@@ -143,23 +143,22 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          struct error *err)
 {
     if (disk->base)
-        return error_set(err, EINVAL,
-                         "base image '%s' is a %s file, and a base must be raw: convert it with "
-                         "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
-                         "it is the guest's data, add ,format=raw",
-                         disk->base, image_format_name(format));
+        return error_set(
+            err, EINVAL,
+            "backing file '%s' must be raw, not %s. Convert it with `qemu-img convert -O raw`, or "
+            "boot a copy with `ferry run FILE`. To use it as raw data, add ',format=raw'",
+            disk->base, image_format_name(format));
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
         return error_set(err, EINVAL,
-                         "disk image '%s' is not a disk, but %s: `ferry run FILE` imports it. If "
-                         "it is the guest's data, add ,format=raw",
+                         "'%s' is %s, not a disk image. Import it with `ferry run FILE`, or add "
+                         "',format=raw' to use it as raw data",
                          disk->path,
-                         format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a description");
+                         format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a metadata file");
     return error_set(
         err, EINVAL,
-        "disk image '%s' is a %s image, and disks must be raw or qcow2: convert it with "
-        "`qemu-img convert -O raw`, or start a copy with `ferry run FILE`. If "
-        "it is the guest's data, add ,format=raw",
+        "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img convert -O raw`, "
+        "or boot a copy with `ferry run FILE`. To use it as raw data, add ',format=raw'",
         disk->path, image_format_name(format));
 }
 
@@ -169,9 +168,9 @@ static int check_unknown(const struct disk_config *disk, int fd, struct error *e
     struct stat st;
     return fstat(fd, &st) == 0 && S_ISREG(st.st_mode) && st.st_size % BOOT_DISK_SECTOR
                ? error_set(err, EINVAL,
-                           "disk image '%s' doesn't look like a disk: it has neither a partition "
-                           "table nor a file system, nor whole sectors. If it is the guest's data, "
-                           "add ,format=raw",
+                           "'%s' doesn't look like a disk image: it has no partition table or file "
+                           "system, and its size isn't sector-aligned. To use it as raw data, add "
+                           "',format=raw'",
                            disk->base ?: disk->path)
                : 0;
 }
@@ -191,12 +190,13 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)
             return error_set(err, EINVAL,
-                             "disk image '%s' begins like a qcow2 image, but a guest could have "
-                             "written that: add ,format=qcow2 or ,format=raw",
+                             "disk image '%s' has a qcow2 header that a guest could have forged. "
+                             "Specify the format with ',format=qcow2' or ',format=raw'",
                              disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(err, "disk image '%s' (if it is the guest's data, add ,format=raw)",
+        return error_prefix(err,
+                            "invalid disk image '%s' (add ',format=raw' to use it as raw data)",
                             disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;
@@ -258,8 +258,8 @@ void image_check_sizes(struct machine_config *config)
         const uint64_t size = (uint64_t)st.st_size;
         const unsigned rest = (unsigned)(size % sector);
         if (rest && disk->read_only)
-            log_warning("the guest can't read the last %u bytes of '%s', which are not a whole "
-                        "sector: pad the file (truncate -s %%%u)",
+            log_warning("the guest can't read the last %u bytes of '%s' because they don't fill a "
+                        "sector. Pad the file with `truncate -s %%%u`",
                         rest, disk->path, sector);
         else if (rest && disk->size < size)
             disk->size = size - rest + sector;

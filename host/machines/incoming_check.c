@@ -112,11 +112,11 @@ static int preview_open_nic(const struct preview *p, unsigned index, const struc
     int fds[MACHINE_NET_QUEUES_LIMIT];
     if (net->kind == NET_NAMED && network_read(&network, net->interface, NULL) == 0 &&
         network.cluster.id)
-        return error_set(err, EPERM, "the network '%s' is only for the cluster's machines",
+        return error_set(err, EPERM, "network '%s' is reserved for cluster machines",
                          net->interface);
     if (net->kind == NET_MACVTAP && p->runs_here && nic->kind == NET_MACVTAP &&
         strcmp(nic->interface, net->interface) == 0)
-        return error_set(err, EADDRINUSE, "two macvtaps on '%s' can't have the same MAC address",
+        return error_set(err, EADDRINUSE, "two macvtap devices on '%s' can't share a MAC address",
                          net->interface);
     if (p->request->incoming_files.login)
         trial.login_port = login_find_port(&p->request->grants->devices);
@@ -136,20 +136,22 @@ static void preview_open_nics(const struct preview *p)
         if (net && net->kind == NET_SOCKET && !net->listens && access(net->interface, F_OK) != 0)
             json_array_append_new(
                 p->notes,
-                json_sprintf("net%u is disconnected until a process listens at '%s' on the target",
-                             net->number, net->interface));
+                json_sprintf(
+                    "net%u will be disconnected until a process listens on '%s' on the destination",
+                    net->number, net->interface));
         if (!net || preview_open_nic(p, i, net, &why) == 0)
             continue;
         const char *network = why.code == EADDRINUSE ? net->interface : "NETWORK";
         const char *kind = net->kind == NET_NAMED ? network : "user";
-        error_set(&err, why.code, "net%u: %s (to change the NIC: --net net%u=%s%s)", net->number,
-                  why.message, net->number, net->forwards ? kind : "KIND",
+        error_set(&err, why.code, "net%u: %s (to reconfigure the NIC, use --net net%u=%s%s)",
+                  net->number, why.message, net->number, net->forwards ? kind : "KIND",
                   net->forwards ? ",tcp=PORT:GUESTPORT" : "");
         incoming_check_append(p->obstacles, &err);
     }
     if (granted->vsock.socket && trial_try_socket(&p->trial, granted->vsock.socket, &why) != 0) {
-        error_set(&err, why.code, "vsock: %s (to change the socket: --vsock cid=%u,socket=PATH)",
-                  why.message, granted->vsock.cid);
+        error_set(&err, why.code,
+                  "vsock: %s (to change the socket, use --vsock cid=%u,socket=PATH)", why.message,
+                  granted->vsock.cid);
         incoming_check_append(p->obstacles, &err);
     }
 }
@@ -170,8 +172,8 @@ static int preview_check_shared_disk(const struct preview *p, unsigned index, st
         return 0; // a copy without a path has been reported already
     if (!*disk.path)
         return error_set(err, EXDEV,
-                         "'%s' isn't known to be shared storage: copy it (--disks copy), or give "
-                         "its path on the target (--disk disk%u=PATH)",
+                         "'%s' may not be on shared storage. Copy it with --disks copy, or specify "
+                         "its destination path with --disk disk%u=PATH",
                          p->source.disks[index].path, disk.number);
     int r = machine_files_open_disk(&disk, false, &files, err);
     if (r)
@@ -180,8 +182,8 @@ static int preview_check_shared_disk(const struct preview *p, unsigned index, st
     if (offered->probe && !disk.read_only &&
         !block_image_has_probe(files.fds[BLOCK_IN_IMAGE], false, offered->probe))
         r = error_set(err, EXDEV,
-                      "'%s' is another file than the machine's disk, or its file system doesn't "
-                      "share locks between hosts: let ferry copy the disk",
+                      "'%s' isn't the same file as the source disk, or its file system doesn't "
+                      "share locks between hosts. Copy the disk instead",
                       disk.path);
     block_files_close(&files);
     return r;
@@ -192,7 +194,7 @@ static int preview_check_directory(struct preview *p, struct error *err)
     const char *directory = p->request->incoming_files.directory;
     struct stat st;
     if (directory && (stat(directory, &st) != 0 || !S_ISDIR(st.st_mode)))
-        return error_set(err, ENOTDIR, "--new-disks: there is no directory '%s'", directory);
+        return error_set(err, ENOTDIR, "--new-disks: directory '%s' not found", directory);
     return 0;
 }
 
@@ -207,11 +209,10 @@ static int preview_check_disks(struct preview *p, struct error *err)
         struct error why = {0};
         if (incoming_files->directory && *disk->path &&
             strncmp(disk->path, incoming_files->directory, strlen(incoming_files->directory)) != 0)
-            json_array_append_new(
-                p->notes,
-                json_sprintf(
-                    "--new-disks doesn't apply to disk%u, which the target has already as '%s'",
-                    disk->number, disk->path));
+            json_array_append_new(p->notes,
+                                  json_sprintf("ignoring --new-disks for disk%u, which already "
+                                               "exists on the destination as '%s'",
+                                               disk->number, disk->path));
         if (incoming_files->new_disks & 1u << i || preview_check_shared_disk(p, i, &why) == 0)
             continue;
         error_prefix(&why, "disk%u", disk->number);
@@ -228,13 +229,14 @@ int incoming_check_return(const char *name, int migration, struct error *err)
         return 0;
     if (migration == SAVED_IN_DOUBT)
         return error_set(err, EEXIST,
-                         "the target's copy '%s' is still in doubt after an earlier migration. If "
-                         "you no longer need its data, remove it on the target",
+                         "an earlier migration left '%s' in doubt on the destination. If you no "
+                         "longer need that copy's data, remove it from the destination",
                          name);
-    return error_set(err, EEXIST,
-                     "the target already has this machine as '%s', and that copy may be newer or "
-                     "have diverged. If you no longer need its data, remove it on the target",
-                     name);
+    return error_set(
+        err, EEXIST,
+        "this machine already exists on the destination as '%s', and that copy may be newer or "
+        "have diverged. If you no longer need its data, remove it from the destination",
+        name);
 }
 
 int incoming_check_refuse_name(const char *runtime_dir, const char *name, const char *remedy,
@@ -242,9 +244,8 @@ int incoming_check_refuse_name(const char *runtime_dir, const char *name, const 
 {
     const bool is_old = saved_migration_read(runtime_dir, name) == SAVED_MIGRATED;
     return error_set(
-        err, EEXIST,
-        "there is already a machine named '%s' on the target%s. Remove it there, or %s", name,
-        is_old ? ", the old copy of a different machine that migrated away" : "", remedy);
+        err, EEXIST, "machine '%s' already exists on the destination%s. Remove it first, or %s",
+        name, is_old ? " (left behind when a different machine migrated away)" : "", remedy);
 }
 
 int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
@@ -261,15 +262,16 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
         const enum saved_migration migration = saved_migration_read(runtime_dir, each);
         r = incoming_check_return(each, migration, err);
         if (migration_record_is_here(migration) && runtime_dir_may_run(dir, each))
-            error_set(err, EEXIST,
-                      "the target already runs this machine as '%s'. Either it's the same host as "
-                      "the source, or it has a second copy that may be newer",
-                      each);
+            error_set(
+                err, EEXIST,
+                "this machine is already running on the destination as '%s'. Either the source and "
+                "destination are the same host, or there's a second copy that may be newer",
+                each);
         if (!*name || strcmp(each, config->name) == 0) // version 0.4.0 kept a copy for each name
             strcpy(name, old.name);
     }
     if (why.code && why.code != ENOENT) // a user without a data directory has no machines
-        return error_set(err, why.code, "cannot list the target's machines: %s", why.message);
+        return error_set(err, why.code, "cannot list machines on the destination: %s", why.message);
     return r;
 }
 
@@ -299,7 +301,8 @@ static int preview_check_memory(struct preview *p, struct error *err)
     int r = migrate_ram_check(&p->description, err);
     if (r || p->source.tuning.prealloc) // the check of the tuning then asks for all RAM
         return r;
-    return host_memory_check(&p->source.tuning, p->description.used_memory, "the guest uses", err);
+    return host_memory_check(&p->source.tuning, p->description.used_memory, "the guest is using",
+                             err);
 }
 
 static int preview_check_processor(struct preview *p, struct error *err)
@@ -315,8 +318,9 @@ static void preview_note_forwarding(const struct preview *p)
     if (forwarding_must_end(dir.path, &p->description.config))
         json_array_append_new(
             p->notes,
-            json_string("the connections that the target still forwards will break, even if the "
-                        "migration fails, because the machine returns with other ports or rules"));
+            json_string(
+                "the machine is returning with different ports or rules, so connections still "
+                "forwarded by the destination will drop even if the migration fails"));
     runtime_dir_close(&dir);
 }
 
@@ -328,7 +332,7 @@ static const char *preview_format_addressing(const struct net_addressing *addres
     char address[SUBNET_TEXT_SIZE], gateway[SUBNET_ADDRESS_SIZE];
     struct subnet subnet = {.prefix = addressing->prefix};
     if (!net_addressing_has_subnet(addressing))
-        return "an address that ferry doesn't manage";
+        return "an unmanaged address";
     subnet.address =
         addressing->address ? addressing->address : addressing->gateway & subnet_mask(&subnet);
     snprintf(out, ADDRESSING_TEXT_SIZE, "%s%s (%s%s)", addressing->address ? "" : "an address in ",
@@ -350,11 +354,12 @@ static void preview_note_addresses(const struct preview *p)
         if (net_addressing_has_changed(&former, &present))
             json_array_append_new(
                 p->notes,
-                json_sprintf("net%u changes from %s to %s, which breaks its connections. Its link "
-                             "goes down for a few seconds, so that the guest asks DHCP again. If "
-                             "the guest has a fixed address or ignores the link, change it there",
-                             config->nets[i].number, preview_format_addressing(&former, texts[0]),
-                             preview_format_addressing(&present, texts[1])));
+                json_sprintf(
+                    "net%u will change from %s to %s, so its connections will drop. The link will "
+                    "go down for a few seconds to trigger a DHCP renewal. If the guest uses a "
+                    "static address or ignores link changes, update its address manually",
+                    config->nets[i].number, preview_format_addressing(&former, texts[0]),
+                    preview_format_addressing(&present, texts[1])));
     }
 }
 
@@ -368,9 +373,10 @@ static void preview_note_mtus(const struct preview *p)
         if (present && former > present)
             json_array_append_new(
                 p->notes,
-                json_sprintf("the MTU of net%u falls from %lld to %u, so larger frames get lost, "
-                             "and connections may hang. Lower the MTU in the guest, or restart it",
-                             config->nets[i].number, (long long)former, present));
+                json_sprintf(
+                    "the MTU on net%u will drop from %lld to %u, so larger frames will be lost and "
+                    "connections may hang. Lower the guest's MTU or restart the machine",
+                    config->nets[i].number, (long long)former, present));
     }
 }
 
@@ -388,11 +394,10 @@ static int preview_try_network(const struct preview *p, const struct net_config 
         r = network_check(net->interface, NETWORK_LOCK_WAIT, differences, err);
     if (r == NETWORK_DOWN && !p->will_migrate) {
         json_array_append_new(
-            p->notes,
-            json_sprintf("network '%s' isn't up on the target, so its traffic and its MTU "
-                         "weren't tried. The migration brings it up, and so does `ferry "
-                         "net up %s` there",
-                         net->interface, net->interface));
+            p->notes, json_sprintf("network '%s' is down on the destination, so its connectivity "
+                                   "and MTU weren't checked. The migration will bring it up, or "
+                                   "you can run `ferry net up %s` on that host",
+                                   net->interface, net->interface));
         return 0;
     }
     if (r < 0)
@@ -404,7 +409,7 @@ static int preview_try_network(const struct preview *p, const struct net_config 
     for (size_t i = 0; i < json_array_size(differences); i++)
         json_array_append_new(
             p->notes,
-            json_sprintf("network '%s' on the target: %s", net->interface,
+            json_sprintf("network '%s' on the destination: %s", net->interface,
                          network_check_format(json_array_get(differences, i), text, sizeof(text))));
     return 0;
 }
@@ -421,7 +426,7 @@ static int preview_complete(struct preview *p, struct error *err)
     struct machine_config *config = &p->description.config;
     auto_config struct machine_config next = {0};
     if (config->firmware && firmware_check_installed(config->firmware, err) != 0) {
-        error_prefix(err, "the machine's next start on the target will fail");
+        error_prefix(err, "the machine will fail to restart on the destination");
         incoming_check_append(p->notes, err);
     }
     int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the source",
@@ -450,10 +455,10 @@ static int preview_run(struct preview *p, const json_t *config_json, const json_
     struct machine_config *config = &p->description.config;
     json_auto_t *host = incoming_check_host_id(p->request->runtime_dir);
     if (json_equal(host, json_object_get(preview, "host")))
-        return error_set(err, EINVAL, "the target is the same host as the source");
+        return error_set(err, EINVAL, "the source and destination are the same host");
     if (machine_config_copy(&p->source, p->request->requested, err) ||
         migrate_description_preview(&p->description, config_json, preview, err))
-        return error_prefix(err, "the description that `ferry migrate` has sent");
+        return error_prefix(err, "invalid configuration from `ferry migrate`");
     memcpy(config->name, p->source.name, sizeof(config->name));
     if (p->request->name)
         machine_config_rename(config, p->request->name);

@@ -197,8 +197,8 @@ static int incoming_files_check_qcow2(const struct disk_config *disk, struct err
     auto_chain struct qcow2_chain chain = {0};
     return qcow2_chain_open(&chain, disk, false, err)
                ? error_prefix(err,
-                              "disk%u can't return to its qcow2 file on the target (repair that "
-                              "file, or move it away)",
+                              "cannot reuse disk%u's qcow2 file on the destination (repair the "
+                              "file or move it aside)",
                               disk->number)
                : 0;
 }
@@ -272,10 +272,9 @@ static int incoming_files_check_size(const struct incoming_files *incoming,
     for (unsigned i = 0; incoming->size_limit && i < MACHINE_DISKS_LIMIT; i++) {
         uint64_t size = incoming->new_disks & 1u << i ? description->disks[i].size : 0;
         if (size > left)
-            return error_set(err, EFBIG,
-                             "the machine's disks are larger than the %s that this host takes (%s)",
+            return error_set(err, EFBIG, "the machine's disks exceed this host's %s limit (%s)",
                              units_format_size(incoming->size_limit, limit, sizeof(limit)),
-                             incoming->lease ? "the size that the other cluster announced"
+                             incoming->lease ? "the size declared by the other cluster"
                                              : "ferry receive --new-disks");
         left -= size;
     }
@@ -291,7 +290,7 @@ int incoming_files_check_disks(const struct incoming_files *incoming,
         if (incoming->probed_disks & 1u << i &&
             !block_image_has_probe(files->disks[i].fds[BLOCK_IN_IMAGE], config->disks[i].read_only,
                                    migration_target_disk(target, i)->probe))
-            return error_set(err, ESTALE, "the disk '%s' has just been replaced by another file",
+            return error_set(err, ESTALE, "disk '%s' was just replaced by another file",
                              config->disks[i].path);
     return 0;
 }
@@ -378,13 +377,13 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
         if (needed > free_bytes)
             return error_set(
                 err, ENOSPC,
-                "the machine's disks need %s, and '%s' has only %s of free space beyond the "
-                "margin for other machines: %s, or choose another directory (--new-disks)",
+                "the machine's disks need %s, but '%s' has only %s free after reserving space for "
+                "other machines. Either %s or choose another directory with --new-disks",
                 units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
                 incoming->disks.ways[i] == INCOMING_STAGED
-                    ? "delete its old copy on this host (see `ferry disk ls`)"
-                    : "free some space");
+                    ? "delete the old copy on this host (see `ferry disk ls`)"
+                    : "free up space");
     }
     return 0;
 }
@@ -410,10 +409,10 @@ static int incoming_files_preview_new_file(const struct choice *c, const struct 
     struct stat st;
     if (lstat(disk->path, &st) == 0 &&
         !incoming_files_is_partial_copy(inventory_find_file(c->machine, disk->path)))
-        return error_set(err, EEXIST, "disk%u: there is a disk '%s' here already", disk->number,
+        return error_set(err, EEXIST, "cannot create disk%u: '%s' already exists", disk->number,
                          disk->path);
     incoming_files_find_directory(disk->path, directory);
-    return access(directory, W_OK) ? error_set_errno(err, errno, "disk%u can't be created in '%s'",
+    return access(directory, W_OK) ? error_set_errno(err, errno, "cannot create disk%u in '%s'",
                                                      disk->number, directory)
                                    : 0;
 }
@@ -524,7 +523,7 @@ static int incoming_files_create_disk(struct migration_target *target, unsigned 
     if (fd >= 0 && (!disk->base || map_fd >= 0))
         return migration_target_receive_disk(target, index, fd, map_fd, is_similar, err);
     if (r > 0) {
-        r = error_set_errno(err, errno, "the disk '%s'", path);
+        r = error_set_errno(err, errno, "cannot open disk '%s'", path);
         disk_files_undo_creation(path);
     }
     descriptor_close(&fd);
@@ -546,7 +545,7 @@ static int create_named(const char *path, uint64_t size, struct error *err)
         r = sync_directory_of(path);
     if (r && fd >= 0)
         close(fd);
-    return r ? error_set_errno(err, -r, "making the disk '%s'", path) : fd;
+    return r ? error_set_errno(err, -r, "cannot create disk '%s'", path) : fd;
 }
 
 bool incoming_files_is_missing(const struct machine_lease_params *lease, const char *path)
@@ -566,7 +565,7 @@ int incoming_files_make_parents(const char *path, const struct uuid *machine, st
             return pool_make_directory_of(path, machine, err);
         const int r = path_make_directory(directory, 0755) ?: sync_directory_of(directory);
         if (r && r != -EEXIST)
-            return error_set_errno(err, -r, "cannot create the directory '%s'", directory);
+            return error_set_errno(err, -r, "cannot create directory '%s'", directory);
     }
     return 0;
 }
@@ -608,7 +607,7 @@ static int create_in_pool(const struct machine_lease_params *lease, const char *
     snprintf(pool.path, sizeof(pool.path), "%.*s", (int)(file - path - 1), path);
     int r = pool.type->create(&pool, file, size, &lease->uuid, err);
     int fd = r ? r : path_open(path, O_RDWR | O_NOFOLLOW | O_CLOEXEC, 0);
-    return r || fd >= 0 ? fd : error_set_errno(err, -fd, "opening the disk '%s'", path);
+    return r || fd >= 0 ? fd : error_set_errno(err, -fd, "cannot open disk '%s'", path);
 }
 
 // Gives the target a disk that needs no base. If its description names a base, a map records that
@@ -652,7 +651,7 @@ static bool open_old_disk(const struct disk_config *old, struct block_files *fil
         return false;
     if (machine_files_open_disk(&disk, false, files, &err) == 0)
         return true;
-    log_warning("the old copy of a disk isn't used: %s", err.message);
+    log_warning("cannot reuse an old disk copy: %s", err.message);
     return false;
 }
 
@@ -661,7 +660,7 @@ static int incoming_files_keep_access(const struct disk_config *disk, const char
                                       struct error *err)
 {
     int r = path == disk->path ? 0 : disk_files_copy_access(disk->path, path);
-    return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of the old copy", path)
+    return r ? error_set_errno(err, -r, "cannot preserve ownership and permissions for '%s'", path)
              : 0;
 }
 
@@ -674,14 +673,14 @@ static int incoming_files_check_pool_disks(struct incoming_files *incoming,
     for (unsigned i = 0; i < config->disk_count && !r; i++) {
         const bool is_copied = incoming->new_disks & 1u << i;
         if (!is_copied && incoming_files_is_missing(incoming->lease, config->disks[i].path))
-            return error_set_errno(err, errno, "disk image '%s' can't be opened",
+            return error_set_errno(err, errno, "cannot open disk image '%s'",
                                    config->disks[i].path);
         if (!is_copied)
             continue;
         if (!migration_target_disk(target, i)->size)
             return error_set(err, ENOTSUP,
-                             "disk '%s' can't be copied: its source offers no copy, as for a disk "
-                             "with large sectors",
+                             "cannot copy disk '%s': not supported by the source (the disk may use "
+                             "large sectors)",
                              config->disks[i].path);
         if (!config->disks[i].read_only)
             r = incoming_volumes_choose(&incoming->disks, config, i, incoming->expected, err);
@@ -815,7 +814,7 @@ static int incoming_files_create_host_disks(const struct incoming_files *incomin
                                     &inventory, err);
     struct inventory_machine *machine = inventory_find_machine(&inventory, config->name);
     if (r || !machine)
-        return r ? r : error_set(err, ENOENT, "'%s' has just been removed", config->name);
+        return r ? r : error_set(err, ENOENT, "machine '%s' was just removed", config->name);
     incoming_disks_recognise(machine, config);
     incoming_disks_clear(&inventory, machine);
     r = incoming_files_check_space(incoming, migration_target_description(target), 0, err);

@@ -55,17 +55,17 @@ int login_read_user_data(const char *path, char **text, size_t *length, struct e
     if (!r)
         r = S_ISREG(st.st_mode) ? bounded_read(fd, SEED_USER_DATA_LIMIT, text, length) : -EFBIG;
     if (r == -EFBIG)
-        error_set(err, EFBIG, "it must be a regular file of at most %d KiB",
+        error_set(err, EFBIG, "expected a regular file no larger than %d KiB",
                   SEED_USER_DATA_LIMIT / 1024);
     else if (r)
-        error_set_errno(err, -r, "reading the file");
+        error_set_errno(err, -r, "cannot read the file");
     else
         r = seed_check_user_data(*text, *length, err);
     if (!r)
         return 0;
     free(*text);
     *text = NULL;
-    return error_prefix(err, "user data '%s'", path);
+    return error_prefix(err, "cannot load user data '%s'", path);
 }
 
 int login_option_add_key(void *keys, const char *text, struct error *err)
@@ -82,20 +82,20 @@ static int login_check_user_data(struct login_options *options, const struct mac
     size_t length;
     if (options->user_data != options->resolved_user_data &&
         host_path_resolve(options->user_data, config, options->resolved_user_data, err) != 0)
-        return error_prefix(err, "user data");
+        return error_prefix(err, "cannot load user data");
     options->user_data = options->resolved_user_data;
     int r = login_read_user_data(options->user_data, &text, &length, err);
     if (r || !user_data_find_user(text, name, sizeof(name)))
         return r;
     if (!seed_user_is_valid(name))
         return error_set(err, EINVAL,
-                         "the user data names the user '%s', but ferry can log in only with names "
-                         "like [a-z_][a-z0-9_-]{0,31}: add that user under `users:` instead",
+                         "unsupported user name '%s' in user data: the login name must match "
+                         "[a-z_][a-z0-9_-]{0,31}. Add this user under `users:` instead",
                          name);
     if (options->user && strcmp(options->user, name) != 0)
         return error_set(err, EINVAL,
-                         "the user data names the user '%s', so there would be no user '%s': leave "
-                         "out --user, or add further users under `users:`",
+                         "user '%s' in the user data conflicts with --user '%s'. Omit --user, or "
+                         "list additional users under `users:`",
                          name, options->user);
     memcpy(options->user_of_data, name, sizeof(name));
     return 0;
@@ -105,7 +105,7 @@ int login_check(struct login_options *options, const struct machine_config *conf
                 struct error *err)
 {
     if (options->user && !seed_user_is_valid(options->user))
-        return error_set(err, EINVAL, "'%s' is not a user's name ([a-z_][a-z0-9_-]{0,31})",
+        return error_set(err, EINVAL, "invalid user name '%s': must match [a-z_][a-z0-9_-]{0,31}",
                          options->user);
     return options->user_data ? login_check_user_data(options, config, err) : 0;
 }
@@ -135,12 +135,12 @@ static int login_choose_port(uint16_t *port, struct error *err)
         uint16_t number;
         int r = random_bytes(&number, sizeof(number));
         if (r)
-            return error_set_errno(err, -r, "random bytes");
+            return error_set_errno(err, -r, "cannot generate random bytes");
         *port = (uint16_t)(LOGIN_FIRST_PORT + number % LOGIN_PORTS);
         if (port_is_free(*port))
             return 0;
     }
-    return error_set(err, EADDRINUSE, "no port of 127.0.0.1 from %d to %d is free",
+    return error_set(err, EADDRINUSE, "no free port on 127.0.0.1 between %d and %d",
                      LOGIN_FIRST_PORT, LOGIN_FIRST_PORT + LOGIN_PORTS - 1);
 }
 
@@ -186,7 +186,7 @@ static int login_read_file(const char *directory, const char *name, char **text,
     if (r)
         return r;
     r = work_file_read(AT_FDCWD, path, KEY_LIMIT, text, &length);
-    return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read '%s'", path) : 0;
 }
 
 static int login_write_file(const struct login_files *files, const char *name, const char *text,
@@ -333,7 +333,7 @@ static int login_inherit_user_data(const char *seed, char **text, size_t *length
     int r = fd < 0 ? fd : iso9660_read(fd, SEED_ORIGINAL_DATA, SEED_USER_DATA_LIMIT, text, length);
     if (!r && !*text) // a seed from 0.4.0
         r = iso9660_read(fd, "user-data", SEED_USER_DATA_LIMIT, text, length);
-    return r ? error_set_errno(err, -r, "cannot read the original's user data in '%s'", seed) : 0;
+    return r ? error_set_errno(err, -r, "cannot read the original user data from '%s'", seed) : 0;
 }
 
 static int login_write_seed(struct machine_config *config, const struct login_files *files,
@@ -433,7 +433,7 @@ int login_read_user(const char *directory, char user[LOGIN_USER_SIZE], struct er
         return r;
     const char *line = strstr(text, " User ");
     if (!line || sscanf(line, " User %39s", user) != 1)
-        return error_set(err, EINVAL, "'%s/ssh_config' names no user", directory);
+        return error_set(err, EINVAL, "no user specified in '%s/ssh_config'", directory);
     return 0;
 }
 
@@ -456,7 +456,8 @@ int login_follow_name(const struct machine_config *config, const char *directory
     snprintf(alias, sizeof(alias), "%s.ferry ", config->name);
     int r = login_read_file(directory, "known_hosts", &text, NULL);
     if (r)
-        return r == -ENOENT ? 0 : error_set_errno(err, -r, "reading '%s/known_hosts'", directory);
+        return r == -ENOENT ? 0
+                            : error_set_errno(err, -r, "cannot read '%s/known_hosts'", directory);
     if (!strstr(text, ".ferry ") || strncmp(text, alias, strlen(alias)) == 0)
         return 0;
     r = login_read_file(directory, "ssh_host_key.pub", &key, err);

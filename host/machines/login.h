@@ -42,13 +42,13 @@ struct login_options {
 // `type` is the struct with the command's values, and `login` its member of struct login_options.
 #define OPTIONS_LOGIN(type, login)                                                                 \
     TEXT_OPTION("user", "NAME", type, login.user,                                                  \
-                "with an image: the user who logs in and may use sudo (your own name)",            \
+                "Login user with sudo access, for image-based machines (default: your username)",  \
                 .letter = 'u'),                                                                    \
         MEMBER_CALL_OPTION("ssh-key", "FILE", login_option_add_key, type, login.keys,              \
-                           "with an image: a public SSH key that may also log in, besides "        \
-                           "~/.ssh/*.pub; can be repeated"),                                       \
+                           "Authorize an SSH public key in addition to ~/.ssh/*.pub, for "         \
+                           "image-based machines (repeatable)"),                                   \
         TEXT_OPTION("user-data", "FILE", type, login.user_data,                                    \
-                    "with an image: a file that cloud-init applies at the first boot")
+                    "Apply a cloud-init file when an image-based machine first boots")
 int login_option_add_key(void *keys, const char *text, struct error *err);
 
 // Whether an option says who may log in, or how.

@@ -57,7 +57,7 @@ int login_keys_add(struct login_keys *keys, const char *path, struct error *err)
         return r;
     r = work_file_read(AT_FDCWD, resolved, FILE_LIMIT, &text, &length);
     if (r)
-        return error_set_errno(err, -r, "SSH key '%s'", path);
+        return error_set_errno(err, -r, "cannot read SSH key '%s'", path);
     bool is_private = strncmp(text, "-----BEGIN ", 11) == 0;
     rest = text;
     for (char *line; !r && (line = strsep(&rest, "\n"));) {
@@ -69,13 +69,13 @@ int login_keys_add(struct login_keys *keys, const char *path, struct error *err)
     }
     free(text);
     if (r == -E2BIG)
-        return error_set(err, E2BIG, "more than %d SSH keys", LOGIN_KEYS_LIMIT);
+        return error_set(err, E2BIG, "too many SSH keys (maximum: %d)", LOGIN_KEYS_LIMIT);
     if (r == -ENOMEM)
         return error_set(err, ENOMEM, "out of memory");
     if (r || !found)
-        return error_set(err, EINVAL, "'%s' is not a public SSH key%s", path,
-                         is_private ? ": it is a private key, so name the file that ends in .pub"
-                                    : " (a line such as: ssh-ed25519 AAAA...)");
+        return error_set(err, EINVAL, "'%s' is not an SSH public key%s", path,
+                         is_private ? ". It's a private key, so use the matching .pub file instead"
+                                    : " (expected a line like 'ssh-ed25519 AAAA...')");
     return 0;
 }
 

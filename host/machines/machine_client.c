@@ -70,15 +70,15 @@ int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name
     if (machine_client_is_elsewhere(dir, name, err))
         return -ESRCH;
     if (!saved_machine_exists(machine_client_find_option(dir, name), name))
-        return error_set(
-            err, ENOENT,
-            "there is no machine named '%s' (see `ferry ps -a`, and `ferry vm ls` in a cluster)",
-            name);
+        return error_set(err, ENOENT,
+                         "machine '%s' not found. To list machines, run `ferry ps -a` (or `ferry "
+                         "vm ls` in a cluster)",
+                         name);
     if (runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
         return error_set(err, ENOENT, "'%s' is not running (start failed): %s", name, why.message);
     return error_set(err, ENOENT,
-                     "'%s' is not running, and hasn't run since it was created or migrated here, "
-                     "or since the host rebooted: start it (ferry start %s)",
+                     "'%s' is not running (not started since it was created or migrated here, or "
+                     "since the host rebooted). To start it, run: ferry start %s",
                      name, name);
 }
 
@@ -90,11 +90,10 @@ int machine_client_refuse_unreachable(const struct runtime_dir *dir, const char 
     auto_close int process = recorded_process_open_unreachable(dir, name, &pid);
     if (!recorded_process_outlasts(process, END_MS))
         return 0;
-    return error_set(
-        err, EHOSTUNREACH,
-        "'%s' still runs, but its files in '%s' were deleted, so ferry can't reach "
-        "it: press its power button (kill -TERM %d), or end it at once (ferry kill %s)",
-        name, dir->path, (int)pid, name);
+    return error_set(err, EHOSTUNREACH,
+                     "'%s' is running but unreachable because its files in '%s' were deleted. Shut "
+                     "it down with `kill -TERM %d`, or force it to stop: ferry kill %s",
+                     name, dir->path, (int)pid, name);
 }
 
 int machine_client_connect(const struct runtime_dir *dir, const char *name, int timeout_ms,
@@ -107,14 +106,14 @@ int machine_client_connect(const struct runtime_dir *dir, const char *name, int 
     if (alive == -ENOENT)
         return machine_client_refuse_absent(dir, name, err);
     if (alive < 0)
-        return error_set_errno(err, -alive, "checking '%s'", name);
+        return error_set_errno(err, -alive, "cannot check the state of '%s'", name);
     if (!alive)
         return machine_client_describe_dead(dir, name, err);
     if (runtime_dir_path(dir, name, "control.sock", path) != 0)
-        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+        return error_set(err, ENAMETOOLONG, "path too long for machine '%s'", name);
     int r = control_client_connect(client, path, timeout_ms, err);
     if (r == -ENOENT || r == -ECONNREFUSED)
-        return error_set(err, EAGAIN, "'%s' is still starting, or about to end: try again", name);
+        return error_set(err, EAGAIN, "'%s' is starting or stopping. Try again in a moment", name);
     return r ? error_prefix(err, "'%s'", name) : 0;
 }
 
@@ -156,7 +155,7 @@ int machine_client_open_stream(struct control_client *machine, const char *metho
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     int r = control_client_call(machine, method, json_pack("{s:{s:i}}", "socket", "fd", 0), ends, 1,
                                 timeout_ms, NULL, err);
     close(ends[0]);

@@ -22,10 +22,10 @@ static void machine_configs_note_omissions(struct machine_configs *configs,
         if (!machine_config_find_path(now, saved->disks[i].path))
             text_list_add(list, sizeof(list), ", ", "disk%u", saved->disks[i].number);
     if (saved->firmware != now->firmware)
-        text_list_add(list, sizeof(list), ", ", "the change of firmware");
+        text_list_add(list, sizeof(list), ", ", "firmware");
     if (*list)
         snprintf(configs->note, sizeof(configs->note),
-                 "the copy lacks what the machine only gets at its next start: %s", list);
+                 "the copy doesn't include these pending changes: %s", list);
 }
 
 int machine_configs_make(struct machine_configs *configs, const struct machine_config *running,

@@ -44,10 +44,10 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
     const char *name = basename(disk->path);
     if (units_parse_size(name, &(uint64_t){0}) == 0)
         return error_set(err, ENOENT,
-                         "cannot find a disk file named '%s'. To set the root disk's size, use "
-                         "--disk-size %s. To add a disk, use --disk data.img,size=%s",
+                         "disk image '%s' not found. To set the root disk size, use --disk-size "
+                         "%s. To add a disk, use --disk data.img,size=%s",
                          name, name, name);
-    return error_set(err, ENOENT, "disk image '%s' can't be opened: No such file or directory%s",
+    return error_set(err, ENOENT, "cannot open disk image '%s': No such file or directory%s",
                      disk->path,
                      disk->read_only || disk->is_qcow2 ? "" : " (add ',size=20G' to create it)");
 }
@@ -73,7 +73,7 @@ static int check_shares(const struct machine_config *config, struct error *err)
         else if (!S_ISDIR(st.st_mode))
             r = -ENOTDIR;
         if (r)
-            return error_set_errno(err, -r, "share '%s'", path);
+            return error_set_errno(err, -r, "cannot access shared folder '%s'", path);
     }
     return config->share_count ? helper_share_check(err) : 0;
 }
@@ -102,7 +102,7 @@ static int machine_files_open_image(const char *what, const char *path, struct e
 {
     // Non-blocking, so that opening a FIFO cannot block the start. Reading it fails later.
     int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
-    return fd >= 0 ? fd : error_set_errno(err, -fd, "%s '%s'", what, path);
+    return fd >= 0 ? fd : error_set_errno(err, -fd, "cannot open %s '%s'", what, path);
 }
 
 // Forgets the base of an image that doesn't need it.
@@ -113,8 +113,8 @@ static int settle_base(struct disk_config *disk, struct error *err)
         return 0; // open() reports the missing file later
     if (kind == BLOCK_OVERLAY_NONE)
         return error_set(err, EINVAL,
-                         "disk image '%s' exists and was not made from a base ('%s.map' is "
-                         "missing): leave out 'base', or name a new image",
+                         "disk image '%s' already exists and isn't an overlay ('%s.map' is "
+                         "missing). Omit 'base', or specify a new file",
                          disk->path, disk->path);
     if (kind != BLOCK_OVERLAY_COPY)
         return kind < 0 ? kind : 0;
@@ -226,7 +226,7 @@ static int open_images(struct machine_files *files, const struct machine_config 
         return r < 0 ? r : firmware_vga_open(config, &files->initrd_fd, err);
     }
     if (!config->kernel)
-        return error_set(err, EINVAL, "the machine has neither a kernel nor firmware");
+        return error_set(err, EINVAL, "no kernel or firmware is configured");
     files->kernel_fd = machine_files_open_image("kernel", config->kernel, err);
     if (files->kernel_fd < 0)
         return files->kernel_fd;
@@ -355,7 +355,7 @@ static int open_shares(struct machine_files *files, const struct machine_config 
         if (!r)
             r = fs_server_connect(server, err);
         if (r)
-            return error_prefix(err, "share '%s'", share->path);
+            return error_prefix(err, "cannot share '%s'", share->path);
     }
     return 0;
 }
@@ -428,7 +428,7 @@ int machine_files_open(struct machine_files *files, struct machine_config *confi
     int r = 0;
     memset(files, 0xff, sizeof(*files)); // all descriptors -1
     if (!how->locks && !how->without_images)
-        r = machine_config_check_no_shares(config, "a cluster can't run the machine", err);
+        r = machine_config_check_no_shares(config, "cannot run the machine in a cluster", err);
     if (!r && !how->without_images)
         r = open_images(files, config, how, err);
     if (!r)
@@ -447,9 +447,9 @@ int machine_files_check_unmanaged(const struct machine_config *config, struct er
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
             return error_set(err, EPERM,
-                             "disk image '%s' belongs to a machine which a cluster manages, as its "
-                             "'.epoch' file says: let the cluster start it. Use --force only after "
-                             "verifying that no cluster host is running the machine",
+                             "disk image '%s' belongs to a cluster machine (it has an '.epoch' "
+                             "file). Start the machine through the cluster, or use --force only "
+                             "after verifying that no cluster host is running it",
                              config->disks[i].path);
     return 0;
 }

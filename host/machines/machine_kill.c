@@ -14,9 +14,9 @@ enum { ANSWER_MS = 5000, END_MS = 60000 }; // a busy host can take a long time t
 static int kill_by_signal(int process, pid_t pid, const char *name, struct error *err)
 {
     if (syscall(SYS_pidfd_send_signal, process, SIGKILL, NULL, 0) != 0 && errno != ESRCH)
-        return error_set_errno(err, errno, "'%s' doesn't answer; killing process %d", name,
+        return error_set_errno(err, errno, "cannot kill unresponsive machine '%s' (PID %d)", name,
                                (int)pid);
-    fprintf(stderr, "warning: '%s' doesn't answer: its process %d was killed\n", name, (int)pid);
+    fprintf(stderr, "warning: '%s' wasn't responding, so process %d was killed\n", name, (int)pid);
     return 0;
 }
 
@@ -27,13 +27,13 @@ static int kill_process(const struct runtime_dir *dir, const char *name, struct 
     pid_t pid;
     auto_close int process = machine_client_open_process(dir, name, &pid);
     if (process < 0)
-        return error_set(err, ESRCH, "'%s' doesn't answer and its process isn't known", name);
+        return error_set(err, ESRCH, "'%s' isn't responding and its PID is unknown", name);
     return runtime_dir_may_run(dir, name) ? kill_by_signal(process, pid, name, err) : 0;
 }
 
 static int kill_report_delay(const char *name, struct error *err)
 {
-    return error_set(err, ETIMEDOUT, "'%s' was killed, but its process hasn't ended yet", name);
+    return error_set(err, ETIMEDOUT, "'%s' was killed, but its process hasn't exited yet", name);
 }
 
 static int kill_by_socket(const struct runtime_dir *dir, const char *name, struct error *err)

@@ -117,27 +117,27 @@ int machine_location_admit(const struct machine_location *location, const char *
                          "or cancel it on the source",
                          name);
     if (state == LOCATION_ARRIVING)
-        return error_set(err, EBUSY,
-                         "the disks of '%s' are incomplete because its migration to this host "
-                         "didn't finish. Migrate it again from the source, or remove this copy: "
-                         "ferry rm %s",
-                         name, name);
+        return error_set(
+            err, EBUSY,
+            "'%s' has incomplete disks because its migration to this host didn't finish. Retry the "
+            "migration from the source, or remove this copy: ferry rm %s",
+            name, name);
     if (need == NEED_NO_MIGRATION)
         return 0;
     if (state == LOCATION_IN_DOUBT)
-        return error_set(
-            err, EBUSY,
-            "'%s' may be running on %s, because its migration was interrupted at the switchover. "
-            "Check `ferry ps -a` there. If another host has the machine, running or stopped, "
-            "remove this copy (ferry rm -f %s). Only if none has it, run: ferry %s --force %s",
-            name, host, name, location->has_process ? "resume" : "start", name);
+        return error_set(err, EBUSY,
+                         "'%s' may be running on %s because its migration was interrupted during "
+                         "switchover. Check `ferry ps -a` on that host. If the machine exists on "
+                         "another host, even if stopped, remove this copy with `ferry rm -f %s`. "
+                         "If you're sure it exists nowhere else, run: ferry %s --force %s",
+                         name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
         return error_set(err, EBUSY,
-                         "'%s' has migrated to %s, so start it there. If you have verified that no "
-                         "other host still has the machine, you can start this host's outdated "
+                         "'%s' was migrated to %s, so start it there. If you've verified that it "
+                         "no longer exists on any other host, you can start the outdated local "
                          "copy instead: ferry start --force %s",
                          name, host, name);
-    return error_set(err, EBUSY, "'%s' has migrated to %s and is no longer on this host", name,
+    return error_set(err, EBUSY, "'%s' was migrated to %s and is no longer on this host", name,
                      host);
 }
 

@@ -46,7 +46,7 @@ static int machine_log_print_rest(int fd, off_t *at, const struct machine_log_re
     char block[64 * 1024];
     struct stat st;
     if (fstat(fd, &st) != 0)
-        return error_set_errno(err, errno, "reading the log");
+        return error_set_errno(err, errno, "cannot read the log");
     // The file became shorter: the console's log drops its older half when it is full, and ferry's
     // own log starts again.
     if (*at > st.st_size)
@@ -58,9 +58,9 @@ static int machine_log_print_rest(int fd, off_t *at, const struct machine_log_re
         *at += n;
         int r = request->print(request->opaque, block, (size_t)n);
         if (r)
-            return error_set_errno(err, -r, "printing the log");
+            return error_set_errno(err, -r, "cannot print the log");
     }
-    return n < 0 ? error_set_errno(err, errno, "reading the log") : 0;
+    return n < 0 ? error_set_errno(err, errno, "cannot read the log") : 0;
 }
 
 // Prints new output until the machine ends.
@@ -72,7 +72,7 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     auto_close int watch_fd = inotify_init1(IN_CLOEXEC | IN_NONBLOCK);
     int r = 0;
     if (watch_fd < 0 || inotify_add_watch(watch_fd, path, IN_MODIFY | IN_CLOSE_WRITE) < 0) {
-        r = error_set_errno(err, errno, "watching '%s'", path);
+        r = error_set_errno(err, errno, "cannot watch '%s'", path);
         return r;
     }
     // A command outlasts its machine's process after a migration. Its writer locks the log.
@@ -129,9 +129,9 @@ int machine_log_read(const struct runtime_dir *dir, const char *name,
     auto_close int fd =
         machine_log_open(dir, name, is_console ? "console.log" : other, request, path);
     if (fd == -ENOENT && request->previous)
-        return error_set(err, ENOENT, "this host has no logs of a previous run of '%s'", name);
+        return error_set(err, ENOENT, "no previous logs found for '%s' on this host", name);
     if (fd < 0)
-        return error_set_errno(err, -fd, "opening '%s'", path);
+        return error_set_errno(err, -fd, "cannot open '%s'", path);
     uint64_t lines = request->tail;
     off_t at = lines == UINT64_MAX ? 0 : machine_log_find_tail(fd, &lines);
     int r = !is_console || !lines ? 0 : machine_log_print_earlier(dir, name, lines, request, err);

@@ -29,7 +29,8 @@ int machine_option_set_append(void *config, const char *text, struct error *err)
     const char *space = strrchr(text, ' '); // repeated options arrive joined
     if (text_list_has("stdin stdout stderr STDIN STDOUT STDERR", ' ', space ? space + 1 : text))
         return error_set(err, EINVAL,
-                         "this is the kernel's command line, not docker's -a: -i passes input on");
+                         "unlike Docker's -a, this option sets the kernel command line. To attach "
+                         "stdin, use -i");
     return machine_config_set_text(&((struct machine_config *)config)->append, text, err);
 }
 
@@ -58,7 +59,7 @@ int machine_option_add_root(struct machine_config *config, const char *image, st
     auto_close int fd = path_open(image, O_RDONLY | O_CLOEXEC, 0);
     int r = fd < 0 ? -errno : boot_disk_probe_fd(&disk, fd);
     if (fd < 0 || r)
-        return error_set_errno(err, -r, "reading '%s'", image);
+        return error_set_errno(err, -r, "cannot read '%s'", image);
     if (disk.largest)
         snprintf(partition, sizeof(partition), "%u", disk.largest);
     if (asprintf(&line, "root=/dev/vda%s%s%s%s", partition,
@@ -77,7 +78,8 @@ int machine_option_complete_append(struct machine_config *config, struct error *
         return 0;
     if (!config->append[0])
         return machine_config_set_text(&config->append, console, err);
-    fprintf(stderr, "note: Linux will print nothing here or to `ferry logs`: --append has no %s\n",
+    fprintf(stderr,
+            "note: without %s in --append, Linux output won't appear here or in `ferry logs`\n",
             console);
     return 0;
 }
@@ -85,8 +87,8 @@ int machine_option_complete_append(struct machine_config *config, struct error *
 int machine_option_set_cpu(void *config, const char *text, struct error *err)
 {
     if (*text && strspn(text, "0123456789") == strlen(text))
-        return error_set(err, EINVAL, "'%s' is no CPU model: use --cpus N for the number of CPUs",
-                         text);
+        return error_set(err, EINVAL,
+                         "invalid CPU model '%s'. To set the number of vCPUs, use --cpus N", text);
     struct cpu_model model;
     int r = cpu_model_parse(text, &model, err);
     if (r)

@@ -35,51 +35,64 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
 #define OPTIONS_MACHINE_WITH(type, config, add_disk, add_net)                                      \
     MEMBER_CALL_OPTION(                                                                            \
         "kernel", "FILE", machine_option_set_kernel, type, config,                                 \
-        "boot this kernel instead of the disk: bzImage, or ELF with a PVH note, or multiboot",     \
+        "Kernel to boot instead of the disk: bzImage, ELF with a PVH note, or multiboot",          \
         .letter = 'k'),                                                                            \
         MEMBER_CALL_OPTION("initrd", "FILE", machine_option_set_initrd, type, config,              \
-                           "initial RAM disk (the module of a multiboot kernel)"),                 \
+                           "Initial RAM disk, or a multiboot kernel's module"),                    \
         MEMBER_CALL_OPTION("append", "TEXT", machine_option_set_append, type, config,              \
-                           "the kernel's command line (console=ttyS0 for Linux)", .letter = 'a',   \
-                           .separator = " "),                                                      \
+                           "Kernel command line (default: console=ttyS0 for Linux)",               \
+                           .letter = 'a', .separator = " "),                                       \
         MEMBER_CALL_OPTION("cpus", "N", machine_option_set_cpus, type, config,                     \
-                           "virtual CPUs, 1 to 64 (1)", .letter = 'c'),                            \
+                           "Number of vCPUs, 1 to 64 (default: 1)", .letter = 'c'),                \
         MEMORY_OPTION("memory", "SIZE", type, config.memory,                                       \
-                      "RAM; 1024 means 1024M (512M; with an image: 1G)", .letter = 'm'),           \
+                      "Memory size; 1024 means 1024M (default: 1G for images, otherwise 512M)",    \
+                      .letter = 'm'),                                                              \
+        MEMBER_CALL_OPTION("cpu", "MODEL", machine_option_set_cpu, type, config,                   \
+                           "CPU model: host, common, x86-64-v2 to -v4, or the output of `ferry "   \
+                           "cpu-model`. Append ,+FEATURE or ,-FEATURE to customize it (default: "  \
+                           "host, or common in a cluster)"),                                       \
+        MEMBER_CALL_OPTION("disk", "FILE[,OPTION]...", add_disk, type, config,                     \
+                           "Attach a disk (repeatable); see Disks below"),                         \
         MEMBER_CALL_OPTION(                                                                        \
-            "cpu", "MODEL", machine_option_set_cpu, type, config,                                  \
-            "CPU model: host, common (a cluster's default), what `ferry cpu-model` prints, or "    \
-            "x86-64-v2 to -v4; add ,+FEATURE or ,-FEATURE to change it (host)"),                   \
-        MEMBER_CALL_OPTION(                                                                        \
-            "disk", "FILE[,OPTION]...", add_disk, type, config,                                    \
-            "a raw or qcow2 disk image, a block device, nbd://HOST[:PORT][/EXPORT] or "            \
-            "rbd:POOL/IMAGE. "                                                                     \
-            "Options: ro; size=SIZE: creates a missing image, and enlarges a smaller one; "        \
-            "format=raw or qcow2 (the default for NAME.qcow2); backing=FILE: allows a backing "    \
-            "file of a qcow2 image; "                                                              \
-            "base=IMAGE: the raw image that a new disk is based on; cache=writeback, "             \
-            "writethrough (every write is durable), none "                                         \
-            "(bypasses the host's page cache) or unsafe (flushes do nothing); sector=512 or "      \
-            "4096, as the guest sees it; serial=TEXT; reconnect-delay=TIME: how long requests "    \
-            "wait for an NBD server before they fail (until it is back); backup=off: backups "     \
-            "leave the disk out; and LIMIT: bps=SIZE, iops=N (both per "                           \
-            "second), burst=TIME (how much unused allowance may accumulate: 100ms). Can be "       \
-            "repeated"),                                                                           \
-        MEMBER_CALL_OPTION(                                                                        \
-            "net", "KIND[,...][,LIMIT]...", add_net, type, config,                                 \
-            "a network card: NAME[,queues=N], a network that `ferry net create` has made; "        \
-            "macvtap=CARD, the LAN at a card of the host, which itself can't reach the guest; "    \
-            "tap=IF[,queues=N]; user[,tcp=HOST:GUEST][,udp=...][,allow=internet] without rights, " \
-            "without privileges; socket=PATH[,listen] to another machine; or none. Each may have " \
-            "mac=ADDRESS, link=down, and LIMIT as for disks, for each direction; can be repeated " \
-            "(none; "                                                                              \
-            "with an image: user)",                                                                \
+            "net", "KIND[,OPTION]...", add_net, type, config,                                      \
+            "Add a NIC (repeatable); see NICs below (default: user for images, otherwise none)",   \
             .letter = 'n')
+
+// The syntax of --disk and --net. Append it to the details of commands that have these options.
+#define DEVICE_SYNTAX_HELP                                                                         \
+    "\n\nDisks (--disk FILE[,OPTION]...):\n"                                                       \
+    "FILE is a raw or qcow2 image, a block device, nbd://HOST[:PORT][/EXPORT] or\n"                \
+    "rbd:POOL/IMAGE. Each OPTION is a limit (see below) or one of the following:\n"                \
+    "  ro                    Attach the disk read-only\n"                                          \
+    "  size=SIZE             Create or grow the image as needed\n"                                 \
+    "  format=raw|qcow2      Image format (default for *.qcow2: qcow2)\n"                          \
+    "  backing=FILE          Allow this qcow2 backing file\n"                                      \
+    "  base=IMAGE            Raw base image for a new disk\n"                                      \
+    "  cache=MODE            writeback, writethrough (every write is durable), none\n"             \
+    "                        (bypass the host page cache) or unsafe (ignore flushes)\n"            \
+    "  sector=512|4096       Guest sector size\n"                                                  \
+    "  serial=TEXT           Serial number\n"                                                      \
+    "  reconnect-delay=TIME  How long requests wait for an NBD server before\n"                    \
+    "                        failing (default: forever)\n"                                         \
+    "  backup=off            Exclude the disk from backups\n\n"                                    \
+    "NICs (--net KIND[,OPTION]...):\n"                                                             \
+    "  NAME[,queues=N]       A network from `ferry net create`\n"                                  \
+    "  macvtap=IF            A host interface's LAN; the host can't reach the guest\n"             \
+    "  tap=IF[,queues=N]     A TAP interface\n"                                                    \
+    "  user[,tcp=HOST:GUEST][,udp=...][,allow=internet]\n"                                         \
+    "                        Unprivileged NAT\n"                                                   \
+    "  socket=PATH[,listen]  A link to another machine\n"                                          \
+    "  none                  No network\n"                                                         \
+    "All kinds accept mac=ADDRESS, link=down and limits.\n\n"                                      \
+    "Limits for disks and NICs (applied per direction for NICs):\n"                                \
+    "  bps=SIZE              Bytes per second\n"                                                   \
+    "  iops=N                Requests or packets per second\n"                                     \
+    "  burst=TIME            Unused allowance that can accumulate (default: 100ms)"
 
 // For tests of ferry, and for hosts that can't run ordinary kernels.
 #define OPTIONS_MACHINE_SPECIAL(type, config) OPTIONS_MACHINE_SPECIAL_WITH(type, config, "")
 #define OPTIONS_MACHINE_SPECIAL_WITH(type, config, more_force_help)                                \
     FLAG_OPTION("debug-exit", type, config.debug_exit,                                             \
-                "add test devices; the guest ends the run through port 0xf4"),                     \
+                "Add test devices that let the guest exit through port 0xf4"),                     \
         FLAG_OPTION("force", type, config.force,                                                   \
                     "Start a stock kernel even if the host's KVM emulates ring 0" more_force_help)

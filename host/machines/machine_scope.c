@@ -119,16 +119,16 @@ int machine_scope_check_logout(const char *runtime_dir, struct error *err)
     if (logout.ends_process && !systemd_scope_is_available())
         return error_set(
             err, ESHUTDOWN,
-            "systemd will end the machine when %s logs out, because ferry can't leave the session: "
-            "install dbus-user-session, run `loginctl enable-linger %s`, and log in again",
+            "systemd will kill the machine when %s logs out because ferry can't detach from the "
+            "session. Install dbus-user-session, run `loginctl enable-linger %s`, and log in again",
             logout.user, logout.user);
     const bool ends = logout.ends_process || logout.is_in_user_manager;
     if (logout.lingers || (!ends && !logout.deletes_runtime_dir))
         return 0;
     return error_set(
         err, ESHUTDOWN,
-        "systemd will %s when %s logs out: prevent that with `loginctl enable-linger %s`",
-        ends ? "end the machine" : "delete the machine's runtime directory", logout.user,
+        "systemd will %s when %s logs out. To prevent this, run: loginctl enable-linger %s",
+        ends ? "kill the machine" : "delete the machine's runtime directory", logout.user,
         logout.user);
 }
 
@@ -137,10 +137,10 @@ static int machine_scope_fail(const struct machine_scope *scope, const struct er
 {
     if (scope->is_needed)
         return error_set(err, why->code,
-                         "the machine would end with this login, because it gets no scope of its "
-                         "own (FERRY_LOGOUT_CHECK=off starts it anyway): %s",
+                         "cannot create a systemd scope to keep the machine running after logout: "
+                         "%s. To start it anyway, set FERRY_LOGOUT_CHECK=off",
                          why->message);
-    log_warning("the machine has no scope of its own: %s", why->message);
+    log_warning("cannot create a systemd scope for the machine: %s", why->message);
     return 0;
 }
 
@@ -199,8 +199,8 @@ int machine_scope_check_restart(const struct runtime_dir *dir, const char *name,
         return 0;
     const char *user = service.is_of_user ? "--user " : "";
     return error_set(err, EBUSY,
-                     "'%s' runs in a service whose ExecStop= would end its next process: use "
-                     "`systemctl %srestart %s`, or stop the service first",
+                     "'%s' is managed by a service whose ExecStop= would stop the restarted "
+                     "machine. Stop the service first, or run: systemctl %srestart %s",
                      name, user, service.unit);
 }
 
@@ -214,8 +214,8 @@ int machine_scope_check_needless_start(const char *name, struct error *err)
         !service.runs_command || !strstr(service.stop_command, word))
         return 0;
     return error_set(err, EBUSY,
-                     "'%s' runs already, and %s would stop it at once: stop the machine first, or "
-                     "give the service Type=oneshot and RemainAfterExit=yes",
+                     "'%s' is already running, and %s would immediately stop it. Stop the machine "
+                     "first, or set Type=oneshot and RemainAfterExit=yes in the unit file",
                      name, service.unit);
 }
 
@@ -233,5 +233,5 @@ int machine_scope_update_weight(pid_t pid, const struct cpu_settings *settings, 
     if (!weight || !systemd_scope_find(SCOPE_KIND, pid, unit))
         return 0;
     const int r = systemd_scope_set_cpu_weight(unit, weight, err);
-    return r ? error_prefix(err, "setting the weight of %s", unit) : 0;
+    return r ? error_prefix(err, "cannot set the CPU weight for %s", unit) : 0;
 }

@@ -139,7 +139,7 @@ static int spawn_write_request(const json_t *object, struct error *err)
     const int fd = json_file_in_memory(object);
     if (fd >= 0)
         fcntl(fd, F_SETFD, 0);
-    return fd < 0 ? error_set_errno(err, -fd, "writing the start request") : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot write the start request") : fd;
 }
 
 // ---- the program ----
@@ -160,7 +160,7 @@ static int spawn_prepare_call(struct spawn_call *call, int request_fd, struct er
     auto_close int fd = open("/proc/self/cmdline", O_RDONLY | O_CLOEXEC);
     r = fd < 0 ? -errno : bounded_read(fd, COMMAND_LINE_LIMIT, &call->line, &length);
     if (r)
-        return error_set_errno(err, -r, "reading /proc/self/cmdline");
+        return error_set_errno(err, -r, "cannot read /proc/self/cmdline");
     for (size_t i = 0; i < length; i++)
         count += !call->line[i];
     char **next = call->arguments = calloc(OWN_ARGUMENTS + count + 2, sizeof(char *));
@@ -206,22 +206,22 @@ static json_t *spawn_ask(const struct spawn_call *call, struct error *err)
     int ends[2], how = 0;
     pid_t child = 0;
     if (pipe2(ends, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "creating a pipe");
+        error_set_errno(err, errno, "cannot create a pipe");
         return NULL;
     }
     auto_close int input = ends[0];
     int r = spawn_start_program(call, ends[1], &child);
     close(ends[1]);
     if (r) {
-        error_set_errno(err, -r, "starting '%s'", call->program);
+        error_set_errno(err, -r, "cannot start '%s'", call->program);
         return NULL;
     }
     json_t *answer = json_file_read(input, JSON_DISABLE_EOF_CHECK, NULL);
     program_wait(child, &how);
     if (!answer && WIFSIGNALED(how))
-        error_set(err, EIO, "the machine's process was killed by signal %d", WTERMSIG(how));
+        error_set(err, EIO, "the machine process was killed by signal %d", WTERMSIG(how));
     else if (!answer)
-        error_set(err, EIO, "'%s' has ended without an answer", call->program);
+        error_set(err, EIO, "'%s' exited without responding", call->program);
     return answer;
 }
 
@@ -265,7 +265,7 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
     // The new program inherits this copy.
     auto_close int record = request->record ? fcntl(request->record, F_DUPFD, 3) : -1;
     if (request->record && record < 0)
-        error_set_errno(&d->err, errno, "passing on the machine's record");
+        error_set_errno(&d->err, errno, "cannot pass the runtime record to the machine");
     spawn_set(d, d->object, "record", json_integer(record < 0 ? 0 : record));
     spawn_set(d, d->object, "observer", json_integer(request->observer));
     if (d->err.code)
@@ -276,7 +276,7 @@ static int spawn_send(struct spawn_document *d, const struct start_request *requ
     if (!r && request->command) {
         fflush(NULL);
         execve(call.program, call.arguments, call.environment);
-        error_set_errno(err, errno, "starting '%s'", call.program);
+        error_set_errno(err, errno, "cannot start '%s'", call.program);
     } else if (!r) {
         status = spawn_in_background(&call, request, d->failure, err);
     }

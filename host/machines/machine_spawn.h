@@ -15,7 +15,8 @@ enum sandbox_choice { SANDBOX_ON, SANDBOX_OFF };
 extern const char *const sandbox_choice_names[];
 #define OPTION_SANDBOX(type, member, ...)                                                          \
     CHOICE_OPTION("sandbox", "on|off", sandbox_choice_names, type, member,                         \
-                  "off: no sandbox for the process, for debugging (on)", __VA_ARGS__)
+                  "Sandbox the machine's process; turn off for debugging (default: on)",           \
+                  __VA_ARGS__)
 #define OPTION_MEMORY_MARGIN(...)                                                                  \
     CALL_OPTION("ram-margin", "SIZE|off", host_memory_set_margin, HOST_MEMORY_MARGIN_HELP,         \
                 __VA_ARGS__)

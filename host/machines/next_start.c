@@ -137,7 +137,7 @@ int next_start_merge(struct machine_config *next, const struct machine_config *a
                      struct error *err)
 {
     return next_start_apply(next, arrived, running, saved, err) || machine_config_check(next, err)
-               ? error_prefix(err, "the settings for the next start")
+               ? error_prefix(err, "cannot apply pending changes")
                : 0;
 }
 

@@ -11,8 +11,8 @@
 static int peer_request_refuse(const char *device, const char *claim, struct error *err)
 {
     return error_set(err, EPERM,
-                     "%s asks for %s, which the source of `virsh migrate` can't choose: use `ferry "
-                     "migrate`, which logs in at the target",
+                     "%s requires %s, which isn't allowed with `virsh migrate`. Use `ferry "
+                     "migrate` instead, which logs in to the destination",
                      device, claim);
 }
 
@@ -67,7 +67,7 @@ static int peer_request_grant_disks(const struct machine_offer *offer,
         const struct disk_config *own = machine_config_find_path(known, claimed);
         if (block_nbd_is_address(claimed))
             r = own ? machine_config_append_disk(devices, own, number, err)
-                    : peer_request_refuse(DISK_ID(number), "a disk of a server", err);
+                    : peer_request_refuse(DISK_ID(number), "a network disk", err);
     }
     return r;
 }
@@ -109,7 +109,7 @@ int peer_request_admit(struct peer_request *request, const json_t *config_json,
         machine_offer_read(&offer, config_json, ORIGIN_PEER, err) ||
         machine_offer_describe(&offer, requested, err) ||
         (next_start && guest_hardware_read(&later, next_start, ORIGIN_PEER, err)))
-        return error_prefix(err, "the source's description");
+        return error_prefix(err, "invalid configuration from the source");
     snprintf(requested->name, sizeof(requested->name), "%s", name);
     saved_machine_read_same(runtime_dir, requested, &known); // without a name if there is none
     // MAC addresses may follow from the machine's name at the source.

@@ -40,7 +40,7 @@ static int restart_lock_acquire(const char *runtime_dir, const char *name, short
             return directory;
         restart_lock_set(directory, F_UNLCK);
         if (is_first)
-            fprintf(stderr, "note: waiting for a restart of '%s' that is under way\n", name);
+            fprintf(stderr, "note: waiting for '%s' to finish restarting\n", name);
         retry_pause(&retry);
     }
     close(directory);

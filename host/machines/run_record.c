@@ -31,8 +31,7 @@ static int run_record_write(int fd, const json_t *record, struct error *err)
     int r = text ? -posix_fallocate(fd, 0, (off_t)strlen(text)) : -ENOMEM;
     if (!r)
         r = file_range_write(fd, text, strlen(text), 0);
-    return r ? error_set_errno(err, -r, "writing the machine's record in the runtime directory")
-             : 0;
+    return r ? error_set_errno(err, -r, "cannot write the machine's runtime record") : 0;
 }
 
 static uint64_t run_record_pid_namespace(void)
@@ -49,7 +48,7 @@ int run_record_create(const struct runtime_dir *dir, const struct machine_config
     auto_close int fd =
         openat(dir->fd, file, O_RDWR | O_CREAT | O_NOFOLLOW | O_CLOEXEC, RUNTIME_SHARED_FILE_MODE);
     if (fd < 0)
-        return error_set_errno(err, errno, "making '%s/%s'", dir->path, file);
+        return error_set_errno(err, errno, "cannot create '%s/%s'", dir->path, file);
     json_auto_t *record = json_pack("{s:i, s:I, s:o, s:s, s:i}", "pid", (int)getpid(),
                                     "pid_namespace", (json_int_t)run_record_pid_namespace(),
                                     "description", machine_config_to_json(config), "cluster_name",
@@ -214,8 +213,8 @@ static int run_record_change(struct control_client *machine, run_record_edit *ed
     int r = json_object_get(record, "description")
                 ? run_record_apply(fd, record, edit, request, err)
                 : 0;
-    return r ? error_prefix(err, "the machine has accepted the change, but this host can't record "
-                                 "it (`ferry stop` and `ferry start` repair the record)")
+    return r ? error_prefix(err, "the change was applied but couldn't be recorded on this host (to "
+                                 "fix this, run `ferry stop`, then `ferry start`)")
              : 0;
 }
 

@@ -281,8 +281,8 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
     if (!disk)
         return 0;
     return error_set(err, ESTALE,
-                     "a file of %s was deleted or replaced, and the machine has the only copy of "
-                     "that disk: `ferry stop` saves it, and so does `ferry disk export`",
+                     "a file used by %s was deleted or replaced, so the running machine holds the "
+                     "only copy. To save the disk, run `ferry stop` or `ferry disk export`",
                      json_field_text(disk, "id"));
 }
 
@@ -337,10 +337,11 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
         const struct disk_config *disk = &running->disks[i];
         if (!disk->read_only && running_disks_is_unlocked(disk) &&
             !running_disks_is_remounted(&files, disk->path))
-            return error_set(err, ESTALE,
-                             "'%s' is no longer the file that the machine writes to: put that file "
-                             "back, or stop the machine, which saves a deleted file's data",
-                             disk->path);
+            return error_set(
+                err, ESTALE,
+                "'%s' is no longer the file the machine is writing to. Move the original back or, "
+                "if it was deleted, stop the machine to save its data",
+                disk->path);
     }
     return 0;
 }
@@ -370,9 +371,9 @@ void running_disks_warn_of_displaced(const struct runtime_dir *dir, const char *
         if (!disk->read_only && deleted[i].fds[BLOCK_IN_IMAGE] < 0 &&
             running_disks_is_displaced(&files, disk->path))
             fprintf(stderr,
-                    "warning: %s: another file has taken the place of '%s', and lacks the guest's "
-                    "latest writes. They are in the former file, which has another name: put that "
-                    "file back before the next start\n",
+                    "warning: %s: '%s' was replaced by a file that doesn't contain the guest's "
+                    "latest writes. The original still exists under another name. Move it back "
+                    "before you start the machine again\n",
                     name, disk->path);
         block_files_close(&deleted[i]);
     }

@@ -23,7 +23,7 @@ int running_machine_ask(struct control_client *machine, struct machine_offer *of
     *offer = (struct machine_offer){0};
     int r = control_client_call(machine, "inspect", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &answer, err);
     if (!r && machine_offer_read(offer, answer, ORIGIN_PROCESS, err) != 0)
-        return error_prefix(err, "the machine's process reports an invalid description");
+        return error_prefix(err, "the machine reported an invalid configuration");
     return r;
 }
 
@@ -48,7 +48,7 @@ int running_machine_query(struct control_client *machine, const char *name, int 
         return r;
     if (json_object_set_new(answer, "name", json_string(name)) != 0 ||
         json_object_set_new(answer, "pid", json_integer(control_client_peer_pid(machine))) != 0)
-        return error_set(err, EPROTO, "the process of '%s' reports no state", name);
+        return error_set(err, EPROTO, "machine '%s' didn't report its state", name);
     json_object_set(answer, "pid",
                     json_object_get(record, "pid")); // in the machine's PID namespace
     json_t *lease = json_object_get(answer, "lease");
@@ -130,8 +130,8 @@ static void running_machine_note_unknown(struct error *unknown, const char *name
     if (unknown->code)
         return;
     error_set(unknown, EPERM,
-              "'%s' reports a %s%u of which this host has no record: unplug it, and add it with "
-              "`ferry set`",
+              "'%s' has a device (%s%u) that is unknown to this host. Remove the device and add it "
+              "again with `ferry set`",
               name, kind, number);
 }
 
@@ -185,8 +185,8 @@ static int running_machine_complete_nics(struct machine_config *record,
     }
     if (*missing)
         error_set(unknown, EPERM,
-                  "'%s' has a network card of which this host has no record:"
-                  " say what to connect it to on the target (%s)",
+                  "'%s' has a NIC that is unknown to this host. Specify its network on the "
+                  "destination with %s",
                   record->name, missing);
     return 0;
 }
@@ -248,8 +248,8 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
         return error_prefix(err, "'%s'", name);
     json_auto_t *run = run_record_read(machine);
     if (!run && !saved_machine_exists(runtime_dir, name))
-        return error_set(err, ENODATA, "this host has no record of the files and networks of '%s'",
-                         name);
+        return error_set(err, ENODATA,
+                         "this host has no record of which files and networks '%s' uses", name);
     r = run ? run_record_describe(run, &record, err)
             : saved_machine_read(runtime_dir, name, &record, err);
     if (!r)

@@ -41,7 +41,7 @@ int saved_command_write(const char *runtime_dir, const char *name,
     if (!r)
         r = whole_file_open(&file, path, err);
     if (r)
-        return error_prefix(err, "saving the command");
+        return error_prefix(err, "cannot save the command");
     fprintf(file.stream, FIRST_ENTRY "%c", 0);
     for (const char **argument = command->arguments; *argument; argument++)
         saved_command_print(file.stream, "argument", *argument);
@@ -53,7 +53,7 @@ int saved_command_write(const char *runtime_dir, const char *name,
     saved_command_print(file.stream, "terminal", command->terminal ? "yes" : NULL);
     saved_command_print(file.stream, "prepared", command->is_prepared ? "yes" : NULL);
     fprintf(file.stream, "timeout_ns=%" PRIu64 "%c", command->timeout_ns, 0);
-    return whole_file_end(&file, 0, err) ? error_prefix(err, "saving the command") : 0;
+    return whole_file_end(&file, 0, err) ? error_prefix(err, "cannot save the command") : 0;
 }
 
 bool saved_command_exists(const char *runtime_dir, const char *name)
@@ -116,11 +116,12 @@ int saved_command_read(const char *runtime_dir, const char *name, struct saved_c
     if (!r)
         r = saved_command_parse(command, length);
     if (r == -EINVAL)
-        return error_set(err, EINVAL,
-                         "the machine's command in '%s' is damaged, or not of " FIRST_ENTRY
-                         ": --no-command boots without it",
-                         path);
-    return r ? error_set_errno(err, -r, "reading the machine's command from '%s'", path) : 0;
+        return error_set(
+            err, EINVAL,
+            "the saved command in '%s' is corrupt or unsupported (expected " FIRST_ENTRY
+            "). To boot without it, use --no-command",
+            path);
+    return r ? error_set_errno(err, -r, "cannot read the saved command from '%s'", path) : 0;
 }
 
 int saved_command_read_for(const char *runtime_dir, const struct machine_config *config,
@@ -130,8 +131,8 @@ int saved_command_read_for(const char *runtime_dir, const struct machine_config 
     if (r || !command->is_prepared || config->guest_program)
         return r;
     return error_set(err, ENOTSUP,
-                     "the command of '%s' needs ferry's agent: turn that on (ferry set %s --agent "
-                     "auto), or boot with --no-command",
+                     "'%s' needs the guest agent to run its command. Boot with --no-command, or "
+                     "enable the agent: ferry set %s --agent auto",
                      config->name, config->name);
 }
 
@@ -168,12 +169,12 @@ int saved_command_import(const char *runtime_dir, const char *name, const json_t
     auto_free char *bytes = strdup(json_string_value(exported) ?: "?");
     size_t length = bytes ? strlen(bytes) : 0;
     if (!bytes || base64_decode((uint8_t *)bytes, &length) != 0)
-        return error_set(err, EINVAL, "the machine's command can't be decoded");
+        return error_set(err, EINVAL, "cannot decode the machine's command");
     const char *to = is_staged ? SAVED_COMMAND_FILE SAVED_NEXT : SAVED_COMMAND_FILE;
     if (saved_machine_path(runtime_dir, name, to, path, err) || whole_file_open(&file, path, err))
-        return error_prefix(err, "saving the command");
+        return error_prefix(err, "cannot save the command");
     fwrite(bytes, 1, length, file.stream);
-    return whole_file_end(&file, 0, err) ? error_prefix(err, "saving the command") : 0;
+    return whole_file_end(&file, 0, err) ? error_prefix(err, "cannot save the command") : 0;
 }
 
 // ---- a run ----
@@ -186,9 +187,9 @@ int saved_command_results(const char *runtime_dir, const char *name, const char 
         return -err->code;
     if (!name_is_valid(name) || (suffix && strchr(suffix, '/')) ||
         snprintf(out, PATH_MAX, "%s/%s.%.6s", top, name, suffix ?: "XXXXXX") >= PATH_MAX)
-        return error_set(err, EINVAL, "invalid name for a results directory");
+        return error_set(err, EINVAL, "invalid results directory name");
     if (!suffix && (data_dir_create(top) != 0 || !mkdtemp(out)))
-        return error_set_errno(err, errno, "creating a directory in '%s'", top);
+        return error_set_errno(err, errno, "cannot create a directory in '%s'", top);
     return 0;
 }
 
@@ -213,7 +214,8 @@ int saved_command_start(const char *runtime_dir, const char *name, struct error 
         kill_machine(&dir, name, &(struct error){0});
         runtime_dir_close(&dir);
     }
-    return error_prefix(err, "starting the command of '%s' (--no-command boots without it)", name);
+    return error_prefix(err, "cannot run the saved command in '%s' (use --no-command to skip it)",
+                        name);
 }
 
 bool saved_command_is_left_out(const struct runtime_dir *dir, const char *runtime_dir,

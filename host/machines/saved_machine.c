@@ -42,7 +42,7 @@ static int find_dir(const char *runtime_dir, char *out, struct error *err)
         return data_dir_path("machines", out, err);
     auto_free char *whole = realpath(runtime_dir, NULL);
     int n = snprintf(out, PATH_MAX, "%s/.machines", whole ? whole : runtime_dir);
-    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "'%s' is too long", runtime_dir);
+    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "path '%s' is too long", runtime_dir);
 }
 
 static int make_path(const char *runtime_dir, const char *name, const char *file, char *out,
@@ -53,9 +53,9 @@ static int make_path(const char *runtime_dir, const char *name, const char *file
     if (r)
         return r;
     if (!name_is_valid(name))
-        return error_set(err, EINVAL, "'%s' is not a machine name", name);
+        return error_set(err, EINVAL, "invalid machine name '%s'", name);
     int n = snprintf(out, PATH_MAX, "%s/%s%s%s", dir, name, file ? "/" : "", file ? file : "");
-    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+    return n < PATH_MAX ? 0 : error_set(err, ENAMETOOLONG, "path too long for machine '%s'", name);
 }
 
 int saved_machine_root(const char *runtime_dir, char *out, struct error *err)
@@ -72,7 +72,7 @@ int saved_machine_sibling(const char *runtime_dir, const char *name, char *out, 
         return r;
     if (snprintf(out, PATH_MAX, "%.*s%s", (int)(strlen(dir) - strlen("machines")), dir, name) >=
         PATH_MAX - NAME_MAX)
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", dir);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", dir);
     return data_dir_check_owner(out, err);
 }
 
@@ -93,8 +93,7 @@ void saved_machine_note_file(const char *runtime_dir, const char *name, const ch
     struct error why = {0};
     if (saved_machine_root(runtime_dir, root, NULL) == 0 &&
         inventory_note_files(root, name, path, &why) != 0)
-        log_warning("the files of the disks and their mount points aren't recorded: %s",
-                    why.message);
+        log_warning("cannot record disk files and their mount points: %s", why.message);
 }
 
 void saved_machine_note_files(const char *runtime_dir, const char *name)
@@ -126,14 +125,13 @@ bool saved_machine_has_directory(const char *runtime_dir, const char *name)
 int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct error *err)
 {
     if (saved_migration_read(runtime_dir, name) == SAVED_MIGRATED)
-        return error_set(
-            err, EEXIST,
-            "the name '%s' belongs to the old copy of a machine that migrated away "
-            "(see `ferry ps -a`). Choose another --name, or remove the copy: ferry rm %s",
-            name, name);
+        return error_set(err, EEXIST,
+                         "the name '%s' is in use by the old copy of a migrated machine (see "
+                         "`ferry ps -a`). Choose another --name, or remove the copy: ferry rm %s",
+                         name, name);
     return error_set(err, EEXIST,
-                     "there is already a machine named '%s': start it (ferry start %s), remove it "
-                     "(ferry rm %s), or choose another --name",
+                     "machine '%s' already exists. Start it with `ferry start %s`, remove it with "
+                     "`ferry rm %s`, or choose another --name",
                      name, name, name);
 }
 
@@ -151,7 +149,7 @@ int saved_machine_reserve(const char *runtime_dir, const char *name, struct erro
         r = -errno;
     if (r == -EEXIST)
         return saved_machine_refuse_name(runtime_dir, name, err);
-    return r ? error_set_errno(err, -r, "making '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot create '%s'", path) : 0;
 }
 
 // ---- the configuration ----
@@ -243,7 +241,7 @@ static int write_config(const char *runtime_dir, const struct machine_config *co
     r = whole_file_open(&file, path, err);
     if (!r)
         r = whole_file_end(&file, saved_machine_print(runtime_dir, config, file.stream, err), err);
-    return r ? error_prefix(err, "saving the machine's description") : 0;
+    return r ? error_prefix(err, "cannot save the machine configuration") : 0;
 }
 
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
@@ -291,7 +289,7 @@ int saved_machine_use_next(const char *runtime_dir, const char *name, struct err
     for (const struct staged_file *file = staged_files; file->staged && !r; file++)
         if (renameat(dir, file->staged, dir, file->final) != 0 &&
             (errno != ENOENT || strcmp(file->staged, NEXT_CONFIG) == 0))
-            r = error_set_errno(err, errno, "replacing '%s/%s'", path, file->final);
+            r = error_set_errno(err, errno, "cannot replace '%s/%s'", path, file->final);
     return r;
 }
 
@@ -302,7 +300,7 @@ int saved_machine_sync(const char *runtime_dir, const char *name, struct error *
     if (r)
         return r;
     r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "syncing '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot sync '%s'", path) : 0;
 }
 
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
@@ -326,7 +324,8 @@ static int saved_machine_begin_edit(struct whole_file *file, const char *path, s
     int r;
     while ((r = whole_file_open(file, path, &why)) == -EBUSY)
         if (!retry_pause(&retry))
-            return error_set(err, EBUSY, "another command is still changing it. Try again later");
+            return error_set(err, EBUSY,
+                             "another command is modifying the machine. Try again later");
     return r ? error_set(err, -r, "%s", why.message) : 0;
 }
 
@@ -397,11 +396,12 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
     r = relocation_read(root, path, &config_json, err);
     if (r == -ENOENT && saved_machine_has_directory(runtime_dir, name))
         return error_set(err, ENOENT,
-                         "'%s' is incomplete, because the command that created it was interrupted: "
-                         "remove it (ferry rm %s)",
+                         "machine '%s' is incomplete because its creation was interrupted. To "
+                         "remove it, run: ferry rm %s",
                          name, name);
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
+        return error_set(err, ENOENT, "machine '%s' not found. To list machines, run: ferry ps -a",
+                         name);
     if (r)
         return r;
     r = machine_config_read(config, config_json, ORIGIN_HOST, err);
@@ -411,7 +411,8 @@ static int saved_machine_load(const char *runtime_dir, const char *name,
     // Somebody has renamed or copied the directory. Starting this machine would overwrite the files
     // of the machine that its configuration names.
     if (!r && strcmp(config->name, name) != 0)
-        r = error_set(err, EINVAL, "'%s' describes a machine named '%s': correct the name there",
+        r = error_set(err, EINVAL,
+                      "'%s' contains the wrong machine name ('%s'). Edit the file to correct it",
                       path, config->name);
     return r;
 }
@@ -467,12 +468,11 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     }
     if (why.code)
         return error_set(err, EBUSY, "%s", why.message);
-    return error_set(
-        err, EBUSY,
-        "'%s' is just being created, renamed, backed up or restored, or running with another "
-        "runtime directory (see --runtime-dir; each needs a FERRY_DATA_DIR of its own): wait, or "
-        "stop the machine there first",
-        name);
+    return error_set(err, EBUSY,
+                     "'%s' is being created, renamed, backed up or restored, or is running under a "
+                     "different --runtime-dir. Try again later, or stop the machine first. Each "
+                     "runtime directory needs its own FERRY_DATA_DIR",
+                     name);
 }
 
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name)
@@ -493,7 +493,7 @@ int saved_machine_remove(const char *runtime_dir, const char *name, struct error
         return r;
     auto_close int dir = open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (dir < 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "removing '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot remove '%s'", path);
     // A command that creates the machine holds this lock. The file can be missing if the command
     // has just begun, and can't be made if the disk is full.
     auto_close int record =
@@ -523,10 +523,9 @@ int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtim
     struct runtime_machine machine;
     if (!saved_machine_has_directory(runtime_dir, name))
         return runtime_dir_remove(dir, name, err);
-    int r =
-        runtime_dir_may_run(dir, name)
-            ? error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name)
-            : runtime_machine_claim(dir, name, &machine, err);
+    int r = runtime_dir_may_run(dir, name)
+                ? error_set(err, EBUSY, "'%s' is running. Stop it first: ferry stop %s", name, name)
+                : runtime_machine_claim(dir, name, &machine, err);
     if (r)
         return r;
     auto_config struct machine_config config = {0};
@@ -579,7 +578,7 @@ int saved_machine_list(const char *runtime_dir, int (*visit)(const char *name, v
         return r;
     int count = scandir(path, &entries, NULL, alphasort);
     if (count < 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "reading '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot read '%s'", path);
     for (int i = 0; i < count; i++) {
         const char *name = entries[i]->d_name;
         if (!r && name_is_valid(name) && entries[i]->d_type != DT_REG)
@@ -655,7 +654,7 @@ int saved_machine_delete_disk(const char *runtime_dir, const struct inventory *i
     // The machine may have arrived since the inventory was read.
     if (record == -EBUSY ||
         (record >= 0 && saved_migration_read(runtime_dir, machine->name) != machine->migration))
-        return error_set(err, EBUSY, "'%s' stays, because '%s' is migrating", disk->path,
+        return error_set(err, EBUSY, "cannot delete '%s': machine '%s' is migrating", disk->path,
                          machine->name);
     return record < 0 ? record : inventory_delete(inventory, machine, disk, is_requested, err);
 }
@@ -676,8 +675,7 @@ int saved_machine_check_file(const char *runtime_dir, const char *name, const ch
     auto_inventory struct inventory inventory = {0};
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && disk_epoch_is_of_another(path, &config.uuid))
-        r = error_set(err, EBUSY,
-                      "'%s' belongs to a machine of a cluster now, which would lose its data",
+        r = error_set(err, EBUSY, "'%s' now belongs to a cluster machine, whose data would be lost",
                       path);
     if (!r)
         r = saved_machine_inventory(runtime_dir, name, INVENTORY_EVERYTHING, &inventory, err);
@@ -696,7 +694,7 @@ static int open_record(const char *runtime_dir, const char *name, struct error *
         return r;
     // Each write reaches the disk before it returns.
     int fd = open(path, O_RDWR | O_CREAT | O_DSYNC | O_NOFOLLOW | O_CLOEXEC, 0600);
-    return fd >= 0 ? fd : error_set_errno(err, errno, "opening '%s'", path);
+    return fd >= 0 ? fd : error_set_errno(err, errno, "cannot open '%s'", path);
 }
 
 int saved_migration_open(const char *runtime_dir, const char *name, bool create, struct error *err)
@@ -709,7 +707,7 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
     if (!r && create)
         r = sync_directory_of(path);
     if (r)
-        return error_set_errno(err, -r, "making '%s'", path);
+        return error_set_errno(err, -r, "cannot create '%s'", path);
     int fd = open_record(runtime_dir, name, err);
     r = fd < 0 ? fd : lock_record(fd, runtime_dir, name, err);
     struct stat st;

@@ -52,7 +52,7 @@ int saved_memory_discard(const char *runtime_dir, const char *machine, struct er
             continue;
         const int r = unlink(path) != 0 ? -errno : sync_directory_of(path);
         if (r)
-            return error_set_errno(err, -r, "removing '%s'", path);
+            return error_set_errno(err, -r, "cannot remove '%s'", path);
     }
     return 0;
 }
@@ -62,8 +62,8 @@ int saved_memory_admit_boot(const char *runtime_dir, const char *machine, struct
     const enum saved_memory_place place = saved_memory_find(runtime_dir, machine);
     if (place == SAVED_MEMORY_OWN_FILE)
         return error_set(err, EBUSY,
-                         "the saved memory of '%s' would be lost: continue the guest (ferry start "
-                         "%s), or discard the memory (virsh managedsave-remove)",
+                         "'%s' has saved memory that would be lost. Resume the machine with `ferry "
+                         "start %s`, or discard the memory with `virsh managedsave-remove`",
                          machine, machine);
     return place == SAVED_MEMORY_NONE ? 0 : saved_memory_discard(runtime_dir, machine, err);
 }
@@ -72,10 +72,11 @@ int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine,
 {
     if (saved_memory_find(runtime_dir, machine) == SAVED_MEMORY_NONE)
         return 0;
-    return error_set(err, EBUSY,
-                     "the saved memory of '%s' is only valid while its disks are unchanged. Start "
-                     "the machine first (ferry start %s, or virsh restore FILE after virsh save)",
-                     machine, machine);
+    return error_set(
+        err, EBUSY,
+        "'%s' has saved memory that a disk change would invalidate. Start the machine first with "
+        "`ferry start %s` (or `virsh restore FILE` if you used `virsh save`)",
+        machine, machine);
 }
 
 // Returns the file of the memory, which may be in `own`, or NULL with a message.
@@ -134,7 +135,7 @@ static int saved_memory_record(const struct saved_memory *request,
                                       stamps));
     auto_free char *text = r ? NULL : json_dumps(record, JSON_INDENT(2));
     r = text ? replace_file_in(directory, RECORD_FILE, text, 0600) : -ENOMEM;
-    return r ? error_set_errno(err, -r, "writing '%s/" RECORD_FILE "'", directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s/" RECORD_FILE "'", directory) : 0;
 }
 
 static int saved_memory_copy(struct control_client *client, const char *path, struct error *err)
@@ -177,7 +178,8 @@ static int saved_memory_describe(const struct saved_memory *request, struct cont
     if (r)
         return r;
     if (config->temporary || !saved_machine_exists(request->runtime_dir, request->machine))
-        return error_set(err, EINVAL, "'%s' isn't kept after its end, so it couldn't continue",
+        return error_set(err, EINVAL,
+                         "'%s' is a temporary machine and can't be resumed once it stops",
                          request->machine);
     return machine_location_require(request->runtime_dir, request->machine, NEED_CHANGE, err);
 }
@@ -233,18 +235,19 @@ static int saved_memory_check(const struct machine_config *config, const json_t 
                               const char *path, struct error *err)
 {
     if (access(path, R_OK) != 0)
-        return error_set_errno(err, errno, "reading '%s'", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     if (saved_memory_identify(path) != json_integer_value(json_object_get(details, "file")))
-        return error_set(err, ESTALE, "'%s' is not the memory that '%s' has saved last", path,
+        return error_set(err, ESTALE, "'%s' isn't the latest saved memory for '%s'", path,
                          config->name);
     for (unsigned i = 0; i < config->disk_count; i++) {
         json_auto_t *stamp = saved_memory_stamp(&config->disks[i]);
         if (!json_equal(stamp, json_array_get(json_object_get(details, "stamps"), i)))
-            return error_set(err, ESTALE,
-                             "the disk '%s'%s has changed since the memory was saved, so the guest "
-                             "would damage it: boot the guest instead (virsh start --force-boot)",
-                             config->disks[i].path,
-                             config->disks[i].backing[0] ? " or one of its backing files" : "");
+            return error_set(
+                err, ESTALE,
+                "disk '%s'%s has changed since the memory was saved, so resuming would corrupt it. "
+                "To boot from scratch, use `virsh start --force-boot`",
+                config->disks[i].path,
+                config->disks[i].backing[0] ? " or one of its backing files" : "");
     }
     return 0;
 }
@@ -256,10 +259,10 @@ static int saved_memory_read(const struct saved_memory *request, struct machine_
     char root[PATH_MAX], path[PATH_MAX];
     json_auto_t *record = NULL;
     if (saved_memory_find(request->runtime_dir, request->machine) == SAVED_MEMORY_NONE)
-        return error_set(err, ESTALE,
-                         "'%s' has run since its memory was saved, so the memory no longer fits "
-                         "its disks",
-                         request->machine);
+        return error_set(
+            err, ESTALE,
+            "'%s' has run since it was saved, so the saved memory no longer matches its disks",
+            request->machine);
     int r = saved_machine_root(request->runtime_dir, root, err)
                 ?: saved_machine_path(request->runtime_dir, request->machine, RECORD_FILE, path, err)
                 ?: relocation_read(root, path, &record, err);
@@ -284,10 +287,10 @@ int saved_memory_continue(const struct saved_memory *request, struct error *err)
         return -err->code;
     start.no_command = request->no_command || json_is_true(json_object_get(details, "no_command"));
     if (machine_spawn_with_memory(&config, path, &start, err) != STATUS_OK)
-        return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
+        return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
     // The guest is paused, as it was for saving. Once it runs, the memory is out of date.
     if (saved_memory_discard(request->runtime_dir, request->machine, err))
-        return error_prefix(err, "the guest stays paused");
+        return error_prefix(err, "cannot resume the guest");
     const bool runs = request->runs || json_is_true(json_object_get(details, "runs"));
     return runs && !request->stays_paused
                ? machine_client_call(request->dir, request->machine, "resume", NULL, err)

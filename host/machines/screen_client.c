@@ -42,7 +42,7 @@ int screen_client_press(struct control_client *machine, const uint32_t *keys, un
     setsockopt(stream, SOL_SOCKET, SO_RCVTIMEO, &limit, sizeof(limit));
     while (is_sent && length > 0 && clock_monotonic_ns() < deadline)
         length = recv(stream, picture, sizeof(picture), 0);
-    return length ? error_set(err, EIO, "the machine has not taken the keys") : 0;
+    return length ? error_set(err, EIO, "the machine didn't accept the keystrokes") : 0;
 }
 
 int screen_client_picture(struct control_client *machine, struct error *err)

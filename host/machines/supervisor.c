@@ -67,21 +67,21 @@ static int supervisor_request_start(const char *program, const struct supervisor
     int status = 0;
     pid_t child;
     if (input < 0 || output < 0 || json_file_write(input, request) != 0)
-        return error_set_errno(err, errno, "writing the start request");
+        return error_set_errno(err, errno, "cannot write the start request");
     lseek(input, 0, SEEK_SET);
     int r = program_start(arguments, input, output, -1, &child);
     if (r)
-        return error_set_errno(err, -r, "starting %s", program);
+        return error_set_errno(err, -r, "cannot start %s", program);
     r = program_wait(child, &status);
     if (r)
-        return error_set_errno(err, -r, "waiting for %s", program);
+        return error_set_errno(err, -r, "cannot wait for %s", program);
     if (status == 0)
         return 0;
     lseek(output, 0, SEEK_SET);
     json_auto_t *answer = json_file_read(output, 0, NULL);
     if (answer)
         return error_set(err, EIO, "%s", json_field_text(answer, "text"));
-    return error_set(err, EIO, "%s has ended without an answer", program);
+    return error_set(err, EIO, "%s exited without responding", program);
 }
 
 // Starts the machine with the version that is installed now. An error goes to the system's log,
@@ -95,7 +95,7 @@ static int supervisor_start_again(const struct supervisor_task *task)
         r = supervisor_request_start(path, task, &err);
     if (!r)
         return 0;
-    syslog(LOG_DAEMON | LOG_ERR, "starting '%s' again: %s", task->config->name, err.message);
+    syslog(LOG_DAEMON | LOG_ERR, "cannot restart '%s': %s", task->config->name, err.message);
     supervisor_announce_restart(task->runtime_dir, task->config->name, &err);
     return r;
 }
@@ -469,7 +469,7 @@ static void supervisor_run(int socket, const void *opaque)
     if (report == SUPERVISOR_STARTED && task.takes_command &&
         saved_command_spawn(task.runtime_dir, task.config->name, task.takes_command,
                             task.incoming_files->extras_limit, &err) != 0)
-        syslog(LOG_DAEMON | LOG_ERR, "cannot take over a command: %s", err.message);
+        syslog(LOG_DAEMON | LOG_ERR, "cannot take over the machine's command: %s", err.message);
     if (has_replaced && report == SUPERVISOR_NOT_STARTED)
         supervisor_end_incoming(&task, true);
     if (report != SUPERVISOR_STARTED) {
@@ -486,7 +486,7 @@ static void supervisor_run(int socket, const void *opaque)
     if (task.incoming_files && task.incoming_files->removed_disks &&
         saved_machine_edit(task.runtime_dir, task.config->name, &saved, supervisor_remove_disks,
                            &task, &err) != 0)
-        syslog(LOG_DAEMON | LOG_ERR, "cannot save the pending disk removal of '%s': %s",
+        syslog(LOG_DAEMON | LOG_ERR, "cannot save the pending disk removal for '%s': %s",
                task.config->name, err.message);
     bool temporary = task.config->temporary;
     if (!temporary && !(task.restarts && restart_policy_follows_end(task.config->restart)))
@@ -537,7 +537,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
         return error_set_errno(err, errno, "ferry-keeper: pidfd_open() failed");
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "ferry-keeper: creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket for ferry-keeper");
     pid_t child =
         process_fork(&(struct process_spawn){.fds = {-1, -1, -1, ends[1], self}, .fd_count = 5});
     if (child == 0) {
@@ -551,7 +551,7 @@ int supervisor_start(const struct supervisor_task *task, int *supervisor, struct
     close(ends[1]);
     if (child < 0) {
         close(ends[0]);
-        return error_set_errno(err, -child, "ferry-keeper: starting the process");
+        return error_set_errno(err, -child, "cannot start ferry-keeper");
     }
     fcntl(ends[0], F_SETFL, O_NONBLOCK);
     *supervisor = ends[0];
@@ -571,7 +571,7 @@ int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config
         if (!r)
             r = helper_send(supervisor, &message, sizeof(message), fd);
         if (r)
-            return error_set_errno(err, -r, "passing a macvtap to the supervisor");
+            return error_set_errno(err, -r, "cannot pass a macvtap device to the supervisor");
         r = macvtap_set_address(config->nets[i].interface, fd, unused, err);
         if (r)
             return r;
@@ -600,7 +600,7 @@ int supervisor_await_answer(int supervisor, struct error *err)
     struct error answer;
     poll(&(struct pollfd){.fd = supervisor, .events = POLLIN}, 1, ANSWER_MS);
     if (recv(supervisor, &answer, sizeof(answer), MSG_DONTWAIT) != sizeof(answer))
-        return error_set(err, EIO, "the machine's supervisor (ferry-keeper) doesn't answer");
+        return error_set(err, EIO, "the machine's supervisor (ferry-keeper) isn't responding");
     if (answer.code)
         *err = answer;
     return -answer.code;

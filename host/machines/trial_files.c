@@ -89,7 +89,7 @@ static int trial_try_device(const struct disk_config *disk, bool is_held, struct
     if (fd < 0)
         return fd;
     if (!disk->read_only && faccessat(AT_FDCWD, disk->path, W_OK, AT_EACCESS) != 0)
-        return error_set_errno(err, errno, "disk image '%s' can't be written", disk->path);
+        return error_set_errno(err, errno, "cannot write to disk image '%s'", disk->path);
     if (!is_held && block_image_holder(fd, disk->read_only, holder, sizeof(holder)))
         return error_set(err, EAGAIN, "disk image '%s' is in use by %s", disk->path,
                          *holder ? holder : "another process");
@@ -113,7 +113,7 @@ static int trial_try_image(const struct machine_trial *trial, const struct disk_
         block_overlay_map_path(disk->path, map) == 0) {
         auto_close int fd = block_image_open(map, &config, err);
         if (fd < 0)
-            return error_prefix(err, "the overlay map of disk '%s'", disk->path);
+            return error_prefix(err, "cannot open the overlay map for disk '%s'", disk->path);
     }
     return is_held ? 0 : block_image_claim(image, disk->path, disk->read_only, err);
 }
@@ -156,7 +156,7 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
         // neither for a disk that a user has added since.
         const bool is_added = is_new && is_missing && trial->predecessor && index > 0;
         if (r && !(r == -ENOENT && disk->base && !is_added))
-            return error_set_errno(err, -r, "creating the disk '%s'", disk->path);
+            return error_set_errno(err, -r, "cannot create disk '%s'", disk->path);
         if (is_added && disk->base && trial_try_base(disk, err) != 0)
             return -err->code;
         if (is_new && image_check_base(disk, err) != 0)
@@ -165,7 +165,7 @@ static int trial_prepare_disk(const struct machine_trial *trial, struct disk_con
     }
     // A cluster's machine writes an epoch file beside the image.
     if (needs_epoch && is_file && trial_create_beside(disk->path, 0) == -ENOSPC)
-        return error_set(err, ENOSPC, "the file system of '%s' is full: free some space",
+        return error_set(err, ENOSPC, "the file system containing '%s' is full. Free up some space",
                          disk->path);
     const int r = trial_try_image(trial, disk, err);
     return r || !needs_epoch ? r : lock_helper_try(disk, trial->new_disks & 1u << index, err);
@@ -246,11 +246,11 @@ static int trial_open_nbd_disk(struct machine_trial *trial, const struct disk_co
     block_files_close(files);
     if (strcmp(held->path, disk->path) == 0 && trial_server_hangs(trial, held))
         return error_set(err, ETIMEDOUT,
-                         "disk '%s': its server answers neither a new client nor the running "
-                         "machine: repair or restart the server",
+                         "the server for disk '%s' isn't responding to new connections or to the "
+                         "running machine. Fix or restart the server",
                          disk->path);
     text_list_add(trial->untried, sizeof(trial->untried), "; ",
-                  "disk%u, whose server doesn't answer a second client", disk->number);
+                  "disk%u (server doesn't accept a second client)", disk->number);
     return 1;
 }
 
@@ -296,7 +296,9 @@ static int trial_find_variables(const struct machine_trial *trial,
     if (fd == -ENOENT)
         r = trial_create_beside(path, 0) ?: -ENODATA;
     if (r < 0)
-        return r == -ENODATA ? r : error_set_errno(err, -r, "the UEFI variables '%s'", path);
+        return r == -ENODATA
+                   ? r
+                   : error_set_errno(err, -r, "cannot read UEFI variables from '%s'", path);
     if (trial->predecessor && trial_may_be_same_file(trial->predecessor->firmware_vars, path))
         return fd;
     r = firmware_vars_lock(config, fd, err);
@@ -315,7 +317,8 @@ int trial_open_variables(const struct machine_trial *trial, const struct machine
     int copy = memfd_create("uefi-variables", MFD_CLOEXEC);
     if (copy >= 0 && (file < 0 || sendfile(copy, file, NULL, SIZE_LIMIT) >= 0))
         return copy;
-    const int r = error_set_errno(err, errno, "the UEFI variables '%s'", config->firmware_vars);
+    const int r =
+        error_set_errno(err, errno, "cannot open UEFI variables file '%s'", config->firmware_vars);
     descriptor_close(&copy);
     return r;
 }
@@ -341,6 +344,6 @@ int trial_prepare_memory(struct machine_trial *trial, struct machine_config *con
         ram_check_size(config->memory - predecessor->memory, err) != 0)
         return -err->code;
     text_list_add(trial->untried, sizeof(trial->untried), "; ",
-                  "creating the machine, whose memory this host doesn't grant twice");
+                  "machine creation (not enough host memory for a second instance)");
     return 1;
 }

@@ -88,7 +88,7 @@ static int trial_bind_other_addresses(const struct machine_trial *trial, struct 
     struct ifaddrs *list;
     int r = 0;
     if (getifaddrs(&list) != 0)
-        return error_set_errno(err, errno, "listing the addresses of this host");
+        return error_set_errno(err, errno, "cannot list host addresses");
     for (const struct ifaddrs *at = list; at && !r; at = at->ifa_next) {
         if (!resolve_format(at->ifa_addr, text) || at->ifa_addr->sa_family != family)
             continue;
@@ -215,7 +215,7 @@ int trial_listen(const struct machine_trial *trial, const char *path, struct err
     int fd = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd >= 0 && bind(fd, &unnamed, sizeof(unnamed.sa_family)) == 0 && listen(fd, 0) == 0)
         return fd;
-    r = error_set_errno(err, errno, "creating a socket");
+    r = error_set_errno(err, errno, "cannot create a socket");
     descriptor_close(&fd);
     return r;
 }
@@ -249,7 +249,7 @@ int trial_check_distinct(const struct machine_config *config, struct error *err)
         for (unsigned i = 0; i < count; i++)
             if (strcmp(sockets[i], net->interface) == 0)
                 return error_set(err, EINVAL,
-                                 "two devices would listen at '%s': choose another path",
+                                 "socket '%s' is used by two devices. Choose a different path",
                                  net->interface);
         sockets[count++] = net->interface;
     }
@@ -348,7 +348,7 @@ static int trial_open_named_net(const struct machine_trial *trial, unsigned inde
     if (r)
         return r;
     if (trial_try_ports(trial, net, NULL, err) != 0)
-        return error_prefix(err, "network '%s'", net->interface);
+        return error_prefix(err, "cannot connect to network '%s'", net->interface);
     r = network_try_connect(net->interface, &nic, net->queues, fds, err);
     if (!r || !trial_network_comes_later(trial, index, net->interface))
         return r;

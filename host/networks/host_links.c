@@ -94,7 +94,7 @@ int host_links_read(struct host_links *host, struct error *err)
         r = -ENOMEM;
     if (!r)
         r = netlink_dump(&routes, host_links_add_route, host);
-    return r ? error_set_errno(err, -r, "reading the interfaces and routes of this host") : 0;
+    return r ? error_set_errno(err, -r, "cannot list host interfaces and routes") : 0;
 }
 
 void host_links_free(struct host_links *host)

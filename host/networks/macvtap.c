@@ -27,14 +27,19 @@ int macvtap_check(const char *interface, struct error *err)
     const struct host_link *link = host_links_find(&host, interface);
     const struct host_link *master = link ? host_links_find_index(&host, link->master) : NULL;
     if (!link)
-        return error_set(err, ENODEV, "macvtap: this host has no card '%s' (ip link)", interface);
+        return error_set(err, ENODEV,
+                         "macvtap: interface '%s' not found. To list interfaces, run: ip link",
+                         interface);
     if (network_check_right(NULL))
-        return error_set(err, EPERM, "macvtap needs root: use sudo. Any user can use --net user");
+        return error_set(
+            err, EPERM,
+            "macvtap requires root. Use sudo, or --net user for unprivileged networking");
     if (master && strcmp(master->kind, "vrf") != 0)
-        return error_set(err, EBUSY, "macvtap: '%s' is a part of '%s': use macvtap=%s", interface,
-                         master->name, master->name);
+        return error_set(err, EBUSY, "macvtap: '%s' is a member of '%s'. Use macvtap=%s instead",
+                         interface, master->name, master->name);
     if (!link->is_up)
-        return error_set(err, ENETDOWN, "macvtap: '%s' is down (ip link set %s up)", interface,
+        return error_set(err, ENETDOWN,
+                         "macvtap: '%s' is down. To bring it up, run: ip link set %s up", interface,
                          interface);
     return 0;
 }
@@ -58,13 +63,13 @@ static int macvtap_make_node(struct error *err)
     auto_close int sysfs = macvtap_mount("sysfs");
     auto_close int file = sysfs < 0 ? -1 : openat(sysfs, path, O_RDONLY | O_CLOEXEC);
     if (file < 0 || read(file, text, sizeof(text) - 1) < 0)
-        return error_set_errno(err, errno, "reading /sys/%s", path);
+        return error_set_errno(err, errno, "cannot read /sys/%s", path);
     if (sscanf(text, "%u:%u", &major, &minor) != 2)
-        return error_set(err, EIO, "/sys/%s has no device number", path);
+        return error_set(err, EIO, "no device number in /sys/%s", path);
     const int directory = macvtap_mount("tmpfs");
     if (directory >= 0 && mknodat(directory, "tap", S_IFCHR | 0600, makedev(major, minor)) == 0)
         return directory;
-    const int r = error_set_errno(err, errno, "making its device node");
+    const int r = error_set_errno(err, errno, "cannot create the device node");
     cleanup_close(&directory);
     return r;
 }
@@ -85,7 +90,7 @@ static int macvtap_open_queues(unsigned queues, int *fds, struct error *err)
         fds[i] = openat(directory, "tap", O_RDWR | O_NONBLOCK | O_CLOEXEC);
         if (fds[i] >= 0)
             continue;
-        r = error_set_errno(err, errno, "opening its device");
+        r = error_set_errno(err, errno, "cannot open the device");
         while (i-- > 0)
             descriptor_close(&fds[i]);
         break;
@@ -99,15 +104,15 @@ static int macvtap_make(const char *interface, int host, unsigned queues, int *f
 {
     char path[64];
     if (unshare(CLONE_NEWNET) != 0)
-        return error_set_errno(err, errno, "making a network namespace");
+        return error_set_errno(err, errno, "cannot create a network namespace");
     auto_close int own = open("/proc/thread-self/ns/net", O_RDONLY | O_CLOEXEC);
     if (own < 0 || setns(host, CLONE_NEWNET) != 0)
-        return error_set_errno(err, errno, "leaving its network namespace");
+        return error_set_errno(err, errno, "cannot leave the network namespace");
     snprintf(path, sizeof(path), "/proc/%d/fd/%d", (int)getpid(), own);
     int r = RUN_IP(err, "link", "add", "link", interface, "name", MACVTAP_NAME, "netns", path,
                    "type", "macvtap", "mode", "bridge");
     if (!r && setns(own, CLONE_NEWNET) != 0)
-        return error_set_errno(err, errno, "entering its network namespace");
+        return error_set_errno(err, errno, "cannot enter the network namespace");
     return r ? r : macvtap_open_queues(queues, fds, err);
 }
 
@@ -119,11 +124,12 @@ int macvtap_open(const char *interface, unsigned queues, int *fds, struct error 
     auto_close int host = open("/proc/thread-self/ns/net", O_RDONLY | O_CLOEXEC);
     // This first call shows that the thread will be allowed to return.
     if (host < 0 || setns(host, CLONE_NEWNET) != 0)
-        return error_set_errno(err, errno, "macvtap on '%s' needs root (CAP_SYS_ADMIN)", interface);
+        return error_set_errno(err, errno, "macvtap on '%s' requires root (CAP_SYS_ADMIN)",
+                               interface);
     r = macvtap_make(interface, host, queues, fds, err);
     if (setns(host, CLONE_NEWNET) != 0)
         abort(); // all that this thread does next would miss the host's network
-    return r ? error_prefix(err, "macvtap on '%s'", interface) : 0;
+    return r ? error_prefix(err, "cannot set up macvtap on '%s'", interface) : 0;
 }
 
 int macvtap_set_address(const char *interface, int fd, const uint8_t mac[6], struct error *err)
@@ -137,11 +143,11 @@ int macvtap_set_address(const char *interface, int fd, const uint8_t mac[6], str
         if (ioctl(fd, SIOCSIFHWADDR, &request) == 0)
             return 0;
         if (errno != EADDRINUSE && errno != EBUSY)
-            return error_set_errno(err, errno, "macvtap on '%s': setting its MAC address",
+            return error_set_errno(err, errno, "cannot set the MAC address for macvtap on '%s'",
                                    interface);
     } while (retry_pause(&retry));
     return error_set(err, EADDRINUSE,
-                     "macvtap on '%s': another machine has the address %s there already: stop it "
-                     "first, or use another address",
+                     "macvtap on '%s': MAC address %s is in use by another machine. Stop that "
+                     "machine, or use a different address",
                      interface, net_mac_format(mac, text));
 }

@@ -41,11 +41,10 @@ int network_find_directory(const char *name, char out[PATH_MAX], struct error *e
 {
     char entry[NETWORK_NAME_LIMIT + 16];
     if (!network_name_is_valid(name))
-        return error_set(
-            err, EINVAL,
-            "'%s' can't be the name of a network ([a-z0-9][a-z0-9-]{0,%d}, and none of "
-            "none, user, tap, socket, br, vx)",
-            name, NETWORK_NAME_LIMIT - 1);
+        return error_set(err, EINVAL,
+                         "invalid network name '%s': must match [a-z0-9][a-z0-9-]{0,%d} (reserved "
+                         "names: none, user, tap, socket, br, vx)",
+                         name, NETWORK_NAME_LIMIT - 1);
     snprintf(entry, sizeof(entry), "networks/%s", name);
     return data_dir_path(entry, out, err);
 }
@@ -57,9 +56,9 @@ int network_check_right(struct error *err)
     if (syscall(SYS_capget, &header, data) == 0 &&
         data[CAP_TO_INDEX(CAP_NET_ADMIN)].effective & CAP_TO_MASK(CAP_NET_ADMIN))
         return 0;
-    return error_set(
-        err, EPERM,
-        "named networks need root (CAP_NET_ADMIN): use sudo. Any user can use --net user");
+    return error_set(err, EPERM,
+                     "named networks require root (CAP_NET_ADMIN). Use sudo, or --net user for "
+                     "unprivileged networking");
 }
 
 int network_lock(bool waits, struct error *err)
@@ -78,7 +77,7 @@ int network_lock(bool waits, struct error *err)
             continue;
         descriptor_close(&fd);
     }
-    return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "locking '%s'", path);
+    return fd >= 0 ? fd : error_set_errno(err, r ? -r : errno, "cannot lock '%s'", path);
 }
 
 int network_lock_if_any(void)
@@ -140,7 +139,7 @@ static int from_json(struct network *network, json_t *object, struct error *err)
                        "vxlan", &vxlan, "peers", &peers) != 0)
         return error_set(err, EINVAL, "%s", fault.text);
     if (strlen(bridge) >= sizeof(network->bridge) || json_array_size(peers) > NETWORK_PEERS_LIMIT)
-        return error_set(err, EINVAL, "a name is too long, or there are too many peers");
+        return error_set(err, EINVAL, "bridge name too long, or too many peers");
     snprintf(network->bridge, sizeof(network->bridge), "%s", bridge);
     network->own_bridge = own_bridge;
     network->dhcp = dhcp;
@@ -165,10 +164,10 @@ static int read_network(const char *name, struct network *network, char director
         return r;
     snprintf(path, sizeof(path), "%s/description.json", directory);
     if (access(path, F_OK) != 0 && errno == ENOENT)
-        return error_set(err, ENOENT,
-                         "there is no network named '%s': `ferry net ls` lists the networks, and "
-                         "`ferry net create %s` creates it",
-                         name, name);
+        return error_set(
+            err, ENOENT,
+            "network '%s' not found (see `ferry net ls`). To create it, run: ferry net create %s",
+            name, name);
     json_auto_t *object = json_load_file(path, 0, &fault);
     snprintf(network->name, sizeof(network->name), "%s", name);
     r = object ? from_json(network, object, err) : error_set(err, EINVAL, "%s", fault.text);
@@ -195,7 +194,7 @@ int network_write_file(const char *directory, const char *name, const char *text
     int r = text ? replace_file_in(directory, name, text, 0644) : -ENOMEM;
     if (!r && chmod(path, 0644) != 0) // for dnsmasq's user, whatever the umask is
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s'", path) : 0;
 }
 
 int network_write(const struct network *network, const char *directory, struct error *err)
@@ -212,14 +211,14 @@ int network_write(const struct network *network, const char *directory, struct e
             r = -errno;
     }
     if (r)
-        return error_set_errno(err, -r, "making '%s'", path);
+        return error_set_errno(err, -r, "cannot create '%s'", path);
     json_auto_t *object = network_to_json(network);
     auto_free char *text = object ? json_dumps(object, JSON_INDENT(2)) : NULL;
     r = network_write_file(directory, "description.json", text, err);
     if (r)
         return r;
     r = sync_directory_of(directory);
-    return r ? error_set_errno(err, -r, "writing '%s'", directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s'", directory) : 0;
 }
 
 // Removes the directory "cluster", in which ferryd writes the names of the cluster's machines.
@@ -251,7 +250,7 @@ static int network_remove_files(const char *directory, struct error *err)
     cleanup_close(&fd);
     if (!r && rmdir(directory) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "removing '%s'", directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove '%s'", directory) : 0;
 }
 
 static bool network_exists(const char *name)
@@ -271,7 +270,7 @@ static int visit_all(int (*visit)(const char *name, void *opaque), void *opaque,
         return r;
     auto_free char **names = directory_names(AT_FDCWD, path);
     if (!names)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "reading '%s'", path);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot read '%s'", path);
     for (char **name = names; *name && !r; name++)
         if (network_exists(*name))
             r = visit(*name, opaque);
@@ -345,14 +344,15 @@ int network_up(const char *name, struct error *err)
     if (lock < 0)
         return lock;
     int r = network_apply(&network, directory, NETWORK_ALL_PARTS, err);
-    return r ? error_prefix(err, "network '%s'", name) : 0;
+    return r ? error_prefix(err, "cannot bring up network '%s'", name) : 0;
 }
 
 static int network_stop(const struct network *network, const char *directory, struct error *err)
 {
     json_auto_t *ports = network_ports_list(network, directory);
     if (json_array_size(ports))
-        return error_set(err, EBUSY, "the machine '%s' uses the network '%s': stop it first",
+        return error_set(err, EBUSY,
+                         "machine '%s' is still using network '%s'. Stop the machine first",
                          json_field_text(json_array_get(ports, 0), "name"), network->name);
     return network_take_down(network, directory, err);
 }
@@ -371,7 +371,7 @@ static int network_repair_visitor(const struct network *network, const char *dir
     struct error *first = opaque, err = {0};
     if (network_was_brought_up(network, directory) &&
         network_apply(network, directory, NETWORK_TRUST_FORWARDING, &err) && !first->code) {
-        error_prefix(&err, "network '%s'", network->name);
+        error_prefix(&err, "cannot repair network '%s'", network->name);
         *first = err;
     }
     return 0;
@@ -423,7 +423,7 @@ int network_allow_firewall_changes(bool allows, struct error *err)
         r = replace_file(lock, strrchr(path, '/') + 1, "", 0644);
     else if (unlink(path) != 0 && errno != ENOENT)
         r = -errno;
-    return r ? error_set_errno(err, -r, "changing '%s'", path)
+    return r ? error_set_errno(err, -r, "cannot update '%s'", path)
              : network_visit(network_follow_setting, err);
 }
 
@@ -438,7 +438,7 @@ int network_connect(const char *name, unsigned queues, int *fds, struct error *e
         return lock;
     snprintf(tap, sizeof(tap), "%s-%%d", network.name);
     if (network_apply(&network, directory, 0, err) || net_tap_make(tap, queues, fds, err))
-        return error_prefix(err, "network '%s'", name);
+        return error_prefix(err, "cannot connect to network '%s'", name);
     network_ports_forget(directory, tap);
     return 0;
 }
@@ -471,7 +471,7 @@ int network_attach(const char *name, const char *tap, const struct network_nic *
         if (started && started != -EADDRINUSE)
             r = error_set(err, why.code, "%s", why.message);
     }
-    return r ? error_prefix(err, "network '%s'", name) : 0;
+    return r ? error_prefix(err, "cannot connect to network '%s'", name) : 0;
 }
 
 int network_set_open_ports(const char *name, const struct network_nic *nic, struct error *err)
@@ -484,7 +484,7 @@ int network_set_open_ports(const char *name, const struct network_nic *nic, stru
     int r = network_ports_update(&network, directory, nic, err);
     if (!r)
         r = network_rules_set_ports(&network, directory, err);
-    return r ? error_prefix(err, "network '%s'", name) : 0;
+    return r ? error_prefix(err, "cannot update open ports on network '%s'", name) : 0;
 }
 
 int network_check_nic(const char *name, const struct network_nic *nic, struct error *err)
@@ -501,13 +501,13 @@ int network_check_nic(const char *name, const struct network_nic *nic, struct er
     const json_t *other = json_list_find(ports, "mac", nic->mac);
     if (other)
         return error_set(err, EADDRINUSE,
-                         "the machine '%s' has the address %s in the network '%s' already: stop it "
-                         "first, or use another network or address",
+                         "machine '%s' is already using MAC address %s on network '%s'. Stop that "
+                         "machine, or use a different network or address",
                          json_field_text(other, "name"), nic->mac, name);
     const bool has_address = network.dhcp || nic->rules.address;
     if (network_ports_check(&network, ports, nic, err) ||
         network_publish_check(&network, nic, has_address, err))
-        return error_prefix(err, "network '%s'", name);
+        return error_prefix(err, "cannot connect to network '%s'", name);
     return 0;
 }
 
@@ -549,19 +549,17 @@ int network_settle(struct network *network, struct error *err)
         // given.
         network->dhcp = network->dhcp && network->subnet.prefix;
         if (network->nat && !network->subnet.prefix)
-            return error_set(err, EINVAL, "NAT on an existing bridge needs the bridge's subnet");
+            return error_set(err, EINVAL, "NAT on an existing bridge requires a subnet");
         return 0;
     }
     if (!*network->bridge)
         snprintf(network->bridge, sizeof(network->bridge), "br-%s", network->name);
     if (network_visit(network_has_bridge_of, network))
-        return error_set(err, EEXIST, "another network has the bridge '%s' already",
-                         network->bridge);
+        return error_set(err, EEXIST, "bridge '%s' is in use by another network", network->bridge);
     if (if_nametoindex(network->bridge))
         return error_set(
             err, EEXIST,
-            "the interface '%s' exists already: use it (--bridge %s), or choose another "
-            "name",
+            "interface '%s' already exists. Pass --bridge %s to use it, or choose another name",
             network->bridge, network->bridge);
     return network->dhcp || network->nat || network->subnet.prefix
                ? network_settle_subnet(network, err)
@@ -572,12 +570,11 @@ static int networks_network_create(struct network *network, const char *director
                                    struct error *err)
 {
     if (network_exists(network->name))
-        return error_set(err, EEXIST, "the network exists already");
+        return error_set(err, EEXIST, "it already exists");
     char tunnel[IFNAMSIZ];
     network_link_name(network, tunnel);
     if (network->vxlan && if_nametoindex(tunnel))
-        return error_set(err, EEXIST, "the interface '%s' exists already: choose another name",
-                         tunnel);
+        return error_set(err, EEXIST, "interface '%s' already exists. Choose another name", tunnel);
     network->filters = true;
     int r = network_settle(network, err);
     if (!r)
@@ -597,7 +594,7 @@ int network_create(struct network *network, struct error *err)
     auto_close int lock = network_lock(true, err);
     int r = lock < 0 ? lock : network_find_directory(network->name, directory, err);
     if (!r && networks_network_create(network, directory, err) != 0)
-        r = error_prefix(err, "network '%s'", network->name);
+        r = error_prefix(err, "cannot create network '%s'", network->name);
     return r;
 }
 
@@ -611,7 +608,7 @@ static int network_redefine(struct network *wanted, struct network *old, const c
         memcmp(&wanted->subnet, &old->subnet, sizeof(old->subnet)) == 0)
         return 0;
     if (network_is_up(old, directory))
-        return error_set(err, EBUSY, "the network is up: stop it before you change its settings");
+        return error_set(err, EBUSY, "the network is active. Stop it before changing its settings");
     int r = network_stop(old, directory, err);
     memcpy(old->bridge, wanted->bridge, sizeof(old->bridge));
     old->own_bridge = wanted->own_bridge;
@@ -638,8 +635,8 @@ int network_define(struct network *network, bool replaces, struct error *err)
         r = network_settle(network, err) ?: network_write(network, directory, err);
     else if (!r)
         r = replaces ? network_redefine(network, &old, directory, err)
-                     : error_set(err, EEXIST, "the network exists already");
-    return r ? error_prefix(err, "network '%s'", network->name) : 0;
+                     : error_set(err, EEXIST, "it already exists");
+    return r ? error_prefix(err, "cannot define network '%s'", network->name) : 0;
 }
 
 int network_destroy(const struct network *network, const char *directory, struct error *err)

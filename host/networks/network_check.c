@@ -93,32 +93,33 @@ static bool network_check_report_drop(const struct network *network, const json_
     const unsigned number = (unsigned)json_integer_value(value);
     const char *own_address = json_field_text(port, "ip");
     char what[200], action[200];
-    snprintf(action, sizeof(action), "allow that with --net %s,router", network->name);
+    snprintf(action, sizeof(action), "to allow this, use --net %s,router", network->name);
     if (strcmp(set, "foreign_addresses") == 0 && subnet_parse_address(text)) {
-        snprintf(what, sizeof(what), "the guest sends from %s, but has %s", text, own_address);
+        snprintf(what, sizeof(what), "the guest is using source address %s instead of %s", text,
+                 own_address);
         if (subnet_check_address(&network->subnet, subnet_parse_address(text), NULL) == 0)
             snprintf(action, sizeof(action),
-                     "give the card that address with --net %s,ip=%s, or let the guest use DHCP",
+                     "assign that address with --net %s,ip=%s, or use DHCP in the guest",
                      network->name, text);
     } else if (strcmp(set, "foreign_macs") == 0) {
-        snprintf(what, sizeof(what), "the guest sends from the MAC address %s, but has %s", text,
+        snprintf(what, sizeof(what), "the guest is using MAC address %s instead of %s", text,
                  json_field_text(port, "mac"));
     } else if (strcmp(set, "dhcp_answers") == 0) {
-        snprintf(what, sizeof(what), "the guest answers DHCP requests");
+        snprintf(what, sizeof(what), "the guest is acting as a DHCP server");
     } else if (strcmp(set, "tagged_frames") == 0) {
-        snprintf(what, sizeof(what), "the guest sends frames with VLAN tags");
+        snprintf(what, sizeof(what), "the guest is sending VLAN-tagged frames");
     } else if (strncmp(set, "closed_", strlen("closed_")) == 0) {
         const char *protocol = set + strlen("closed_");
         snprintf(what, sizeof(what),
-                 "others try the guest's port %.3s:%u, which isn't open for them", protocol,
+                 "guest port %.3s:%u isn't open to the clients trying to reach it", protocol,
                  number);
-        snprintf(action, sizeof(action), "if they may, add open=%.3s:%u to --net %s", protocol,
+        snprintf(action, sizeof(action), "to allow access, add open=%.3s:%u to --net %s", protocol,
                  number, network->name);
     } else {
         return false;
     }
     network_report(differences, strstr(set, "closed_") ? NETWORK_RISK : NETWORK_FAULT, action,
-                   "%s, so the filter has dropped %llu packet%s", what, (unsigned long long)packets,
+                   "%s (%llu packet%s dropped by the filter)", what, (unsigned long long)packets,
                    packets == 1 ? "" : "s");
     return true;
 }

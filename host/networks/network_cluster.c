@@ -39,7 +39,7 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
     // Only a cluster of one host has no address.
     const char *host = host_port_parse(address, &parsed) ? parsed.host : "127.0.0.1";
     if (!resolve_host(host, NULL, 0, &found))
-        return error_set(err, EHOSTUNREACH, "resolving this host's name '%s': %s", host,
+        return error_set(err, EHOSTUNREACH, "cannot resolve local hostname '%s': %s", host,
                          found.failure);
     unsigned ipv4 = 0;
     while (ipv4 < found.count && found.addresses[ipv4].any.sa_family != AF_INET)
@@ -48,13 +48,12 @@ int network_find_underlay(const char *address, struct network_underlay *underlay
     // Debian's /etc/hosts gives the host's own name such an address.
     if (subnet_parse_address(underlay->address) >> 24 == IN_LOOPBACKNET &&
         !subnet_parse_address(host) && strcmp(host, "localhost") != 0)
-        return error_set(
-            err, EADDRNOTAVAIL,
-            "this host's name '%s' resolves to %s here, which other hosts can't "
-            "reach: correct /etc/hosts, or give ferryd an IP address (--advertise-client)",
-            host, underlay->address);
+        return error_set(err, EADDRNOTAVAIL,
+                         "local hostname '%s' resolves to %s, which other hosts can't reach. Fix "
+                         "/etc/hosts, or pass an IP address to ferryd with --advertise-client",
+                         host, underlay->address);
     if (getifaddrs(&all) != 0)
-        return error_set_errno(err, errno, "reading the addresses of this host");
+        return error_set_errno(err, errno, "cannot list host addresses");
     for (const struct ifaddrs *one = all; one; one = one->ifa_next)
         if (resolve_format(one->ifa_addr, other) && strcmp(other, underlay->address) == 0 &&
             net_tap_mtu(one->ifa_name))
@@ -79,11 +78,11 @@ static int network_cluster_check_tunnel(const struct network_in_cluster *cluster
     const unsigned needed = cluster->mtu + network_tunnel_overhead(cluster->is_encrypted);
     if (underlay->mtu < needed)
         return error_set(err, EMSGSIZE,
-                         "the interface with the address %s has an MTU of %u, but the tunnel needs "
-                         "%u: raise it, or create the network with a smaller --mtu",
+                         "the interface with address %s has an MTU of %u, but the tunnel requires "
+                         "%u. Raise the MTU, or create the network with a smaller --mtu",
                          underlay->address, underlay->mtu, needed);
     if (!cluster->is_encrypted && strchr(underlay->address, ':'))
-        return error_set(err, EAFNOSUPPORT, "a tunnel without encryption needs IPv4 addresses");
+        return error_set(err, EAFNOSUPPORT, "unencrypted tunnels require IPv4 addresses");
     return 0;
 }
 
@@ -96,8 +95,8 @@ static int network_cluster_check_free(const struct network *network, struct erro
             strcmp(other.cluster.host, network->cluster.host) == 0)
             return 1;
         return error_set(err, EEXIST,
-                         "the host has another network of this name: remove that one there (`ferry "
-                         "net rm %s --cluster none`)",
+                         "the host already has a network with this name. To remove it, run on that "
+                         "host: ferry net rm %s --cluster none",
                          network->name);
     }
     other = *network;
@@ -206,7 +205,9 @@ int network_cluster_await_nic(const char *name, const char *mac, struct error *e
             return 0;
     } while (retry_pause(&retry));
     return error_set(err, ETIMEDOUT,
-                     "the machine's host hasn't set up the network (`ferry net inspect %s`)", name);
+                     "timed out waiting for the host to set up the network. For details, run: "
+                     "ferry net inspect %s",
+                     name);
 }
 
 // ---- probes ----
@@ -219,7 +220,7 @@ static int network_cluster_send_probe(const struct network *network, const char 
     auto_free struct ether_header *frame = calloc(1, length);
     auto_close int fd = socket(AF_PACKET, SOCK_RAW | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (fd < 0 || !frame)
-        return error_set_errno(err, errno, "opening a packet socket");
+        return error_set_errno(err, errno, "cannot open a packet socket");
     *frame = (struct ether_header){.ether_dhost = {NETWORK_PROBE_TARGET},
                                    .ether_type = htons(ETH_P_802_EX1)};
     net_mac_derive(sender, largest, frame->ether_shost);
@@ -238,7 +239,7 @@ int network_cluster_probe(const char *name, const char *sender, char **heard, st
     char text[sizeof(err->message)];
     if (network_read(&network, name, NULL) || !network.cluster.id ||
         !network_links_are_up(&network))
-        return error_refuse(err, "wrong-state", EBUSY, "the host hasn't set up the network");
+        return error_refuse(err, "wrong-state", EBUSY, "the network isn't set up on the host");
     json_auto_t *differences = json_array();
     int r = network_check(name, NETWORK_LOCK_WAIT, differences, err);
     if (r < 0)

@@ -115,7 +115,7 @@ static int send_signal(int process, int number, struct error *err)
 {
     if (syscall(SYS_pidfd_send_signal, process, number, NULL, 0) == 0 || errno == ESRCH)
         return 0;
-    return error_set_errno(err, errno, "sending SIG%s to dnsmasq", sigabbrev_np(number));
+    return error_set_errno(err, errno, "cannot send SIG%s to dnsmasq", sigabbrev_np(number));
 }
 
 bool network_dns_is_current(const char *directory)
@@ -158,7 +158,7 @@ static int let_others_pass(const char *directory, struct error *err)
             return error_set_errno(err, errno, "'%s'", path);
         if (!(st.st_mode & S_IXOTH) && (!is_own || chmod(path, st.st_mode | S_IXOTH) != 0))
             return error_set(err, EACCES,
-                             "dnsmasq runs as a user that can't reach '%s': chmod o+x '%s'",
+                             "the dnsmasq user can't access '%s'. To fix this, run: chmod o+x '%s'",
                              directory, path);
         *slash = '/';
     }
@@ -339,11 +339,11 @@ static int network_dns_spawn(const char *const *arguments, struct error *err)
                                               .memory_limit = MEMORY_LIMIT_USUAL});
     const int r = child < 0 ? child : program_wait(child, &status);
     if (r)
-        return error_set_errno(err, -r, "starting dnsmasq");
+        return error_set_errno(err, -r, "cannot start dnsmasq");
     if (!status)
         return 0;
     program_read_reason(errors, reason, sizeof(reason));
-    return error_set(err, EIO, "dnsmasq failed: %s", *reason ? reason : "no reason given");
+    return error_set(err, EIO, "dnsmasq failed: %s", *reason ? reason : "unknown error");
 }
 
 static int networks_network_dns_start(const struct network *network, uint32_t router,
@@ -382,7 +382,7 @@ int network_dns_start(const struct network *network, const char *directory, stru
     char hosts[PATH_MAX];
     uint32_t router;
     if (snprintf(hosts, sizeof(hosts), "%s/hosts", directory) >= PATH_MAX)
-        return error_set(err, ENAMETOOLONG, "'%s' is too long", directory);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", directory);
     int r = network_dns_stop(directory, err);
     if (!r)
         r = let_others_pass(hosts, err);

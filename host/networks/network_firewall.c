@@ -376,7 +376,7 @@ int network_firewall_open(const struct network *network, struct error *err)
     if (firewalld_lacks_opening(&all, network) && firewalld_open(network, err))
         failed = "firewalld";
     return failed ? error_prefix(err,
-                                 "letting its packets pass the firewall of %s (to do that by hand: "
+                                 "cannot add %s firewall rules (to manage them yourself, run "
                                  "`ferry net firewall off`)",
                                  failed)
                   : 0;
@@ -389,11 +389,11 @@ int network_firewall_close(const struct network *network, struct error *err)
          user++) {
         struct firewall_change change = {.network = network, .user = user};
         if (firewalls_are_open(&all, network, user) && firewall_change_rules(&all, &change, err))
-            return error_prefix(err, "removing its rules from the firewall of %s", user->name);
+            return error_prefix(err, "cannot remove %s firewall rules", user->name);
     }
     // With the setting off, the zone is the administrator's choice.
     return all.may_change && firewalld_close(network, err)
-               ? error_prefix(err, "removing its bridge from the zones of firewalld")
+               ? error_prefix(err, "cannot remove the bridge from its firewalld zone")
                : 0;
 }
 
@@ -457,10 +457,10 @@ static bool firewall_chain_is_served(const struct firewalls *all, const json_t *
 static const char *firewall_name_chain(const json_t *chain, char *out, size_t size)
 {
     if (json_object_get(chain, "family"))
-        snprintf(out, size, "the chain '%s %s %s'", json_field_text(chain, "family"),
+        snprintf(out, size, "chain '%s %s %s'", json_field_text(chain, "family"),
                  json_field_text(chain, "table"), json_field_text(chain, "name"));
     else
-        snprintf(out, size, "the chain %s of iptables-legacy", json_field_text(chain, "name"));
+        snprintf(out, size, "iptables-legacy chain %s", json_field_text(chain, "name"));
     return out;
 }
 
@@ -477,8 +477,10 @@ static char *firewall_list_commands(const struct network *network, const json_t 
     if (!out)
         return NULL;
     if (strcmp(json_field_text(chain, "table"), firewalld_table.table) == 0) {
-        fprintf(out, "firewall-cmd --zone=ZONE --change-interface=%s, with a zone that allows this",
-                network->bridge);
+        fprintf(
+            out,
+            "firewall-cmd --zone=ZONE --change-interface=%s (pick a zone that allows this traffic)",
+            network->bridge);
         count = 0;
     }
     for (size_t i = 0; i < count; i++) {
@@ -516,8 +518,8 @@ static void firewall_report_foreign(const struct firewalls *all, const struct ne
             continue;
         auto_free char *commands = firewall_list_commands(network, chain);
         network_report(differences, NETWORK_GUESS, commands ? commands : "",
-                       "the host's firewall may drop the guests' %s, in %s",
-                       strcmp(hook, "input") == 0 ? "requests for DHCP and DNS" : "packets",
+                       "the host firewall may be dropping guest %s in %s",
+                       strcmp(hook, "input") == 0 ? "DHCP and DNS requests" : "packets",
                        firewall_name_chain(chain, name, sizeof(name)));
     }
 }
@@ -535,8 +537,8 @@ bool network_firewall_compare(const struct network *network, json_t *differences
     if (firewalld_lacks_opening(&all, network))
         text_list_add(closed, sizeof(closed), " and ", "firewalld");
     if (*closed)
-        network_report_repair(differences, network,
-                              "the firewall of %s doesn't let its packets pass", closed);
+        network_report_repair(differences, network, "traffic is blocked by %s firewall rules",
+                              closed);
     if (differences && (network->nat || host_read_sysctl("bridge/bridge-nf-call-iptables")))
         firewall_report_foreign(&all, network, "forward", differences);
     if (differences && network->dhcp)

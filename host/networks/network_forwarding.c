@@ -119,6 +119,7 @@ static struct forwarding_plan forwarding_make_plan(const struct host_links *host
     sum = forwarding_sum_names(sum, plan.interfaces);
     sum = forwarding_sum_names(sum, plan.filtered);
     if (json_array_size(plan.opened) && json_array_size(plan.interfaces))
+        // vocabulary: allow (stored in nft comments)
         snprintf(plan.comment, sizeof(plan.comment), "cards %08x", sum);
     return plan;
 }
@@ -141,15 +142,15 @@ bool network_forwarding_compare(const struct network *network, const struct host
         text_list_add(names, sizeof(names), ", ", "%s",
                       json_string_value(json_array_get(plan.changes, i)));
     if (*names)
-        network_report_repair(differences, network, "forwarding is off for %s", names);
+        network_report_repair(differences, network, "IP forwarding is disabled on %s", names);
     else if (guard_differs && plan.comment[0] && !host_filter_has_rule(&guard_chain, NULL, NULL))
         network_report_repair(
             differences, network,
-            "the host routes between its cards, because the table 'ip ferry' is gone");
+            "the host is routing between its interfaces because table 'ip ferry' is missing");
     else if (guard_differs && !plan.comment[0] && host_read_sysctl("ipv4/ip_forward"))
-        network_report_repair(
-            differences, network,
-            "ip_forward is on now, but ferry still drops packets between the host's cards");
+        network_report_repair(differences, network,
+                              "ip_forward is now enabled, but ferry is still dropping packets "
+                              "between host interfaces");
     return guard_differs || *names;
 }
 
@@ -197,7 +198,7 @@ static int forwarding_switch(const json_t *names, const char *value, struct erro
         int r = network_write_sysctl(path, value, err);
         if (r && r != -ENOENT) // an interface may vanish at any time
             return error_prefix(err,
-                                "changing forwarding for %s (a container needs --sysctl "
+                                "cannot configure forwarding on %s (in a container, use --sysctl "
                                 "net.ipv4.ip_forward=1)",
                                 name);
     }

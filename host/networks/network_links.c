@@ -80,7 +80,7 @@ int network_write_sysctl(const char *path, const char *value, struct error *err)
     auto_close int fd = open(whole, O_WRONLY | O_CLOEXEC);
     return fd >= 0 && write(fd, value, strlen(value)) > 0
                ? 0
-               : error_set_errno(err, errno, "writing '%s'", whole);
+               : error_set_errno(err, errno, "cannot write '%s'", whole);
 }
 
 int network_find_router(const struct network *network, uint32_t *address, struct error *err)
@@ -92,7 +92,7 @@ int network_find_router(const struct network *network, uint32_t *address, struct
     if (*address)
         return 0;
     if (getifaddrs(&all) != 0)
-        return error_set_errno(err, errno, "reading the addresses of this host");
+        return error_set_errno(err, errno, "cannot list host addresses");
     for (const struct ifaddrs *one = all; one; one = one->ifa_next) {
         if (!one->ifa_addr || one->ifa_addr->sa_family != AF_INET ||
             strcmp(one->ifa_name, network->bridge) != 0)
@@ -104,12 +104,11 @@ int network_find_router(const struct network *network, uint32_t *address, struct
     freeifaddrs(all);
     if (*address)
         return 0;
-    return error_set(err, EADDRNOTAVAIL,
-                     "the bridge '%s' has no address in %s: give it one (ip address add %s/%u dev "
-                     "%s)",
-                     network->bridge, subnet_format(subnet, text),
-                     subnet_format_address(subnet->address + 1, first), subnet->prefix,
-                     network->bridge);
+    return error_set(
+        err, EADDRNOTAVAIL,
+        "bridge '%s' has no address in %s. To add one, run: ip address add %s/%u dev %s",
+        network->bridge, subnet_format(subnet, text),
+        subnet_format_address(subnet->address + 1, first), subnet->prefix, network->bridge);
 }
 
 // ---- the bridge ----
@@ -169,7 +168,7 @@ static int make_bridge(const struct network *network, struct error *err)
     char text[NET_MAC_TEXT_SIZE], mtu[NUMBER_SIZE];
     int r = random_bytes(mac + 1, sizeof(mac) - 1);
     if (r)
-        return error_set_errno(err, -r, "random bytes");
+        return error_set_errno(err, -r, "cannot generate random bytes");
     network_derive_bridge_mac(network, mac);
     // With multicast snooping, a migrated machine would miss multicasts until its next IGMP report.
     r = RUN_IP(err, "link", "add", "name", network->bridge, "address", net_mac_format(mac, text),
@@ -216,8 +215,8 @@ int network_links_check_name(const struct network *network, struct error *err)
     if (r || network_find_link(network, &host))
         return r;
     return error_set(err, EEXIST,
-                     "the interface '%s' exists already, and ferry hasn't made it: rename or "
-                     "delete that interface, or give the network another name",
+                     "interface '%s' already exists and wasn't created by ferry. Rename or delete "
+                     "it, or choose another network name",
                      name);
 }
 
@@ -244,11 +243,11 @@ static int network_resolve_peers(const struct network *network, json_t **peers, 
     if (!network->peer_count)
         return 0;
     if (getifaddrs(&all) != 0)
-        return error_set_errno(err, errno, "reading the addresses of this host");
+        return error_set_errno(err, errno, "cannot list host addresses");
     for (unsigned i = 0; !r && i < network->peer_count; i++) {
         struct resolved found;
         if (!resolve_host(network->peers[i], NULL, RESOLVE_IPV4, &found))
-            r = error_set(err, EHOSTUNREACH, "the peer '%s' has no IPv4 address: %s",
+            r = error_set(err, EHOSTUNREACH, "cannot resolve peer '%s' to an IPv4 address: %s",
                           network->peers[i], found.failure);
         // A tunnel to this host would return the guests' frames, and the bridge would then look
         // for its own guests behind the tunnel.
@@ -350,7 +349,7 @@ static int network_uplink_check_state(const struct network *network, struct erro
     const char *uplink = network->cluster.uplink;
     auto_free char *text = NULL;
     if (!if_nametoindex(uplink))
-        return error_set(err, ENODEV, "the host has no interface '%s'", uplink);
+        return error_set(err, ENODEV, "host interface '%s' not found", uplink);
     int r = run_program_within(
         (const char *const[]){"ip", "-json", "address", "show", "dev", uplink, NULL}, "iproute2",
         NETWORK_PROGRAM_MS, &text, err);
@@ -358,15 +357,15 @@ static int network_uplink_check_state(const struct network *network, struct erro
     const json_t *state = json_array_get(list, 0);
     const char *master = json_field_text(state, "master");
     if (!r && json_field_number(state, "mtu") < network->cluster.mtu)
-        return error_set(err, EMSGSIZE, "the MTU of '%s' is less than the network's %u", uplink,
-                         network->cluster.mtu);
+        return error_set(err, EMSGSIZE, "the MTU on '%s' is lower than the network MTU (%u)",
+                         uplink, network->cluster.mtu);
     if (r || network->cluster.vlan)
         return r;
     if (json_list_find(json_object_get(state, "addr_info"), "scope", "global") ||
         (*master && strcmp(master, network->bridge) != 0))
         return error_set(err, EBUSY,
-                         "the host uses '%s' itself, and would lose that connection: choose a "
-                         "--vlan, or an interface without an address",
+                         "interface '%s' is in use by the host, which would lose connectivity. Use "
+                         "--vlan, or choose an interface with no address",
                          uplink);
     return 0;
 }
@@ -379,7 +378,7 @@ static int network_uplink_add_vlan(const struct network *network, const char *li
     if (RUN_IP(err, "link", "add", "link", cluster->uplink, "name", link, "mtu",
                network_mtu_text(network, mtu), "type", "vlan", "id",
                network_number_text(cluster->vlan, id)))
-        return error_prefix(err, "making VLAN %u on '%s'", cluster->vlan, cluster->uplink);
+        return error_prefix(err, "cannot create VLAN %u on '%s'", cluster->vlan, cluster->uplink);
     return 0;
 }
 
@@ -455,26 +454,26 @@ bool network_links_compare(const struct network *network, const struct host_link
     const struct host_link *bridge = network_links_find_bridge(network, host);
     const struct host_link *link = network_find_link(network, host);
     if (!bridge && !network->own_bridge)
-        network_report(differences, NETWORK_FAULT, "create the bridge, and run `ferry net up`",
-                       "the bridge %s is missing", network->bridge);
+        network_report(differences, NETWORK_FAULT, "create the bridge, then run `ferry net up`",
+                       "bridge %s is missing", network->bridge);
     else if (!bridge || (network->own_bridge && !bridge->is_up))
-        network_report_repair(differences, network, "the bridge %s is %s", network->bridge,
+        network_report_repair(differences, network, "bridge %s is %s", network->bridge,
                               bridge ? "down" : "missing");
     else if (network->own_bridge && network->subnet.prefix &&
              !network_bridge_has_address(network, host, bridge))
-        network_report_repair(differences, network, "the bridge %s has lost its address",
+        network_report_repair(differences, network, "bridge %s is missing its address",
                               network->bridge);
     else if (network_bridge_has_lost_route(network, host))
-        network_report_repair(differences, network, "the bridge %s has lost its route",
+        network_report_repair(differences, network, "the route for bridge %s is missing",
                               network->bridge);
     else if (network_has_link(network) && !(link && link->is_up && link->master == bridge->index))
         network_report_repair(differences, network,
-                              "its link to other hosts, %s, isn't connected to the bridge", name);
+                              "inter-host link %s isn't attached to the bridge", name);
     else if (bridge->is_up)
         return false;
     else { // the user's own bridge stays as it is
         network_report(differences, NETWORK_FAULT, "bring it up with `ip link set`",
-                       "the bridge %s is down", network->bridge);
+                       "bridge %s is down", network->bridge);
         return false;
     }
     return true;
@@ -486,12 +485,12 @@ int network_links_admit(const struct network *network, const struct host_links *
     const bool exists = host_links_find(host, network->bridge);
     if (exists && !network_links_find_bridge(network, host))
         return error_set(err, EEXIST,
-                         network->own_bridge ? "another program has an interface '%s' already"
+                         network->own_bridge ? "interface '%s' is in use by another program"
                                              : "'%s' is not a bridge",
                          network->bridge);
     if (!exists && !network->own_bridge)
         return error_set(err, ENODEV,
-                         "there is no bridge '%s': create it first (ip link add %s type bridge)",
+                         "bridge '%s' not found. To create it, run: ip link add %s type bridge",
                          network->bridge, network->bridge);
     json_auto_t *peers = NULL;
     const int r = network_links_check_name(network, err);

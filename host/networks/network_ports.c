@@ -76,7 +76,8 @@ static int network_port_write(const struct network *network, const char *directo
         json_object_set_new(rules, "forward", json_string(nic->forwards));
     auto_free char *text = json_dumps(rules, JSON_COMPACT);
     if (text && strlen(text) > NETWORK_PORT_LINE_SIZE - 2 * NAME_LIMIT - 80)
-        return error_set(err, E2BIG, "the card has too many ports and rules: join some to ranges");
+        return error_set(err, E2BIG,
+                         "the NIC has too many ports and rules. Combine ports into ranges");
     network_write_host_name(nic->machine, host);
     FILE *file = fopen(network_port_path(directory, tap, path), "we");
     bool written =
@@ -86,7 +87,7 @@ static int network_port_write(const struct network *network, const char *directo
                 nic->machine, text) > 0;
     if (file && fclose(file) != 0)
         written = false;
-    return written ? 0 : error_set_errno(err, errno, "writing '%s'", path);
+    return written ? 0 : error_set_errno(err, errno, "cannot write '%s'", path);
 }
 
 json_t *network_ports_list(const struct network *network, const char *directory)
@@ -119,20 +120,20 @@ int network_ports_check(const struct network *network, const json_t *ports,
     size_t i;
     if (!network->filters && !nic_rules_are_default(&nic->rules))
         return error_set(err, ENOTSUP,
-                         "an older version has made the network, so ip=, open= and router have no "
-                         "effect there: remove the network, and create it again");
+                         "the network was created by an older ferry version and doesn't support "
+                         "ip=, open= or router. Remove and recreate it");
     json_array_foreach (network->filters ? ports : NULL, i, port) {
         const char *other = json_field_text(port, "name"), *address = json_field_text(port, "ip");
         if (network->dhcp && strcmp(other, nic->machine) != 0 &&
             network_is_same_host_name(other, nic->machine))
-            return error_set(err, EADDRINUSE,
-                             "'%s' would have the same host name as the machine '%s': choose "
-                             "another name",
-                             nic->machine, other);
+            return error_set(
+                err, EADDRINUSE,
+                "'%s' would have the same hostname as machine '%s'. Choose another name",
+                nic->machine, other);
         if (wanted && wanted == subnet_parse_address(address) &&
             strcmp(json_field_text(port, "mac"), nic->mac) != 0)
-            return error_set(err, EADDRINUSE, "the machine '%s' has the address %s already", other,
-                             address);
+            return error_set(err, EADDRINUSE, "address %s is in use by machine '%s'", address,
+                             other);
     }
     return wanted && network->subnet.prefix ? subnet_check_address(&network->subnet, wanted, err)
                                             : 0;
@@ -199,8 +200,8 @@ static int network_port_check_planned(const char *directory, const struct networ
     if (planned && strcmp(json_field_text(planned, "uuid"), nic->uuid) == 0)
         return 0;
     return error_set(err, EPERM,
-                     "the network belongs to the cluster, which has no record of the card %s: use "
-                     "`ferry vm create`",
+                     "NIC %s isn't registered with the cluster that manages this network. Use "
+                     "`ferry vm create` instead",
                      nic->mac);
 }
 
@@ -241,9 +242,10 @@ int network_ports_update(const struct network *network, const char *directory,
     json_auto_t *ports = network_ports_list(network, directory);
     const json_t *port = json_list_find(ports, "mac", nic->mac);
     if (network->cluster.id)
-        return error_set(err, EPERM, "the cluster manages its rules: use `ferry vm set`");
+        return error_set(err, EPERM,
+                         "the rules are managed by the cluster. Use `ferry vm set` instead");
     if (!port)
-        return error_set(err, ENOENT, "no NIC with the address %s is attached", nic->mac);
+        return error_set(err, ENOENT, "no attached NIC has MAC address %s", nic->mac);
     const int r = network_ports_check(network, ports, nic, err);
     if (r)
         return r;

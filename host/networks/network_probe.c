@@ -136,8 +136,8 @@ static void probe_report(const struct network *network, const char *hook, const 
     char suspects[600],
         action[700] = "check the host's routes (ip rule) and filters (nft list ruleset)";
     if (network_firewall_name_suspects(network, hook, suspects, sizeof(suspects)))
-        snprintf(action, sizeof(action), "open the firewall in %s", suspects);
-    network_report(differences, NETWORK_FAULT, action, "the host drops %s", what);
+        snprintf(action, sizeof(action), "allow the traffic in %s", suspects);
+    network_report(differences, NETWORK_FAULT, action, "the host is dropping %s", what);
 }
 
 static bool probe_has_arrived(const char *noted, unsigned port)
@@ -174,11 +174,11 @@ static int probe_host(const struct network *network, const struct probe *probe,
         return r;
     const bool lacks_dhcp = network->dhcp && !probe_has_arrived(noted, probe->port);
     if (lacks_dhcp)
-        probe_report(network, "input", "the guests' DHCP requests", differences);
+        probe_report(network, "input", "DHCP requests from guests", differences);
     else if (network->dhcp && !probe_has_arrived(noted, probe->port + 1u))
-        probe_report(network, "input", "the guests' DNS requests", differences);
+        probe_report(network, "input", "DNS requests from guests", differences);
     if (has_outside && !probe_has_arrived(noted, probe->port + 2u))
-        probe_report(network, "forward", "the guests' packets to the outside", differences);
+        probe_report(network, "forward", "outbound guest traffic", differences);
     return lacks_dhcp;
 }
 
@@ -191,7 +191,7 @@ int network_probe(const struct network *network, json_t *differences, struct err
     int r = host_links_read(&host, err);
     const struct host_link *bridge = network_links_find_bridge(network, &host);
     if (r || !bridge)
-        return r ? r : error_set(err, ENODEV, "there is no bridge '%s'", network->bridge);
+        return r ? r : error_set(err, ENODEV, "bridge '%s' not found", network->bridge);
     if (!bridge->is_up) // network_compare() reports that
         return 1;
     // A new port would be blocked for half a minute, and make all switches relearn their addresses.
@@ -208,7 +208,7 @@ int network_probe(const struct network *network, json_t *differences, struct err
         FIRST_SOURCE_PORT + (probe.sender.mac[1] << 8 | probe.sender.mac[2]) % SOURCE_PORTS;
     const bool is_cut = !probe_crosses_bridge(&probe);
     if (is_cut)
-        probe_report(network, "forward", "the packets between guests", differences);
+        probe_report(network, "forward", "traffic between guests", differences);
     if (network->dhcp || network->nat)
         r = probe_host(network, &probe, &host, differences, err);
     return r ? r : is_cut;

@@ -81,10 +81,9 @@ static int publish_search_network(const struct network *network, const char *dir
         if (strcmp(json_field_text(port, "mac"), search->mac) == 0)
             json_array_append(search->inherited, json_object_get(port, "forward"));
         else if (common)
-            return error_set(
-                search->err, EADDRINUSE,
-                "port %u of this host is already in use: the machine '%s' publishes it", common,
-                json_field_text(port, "name"));
+            return error_set(search->err, EADDRINUSE,
+                             "host port %u is already in use by machine '%s'", common,
+                             json_field_text(port, "name"));
     }
     return 0;
 }
@@ -124,10 +123,11 @@ int network_publish_check(const struct network *network, const struct network_ni
         return 0;
     if (!network_may_route(network) || !network->filters)
         return error_set(err, ENOTSUP,
-                         "a port can be published only where this host is the guest's gateway: use "
+                         "ports can only be published if this host is the guest's gateway. Create "
                          "a new network with --nat, or add --net user");
     if (!has_address)
-        return error_set(err, ENOTSUP, "a published port needs the card's address: add ip=ADDRESS");
+        return error_set(err, ENOTSUP,
+                         "publishing a port requires a known guest address. Add ip=ADDRESS");
     json_auto_t *inherited = json_array();
     struct publish_search search = {.forwards = nic->forwards,
                                     .mac = nic->mac,

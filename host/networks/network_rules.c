@@ -613,7 +613,7 @@ static int rules_write_ip(FILE *out, const struct network *network, const char *
     const bool has_closed = access(surroundings.closed_ports, F_OK) == 0;
     json_auto_t *closed = json_load_file(surroundings.closed_ports, 0, NULL);
     if (has_closed && !closed && network_may_route(network))
-        return error_set(err, EIO, "cannot read '%s': start ferryd to recreate it",
+        return error_set(err, EIO, "cannot read '%s'. Start ferryd to recreate it",
                          surroundings.closed_ports);
     subnet_format_address(address, router);
     rules_delete_table(out, "ip " TABLE_PREFIX, network);

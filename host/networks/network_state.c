@@ -88,8 +88,8 @@ static const char *network_describe_route(const struct host_links *host,
     const struct host_link *link = host_links_find_index(host, route->link);
     char subnet[SUBNET_TEXT_SIZE], table[32] = "";
     if (route->table != RT_TABLE_MAIN && route->table != RT_TABLE_LOCAL)
-        snprintf(table, sizeof(table), ", in the routing table %u", route->table);
-    snprintf(out, size, "%s%s%s%s", subnet_format(&route->subnet, subnet), link ? " at " : "",
+        snprintf(table, sizeof(table), " (routing table %u)", route->table);
+    snprintf(out, size, "%s%s%s%s", subnet_format(&route->subnet, subnet), link ? " on " : "",
              link ? link->name : "", table);
     return out;
 }
@@ -101,11 +101,11 @@ static int network_check_routes(const struct network *network, const struct host
     char subnet[SUBNET_TEXT_SIZE], other[100];
     if (!route || network_may_overlap(&network->subnet, route))
         return 0;
-    return error_set(err, EADDRINUSE,
-                     "the subnet %s is in use: this host reaches %s. Create the network with "
-                     "another --subnet",
-                     subnet_format(&network->subnet, subnet),
-                     network_describe_route(host, route, other, sizeof(other)));
+    return error_set(
+        err, EADDRINUSE,
+        "subnet %s overlaps the host's route to %s. Create the network with a different --subnet",
+        subnet_format(&network->subnet, subnet),
+        network_describe_route(host, route, other, sizeof(other)));
 }
 
 // Whether the host would send to the guests through the bridge. The kernel shows its choice by the
@@ -140,8 +140,8 @@ static void network_compare_policy(const struct network *network, const struct h
     subnet_format(&network->subnet, subnet);
     snprintf(action, sizeof(action), "ip rule add to %s lookup main", subnet);
     network_report(differences, NETWORK_FAULT, action,
-                   "the host doesn't route %s to %s, so no answer reaches the guests. A VPN may "
-                   "have added a routing rule",
+                   "the host isn't routing %s to %s, so replies can't reach guests. A VPN may have "
+                   "added a routing rule",
                    subnet, network->bridge);
 }
 
@@ -154,8 +154,8 @@ static void network_compare_routes(const struct network *network, const struct h
         network_report(
             differences,
             network_may_overlap(&network->subnet, route) ? NETWORK_RISK : NETWORK_FAULT,
-            "remove the network, and create it with another --subnet",
-            "the subnet %s overlaps the host's route to %s, so the host can't reach both",
+            "remove the network and recreate it with a different --subnet",
+            "subnet %s overlaps the host's route to %s, so only one of them is reachable",
             subnet_format(&network->subnet, subnet),
             network_describe_route(host, route, other, sizeof(other)));
 }
@@ -194,11 +194,11 @@ int network_settle_subnet(struct network *network, struct error *err)
     }
     if (first_byte == 0 || first_byte == IN_LOOPBACKNET || IN_MULTICAST(subnet->address))
         return error_set(err, EINVAL,
-                         "the subnet %s is reserved: choose a private one, such as 10.1.2.0/24",
+                         "subnet %s is reserved. Use a private subnet such as 10.1.2.0/24",
                          subnet_format(subnet, text));
     for (unsigned i = 0; i < taken->count; i++)
         if (subnet_overlaps(&taken->subnets[i], subnet))
-            return error_set(err, EADDRINUSE, "the subnet %s is in use: another network has %s",
+            return error_set(err, EADDRINUSE, "subnet %s overlaps another network's subnet (%s)",
                              subnet_format(subnet, text), subnet_format(&taken->subnets[i], other));
     return network_check_routes(network, &host, err);
 }
@@ -227,12 +227,12 @@ static bool network_compare_taps(const struct network *network, const char *dire
             continue;
         if (!bridge || tap->master != bridge->index || !tap->is_up)
             network_report_repair(differences, network,
-                                  "the tap %s of the machine '%s' isn't connected to the bridge %s",
+                                  "tap device %s for machine '%s' isn't attached to bridge %s",
                                   tap->name, machine, network->bridge);
         else if (json_object_get(port, "forward") && network_publish_lacks_marker(tap->name))
             network_report_repair(differences, network,
-                                  "the ports of the machine '%s' answer only at localhost, because "
-                                  "its tap %s was down",
+                                  "ports published by '%s' are only reachable on localhost because "
+                                  "tap device %s went down",
                                   machine, tap->name);
         else
             continue;
@@ -250,19 +250,18 @@ static bool network_compare_relays(const struct network *network, const char *di
     size_t i;
     if (differs)
         network_report(differences, NETWORK_RISK, "run `ferry net up`",
-                       "version 0.3.0 enabled route_localnet for %s, so only the network's rules "
-                       "keep the guests away from the host's 127.0.0.1",
+                       "ferry 0.3.0 enabled route_localnet on %s, so only the network's filter "
+                       "rules prevent guests from reaching 127.0.0.1 on the host",
                        network->bridge);
     json_array_foreach (ports, i, port) {
         if (!port_relay_is_missing(port))
             continue;
         differs = true;
-        network_report(
-            differences, NETWORK_RISK,
-            "end any other program that listens there, and run `ferry net up`",
-            "ferry doesn't listen at the ports of the machine '%s' (%s), so they may not "
-            "answer at localhost",
-            json_field_text(port, "name"), json_field_text(port, "forward"));
+        network_report(differences, NETWORK_RISK,
+                       "stop any other program using these ports, then run `ferry net up`",
+                       "ferry isn't listening on the ports published by '%s' (%s), so they may be "
+                       "unreachable on localhost",
+                       json_field_text(port, "name"), json_field_text(port, "forward"));
     }
     return differs;
 }
@@ -285,14 +284,14 @@ static unsigned network_compare_with(const struct network *network, const char *
     if (!network_rules_are_current(network, host)) {
         parts |= NETWORK_RULES;
         if (network_rules_are_lost(network))
-            network_report_repair(
-                differences, network,
-                "its packet filter is gone, as after a reload of the host's firewall");
+            network_report_repair(differences, network,
+                                  "the packet filter rules are missing, possibly because the host "
+                                  "firewall was reloaded");
     }
     if (network->dhcp && !network_dns_is_current(directory)) {
         parts |= NETWORK_DNS;
         if (!network_dns_is_running(directory))
-            network_report_repair(differences, network, "its DHCP and DNS server doesn't run");
+            network_report_repair(differences, network, "the DHCP and DNS server isn't running");
     }
     return parts;
 }
@@ -307,10 +306,9 @@ unsigned network_compare(const struct network *network, const char *directory, j
     }
     const unsigned parts = network_compare_with(network, directory, &host, differences);
     if (!(parts & NETWORK_LINKS) && !network_watcher_is_running())
-        network_report(
-            differences, NETWORK_RISK, "run `ferry net up`",
-            "ferry-firewall doesn't run, so a reload of the host's firewall would remove "
-            "the network's rules for good");
+        network_report(differences, NETWORK_RISK, "run `ferry net up`",
+                       "ferry-firewall isn't running, so the network's rules won't be restored if "
+                       "the host firewall is reloaded");
     return network_forwarding_compare(network, &host, differences) ? parts | NETWORK_FORWARDING
                                                                    : parts;
 }
@@ -403,9 +401,10 @@ int network_apply(const struct network *network, const char *directory, unsigned
     int r = host_links_read(&host, err);
     // The running machines would lose their DHCP server and the watcher to this namespace.
     if (!r && network_dns_is_out_of_reach(directory))
-        r = error_set(err, EXDEV,
-                      "it is up in the host's network namespace, but this command runs in another "
-                      "one: use no PrivateNetwork= and no `ip netns exec`");
+        r = error_set(
+            err, EXDEV,
+            "the network is up in the host's network namespace, but this command is running in a "
+            "different one. Run it without PrivateNetwork= or `ip netns exec`");
     if (!r)
         r = network_watcher_start(err);
     if (r)

@@ -23,10 +23,10 @@ int network_try_connect(const char *name, const struct network_nic *nic, unsigne
     if (!r)
         r = net_tap_make(tap, queues, fds, err);
     if (r)
-        return error_prefix(err, "network '%s'", name);
+        return error_prefix(err, "cannot connect to network '%s'", name);
     if (network_links_try(tap, err) == 0)
         return 0;
     for (unsigned i = 0; i < queues; i++)
         descriptor_close(&fds[i]);
-    return error_prefix(err, "network '%s'", name);
+    return error_prefix(err, "cannot connect to network '%s'", name);
 }

@@ -166,7 +166,7 @@ static int watcher_run(void *arguments, struct error *err)
     // It serves all machines, so it must not end with the scope of the first.
     systemd_scope_adopt("firewall", "watcher", getpid());
     if (fcntl(LOCK_FD, F_OFD_SETLKW, &whole) != 0)
-        return error_set_errno(err, errno, "locking " WATCHER_LOCK);
+        return error_set_errno(err, errno, "cannot lock " WATCHER_LOCK);
     watcher_work();
     return 0;
 }
@@ -221,7 +221,7 @@ int network_watcher_start(struct error *err)
     watcher_dismiss();
     auto_close int lock = watcher_open_lock(O_RDWR | O_CREAT | O_EXCL), socket = -1;
     if (lock < 0 || fcntl(lock, F_OFD_SETLK, &whole) != 0)
-        return error_set_errno(err, errno, "locking '" WATCHER_LOCK "' in the data directory");
+        return error_set_errno(err, errno, "cannot lock '" WATCHER_LOCK "' in the data directory");
     // On a full disk, the helper works all the same, and the next caller replaces it.
     watcher_write_identity(identity);
     (void)!write(lock, identity, strlen(identity));

@@ -367,7 +367,7 @@ static int relay_listen_at_range(struct relay *relay, const struct published_por
             relay_listen(relay, &v6, range->is_tcp, guest_port) == -EADDRINUSE)
             r = -EADDRINUSE;
         if (r)
-            return error_set_errno(err, -r, "listening at %s port %u",
+            return error_set_errno(err, -r, "cannot listen on %s port %u",
                                    range->is_tcp ? "TCP" : "UDP", port);
     }
     return 0;
@@ -419,7 +419,7 @@ static int relay_open(struct relay *relay, struct error *err)
     int r =
         relay->link_events.fd < 0 ? relay->link_events.fd : relay_watch(relay, &relay->link_events);
     if (r)
-        return error_set_errno(err, -r, "watching the host's interfaces");
+        return error_set_errno(err, -r, "cannot monitor host interfaces");
     for (const char *rest = relay->nic.forwards; !r && network_publish_next(&rest, &range);)
         r = relay_listen_at_range(relay, &range, err);
     return r;
@@ -487,7 +487,7 @@ static int port_relay_await_start(int socket, struct error *err)
     char answer[sizeof(err->message)] = "";
     wait_ready(socket, POLLIN, clock_monotonic_ns() + START_SECONDS * NSEC_PER_SEC);
     if (recv(socket, answer, sizeof(answer) - 1, 0) <= 0)
-        return error_set(err, EIO, "%s, which listens at the published ports, didn't start",
+        return error_set(err, EIO, "the relay for published ports (%s) failed to start",
                          relay_helper.name);
     return *answer ? error_set(err, EIO, "%s", answer) : 0;
 }
@@ -507,7 +507,8 @@ int port_relay_start(const struct network *network, const json_t *port, struct e
     struct flock byte = {.l_type = F_WRLCK, .l_start = nic.tap, .l_len = 1};
     auto_close int lock = port_relay_open_locks(O_RDWR | O_CREAT), socket = -1;
     if (lock < 0 || fcntl(lock, F_OFD_SETLK, &byte) != 0)
-        return error_set_errno(err, errno, "locking '" PORT_RELAY_LOCKS "' in the data directory");
+        return error_set_errno(err, errno,
+                               "cannot lock '" PORT_RELAY_LOCKS "' in the data directory");
     const struct helper_request request = {.kind = &relay_helper,
                                            .arguments = &nic,
                                            .size = sizeof(nic),

@@ -43,15 +43,17 @@ int subnet_parse(const char *text, struct subnet *subnet, struct error *err)
     }
     if (length >= sizeof(address) || inet_pton(AF_INET, address, &in) != 1 ||
         units_parse_number(slash + 1, 32, &prefix) != 0)
-        return error_set(err, EINVAL, "'%s' is not a subnet, such as 10.1.2.0/24", text);
+        return error_set(err, EINVAL,
+                         "invalid subnet '%s': expected CIDR notation, such as 10.1.2.0/24", text);
     if (prefix < PREFIX_LEAST || prefix > PREFIX_MOST)
-        return error_set(err, EINVAL, "subnet '%s': the prefix length must be from %d to %d", text,
+        return error_set(err, EINVAL,
+                         "invalid subnet '%s': prefix length must be between %d and %d", text,
                          PREFIX_LEAST, PREFIX_MOST);
     *subnet = (struct subnet){ntohl(in.s_addr), (unsigned)prefix};
     if (!(subnet->address & ~subnet_mask(subnet)))
         return 0;
     subnet->address &= subnet_mask(subnet);
-    return error_set(err, EINVAL, "'%s' is an address in a subnet: the subnet is %s", text,
+    return error_set(err, EINVAL, "invalid subnet '%s': host bits are set. Did you mean %s?", text,
                      subnet_format(subnet, right));
 }
 
@@ -73,7 +75,7 @@ int subnet_check_address(const struct subnet *subnet, uint32_t address, struct e
     const uint32_t first = subnet->address + 2, last = subnet->address + ~subnet_mask(subnet) - 1;
     if (address >= first && address <= last)
         return 0;
-    return error_set(err, EINVAL, "ip=%s: machines have the addresses from %s to %s",
+    return error_set(err, EINVAL, "ip=%s is out of range: expected an address from %s to %s",
                      subnet_format_address(address, texts[0]),
                      subnet_format_address(first, texts[1]), subnet_format_address(last, texts[2]));
 }
@@ -90,7 +92,7 @@ int subnet_choose_address(const struct subnet *subnet, const char *mac, const js
         if (!json_list_find(taken, "ip", subnet_format_address(*address, text)))
             return 0;
     }
-    return error_set(err, ENOSPC, "all addresses of %s are in use", subnet_format(subnet, text));
+    return error_set(err, ENOSPC, "no free addresses in %s", subnet_format(subnet, text));
 }
 
 static bool subnet_is_free(const struct subnet *taken, unsigned count, const struct subnet *subnet)
@@ -112,7 +114,7 @@ int subnet_choose(const struct subnet *taken, unsigned count, struct subnet *sub
                 return 0;
         }
     }
-    return error_set(
-        err, ENOSPC,
-        "the routes of this host leave no private subnet free: choose one with --subnet");
+    return error_set(err, ENOSPC,
+                     "cannot find a private subnet that doesn't overlap a host route. Specify one "
+                     "with --subnet");
 }

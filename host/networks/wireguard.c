@@ -37,7 +37,7 @@ static int wireguard_add_interface(const char *name, struct error *err)
     int r = program_check_installed("wg", WG_PACKAGE, err);
     if (r || if_nametoindex(name) || RUN_IP(err, "link", "add", name, "type", "wireguard") == 0)
         return r;
-    return error_prefix(err, "the kernel makes no WireGuard interface");
+    return error_prefix(err, "cannot create a WireGuard interface");
 }
 
 int wireguard_check(struct error *err)
@@ -76,7 +76,7 @@ static int wireguard_make_key(char key[WIREGUARD_KEY_SIZE], struct error *err)
     } secret;
     int r = random_bytes(secret.bytes, sizeof(secret.bytes));
     if (r)
-        return error_set_errno(err, -r, "getrandom() for a WireGuard key");
+        return error_set_errno(err, -r, "cannot generate a WireGuard key");
     base64_encode(secret.bytes, sizeof(secret.bytes), secret.key);
     snprintf(secret.text, sizeof(secret.text), "[Interface]\nPrivateKey=%s\nListenPort=%d\n",
              secret.key, WIREGUARD_PORT);
@@ -96,9 +96,9 @@ int wireguard_up(const char *host, unsigned mtu, char key[WIREGUARD_KEY_SIZE], s
     if (!r && !key[0])
         r = wireguard_make_key(key, err);
     if (!r && RUN_IP(err, "link", "set", WIREGUARD_INTERFACE, "mtu", size, "up"))
-        r = error_prefix(err, "starting WireGuard at UDP port %d", WIREGUARD_PORT);
+        r = error_prefix(err, "cannot start WireGuard on UDP port %d", WIREGUARD_PORT);
     if (!r && network_write_sysctl("ipv6/conf/" WIREGUARD_INTERFACE "/disable_ipv6", "0", err))
-        r = error_prefix(err, "the tunnels within WireGuard need IPv6 in the kernel");
+        r = error_prefix(err, "tunnels over WireGuard require kernel IPv6 support");
     return r ? r : RUN_IP(err, "address", "replace", prefix, "dev", WIREGUARD_INTERFACE, "nodad");
 }
 

@@ -84,26 +84,27 @@ static void request_check_nic(const struct migration_request *q, const struct ne
 {
     const struct net_config *nic = machine_config_find_net(&q->config, net->number);
     if (net->kind == NET_NONE)
-        request_report(q->obstacles, "--net can't remove a card: use `ferry set %s --remove net%u`",
+        request_report(q->obstacles,
+                       "--net can't remove a NIC. Instead, run: ferry set %s --remove net%u",
                        q->name, net->number);
     else if (!nic)
-        request_report(q->obstacles, "--net: the machine has no net%u", net->number);
+        request_report(q->obstacles, "--net: NIC net%u not found", net->number);
     else if (nic->queues > 1 && !net_has_tap(net))
         request_report(q->obstacles,
-                       "--net: net%u has several queues, which need a tap or a named network",
+                       "--net: net%u uses multiqueue, which requires a tap device or named network",
                        net->number);
     // If the process doesn't respond, assume that the NIC needs a tap.
     else if (!net_has_tap(net) && q->client && net_has_tap(nic) &&
              !request_device_has(q, NET_ID(nic->number), "needs_tap", false))
         request_report(
             q->obstacles,
-            "--net: the guest uses offloads or the MTU of net%u, which only a tap, a macvtap or a "
-            "named network has: choose one of those, or stop the machine and add --offline",
+            "--net: the guest uses offload or MTU features on net%u that require a tap, macvtap or "
+            "named network. Use one of those, or stop the machine and pass --offline",
             net->number);
     else if ((net->queues > 1 && net->queues != nic->queues) ||
              (!bytes_are_zero(net->mac, sizeof(net->mac)) &&
               memcmp(net->mac, nic->mac, sizeof(net->mac)) != 0))
-        request_report(q->obstacles, "--net can't change the MAC address or the queues of net%u",
+        request_report(q->obstacles, "--net can't change the MAC address or queue count of net%u",
                        net->number);
 }
 
@@ -114,8 +115,7 @@ static void request_check_options(const struct migration_request *q)
         request_check_nic(q, &changes->nets[i]);
     for (unsigned i = 0; i < changes->disk_count; i++)
         if (!machine_config_find_disk(&q->config, changes->disks[i].number))
-            request_report(q->obstacles, "--disk: the machine has no disk%u",
-                           changes->disks[i].number);
+            request_report(q->obstacles, "--disk: disk%u not found", changes->disks[i].number);
     if (changes->vsock.socket && changes->vsock.cid != q->config.vsock.cid)
         request_report(q->obstacles, "--vsock: the machine has no vsock device with cid=%u",
                        changes->vsock.cid);
@@ -128,7 +128,7 @@ static void request_check_machine(const struct migration_request *q)
         incoming_check_append(q->obstacles, &q->unknown.disk);
     if (q->unknown.nic.code)
         incoming_check_append(q->obstacles, &q->unknown.nic);
-    if (machine_config_check_no_shares(&q->config, "the machine can't be migrated", &why) != 0)
+    if (machine_config_check_no_shares(&q->config, "cannot migrate the machine", &why) != 0)
         incoming_check_append(q->obstacles, &why);
 }
 
@@ -140,8 +140,8 @@ static unsigned request_review_next_start(const struct migration_request *q)
     for (unsigned i = 0; i < later->disk_count; i++)
         if (!machine_config_find_path(now, later->disks[i].path))
             request_report(q->notes,
-                           "'%s' is unplugged, so it stays on this host, and the machine won't get "
-                           "it back at its next start",
+                           "unplugged disk '%s' will remain on this host and won't be reattached "
+                           "at the next start",
                            later->disks[i].path);
     for (unsigned i = 0; q->client && *later->name && i < now->disk_count; i++) {
         const char *id = DISK_ID(now->disks[i].number);
@@ -150,16 +150,17 @@ static unsigned request_review_next_start(const struct migration_request *q)
         if (request_device_has(q, id, "removing", true))
             removed |= 1u << i;
         else
-            request_report(q->notes, "the hot-plugged %s becomes permanent on the target", id);
+            request_report(q->notes,
+                           "hotplugged device %s will become permanent on the destination", id);
     }
     if ((later->firmware || later->kernel) && later->firmware != now->firmware)
-        request_report(q->notes, "the machine keeps its present way of booting: repeat the change "
-                                 "of its firmware on the target (ferry set)");
+        request_report(q->notes, "the pending firmware change won't be migrated. Reapply it on the "
+                                 "destination with `ferry set`");
     // A kernel that has come with a migration has no path.
     if (later->kernel && now->kernel && access(now->kernel, F_OK) == 0 &&
         machine_config_differences(now, later) & (CONFIG_KERNEL | CONFIG_INITRD))
-        request_report(q->notes, "its pending kernel or initrd change isn't migrated: repeat it on "
-                                 "the target (ferry set)");
+        request_report(q->notes, "the pending kernel or initrd change won't be migrated. Reapply "
+                                 "it on the destination with `ferry set`");
     return removed;
 }
 
@@ -171,8 +172,8 @@ void migration_request_note_remains(const struct migration_request *q)
     for (size_t i = 0; *q->saved.name && i < json_array_size(schedules); i++)
         if (backup_schedule_covers(schedules, json_array_get(schedules, i), q->name))
             request_report(q->notes,
-                           "its backup schedule for '%s' stays on this host, so make sure that the "
-                           "target has one (ferry backup schedule ls)",
+                           "the backup schedule for '%s' won't be migrated. To check that the "
+                           "destination has one, use `ferry backup schedule ls`",
                            json_field_text(json_array_get(schedules, i), "location"));
     saved_machine_inventory(q->runtime_dir, q->name, 0, &inventory, NULL);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, q->name);
@@ -180,13 +181,13 @@ void migration_request_note_remains(const struct migration_request *q)
         const struct inventory_disk *disk = &machine->disks[i];
         if (disk->state == DISK_STATE_DETACHED && !disk->is_missing &&
             !machine_config_find_path(&q->config, disk->path))
-            request_report(q->notes, "its detached disk '%s' stays on this host", disk->path);
+            request_report(q->notes, "detached disk '%s' will remain on this host", disk->path);
     }
     json_auto_t *result = json_object();
     if (!q->client && command_record_describe(q->command, result))
         request_report(q->notes,
-                       "its command finished with status %u, and the output stays on this host "
-                       "(ferry logs --previous %s)",
+                       "the machine's command exited with status %u, and its output will remain on "
+                       "this host. To view it, run: ferry logs --previous %s",
                        (unsigned)json_field_number(result, "exit_status"), q->name);
 }
 
@@ -234,7 +235,7 @@ static struct migrate_disk request_preview_disk(struct migration_request *q,
         return offer;
     // A running machine can send a file that has lost its name.
     if (stat(disk->path, &st) != 0)
-        request_report(q->client ? q->notes : q->obstacles, "examining disk%u at '%s': %s",
+        request_report(q->client ? q->notes : q->obstacles, "cannot access disk%u at '%s': %s",
                        disk->number, disk->path, strerror(errno));
     if (disk->is_qcow2 && qcow2_chain_peek(disk->path, &header, backing, &(struct error){0}) == 0)
         st.st_size = (off_t)header.size;
@@ -279,10 +280,9 @@ static json_t *request_make_preview(struct migration_request *q)
         const struct migrate_disk offer = request_preview_disk(q, disk);
         json_array_append_new(disks, migrate_disk_to_json(&offer, &disk->identity));
         if (q->dry_run && !offer.size && !offer.probe)
-            request_report(
-                q->notes,
-                "only the migration itself checks that the target reaches the same disk%u",
-                disk->number);
+            request_report(q->notes,
+                           "a dry run can't verify that disk%u is shared with the destination",
+                           disk->number);
     }
     if (q->client)
         control_client_call(q->client, "migrate.processor", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
@@ -291,9 +291,9 @@ static json_t *request_make_preview(struct migration_request *q)
         control_client_call(q->client, "migrate.memory", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &memory,
                             &ignored);
     if (q->dry_run && processor && !memory)
-        request_report(q->notes, "only the migration itself checks that the guest's memory fits");
+        request_report(q->notes, "a dry run can't verify that the destination has enough memory");
     if (q->dry_run && !processor)
-        request_report(q->notes, "only the migration itself compares the hosts' processors");
+        request_report(q->notes, "a dry run can't verify CPU compatibility");
     return json_pack("{s:b, s:o, s:o, s:o, s:o*, s:O*, s:O*, s:O*, s:o*}", "will_migrate",
                      !q->dry_run, "disks", disks, "addressing", request_list_addressing(q), "mtus",
                      request_list_mtus(q), "network_stack", incoming_check_network_stack(), "cpuid",
@@ -371,7 +371,7 @@ int migration_request_build(struct migration_request *q, struct error *err)
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));
     if (*q->config.name)
         json_object_set_new(q->details, "preview", request_make_preview(q));
-    return q->details ? 0 : error_set(err, EILSEQ, "a path for the target isn't valid UTF-8");
+    return q->details ? 0 : error_set(err, EILSEQ, "a destination path isn't valid UTF-8");
 }
 
 // ---- the plan ----
@@ -390,12 +390,12 @@ static bool request_is_outdated(const struct migration_request *q)
 static void request_check_answer(const struct migration_request *q, const json_t *answer)
 {
     if (json_field_number(answer, "version") < 1)
-        request_report(q->obstacles, "the target's ferry is too old: update ferry there");
+        request_report(q->obstacles, "ferry on the destination is too old. Upgrade it first");
     else if (q->dry_run && !json_object_get(answer, "plan"))
         request_report(q->obstacles, "this host has no record of the machine's files and networks, "
-                                     "so only a real migration can check them");
+                                     "so a dry run can't check them");
     if (request_is_outdated(q))
-        request_report(q->obstacles, "the machine has just been changed or stopped: try again");
+        request_report(q->obstacles, "the machine was just modified or stopped. Try again");
 }
 
 // Returns a new list of the snapshots that will be sent, and notes those that stay behind.
@@ -409,7 +409,7 @@ static json_t *request_list_snapshots(const struct migration_request *q, const j
         json_array_append(known, json_object_get(each, "created_ns"));
     json_array_foreach (all, i, each) {
         if (q->no_snapshots || snapshot_transfer_is_stale(home, each))
-            request_report(q->notes, "its snapshot '%s' stays on this host",
+            request_report(q->notes, "snapshot '%s' will remain on this host",
                            json_field_text(each, "name"));
         else if (!json_list_has_value(known, json_object_get(each, "created_ns")))
             json_array_append(sent, each);
@@ -435,12 +435,12 @@ static uint64_t request_check_space(const struct migration_request *q, const jso
         return bytes;
     bytes = boot + snapshot_send_measure(SNAPSHOTS_OF(q->runtime_dir, q->name), snapshots);
     if (bytes > left)
-        request_report(obstacles,
-                       "the snapshots and boot files need %s, but only %s will be left after "
-                       "copying the disks and reserving a margin for other machines. Free up "
-                       "space, or pass --no-snapshots",
-                       units_format_size(bytes, sizes[0], sizeof(sizes[0])),
-                       units_format_size(left, sizes[1], sizeof(sizes[1])));
+        request_report(
+            obstacles,
+            "the snapshots and boot files need %s, but only %s will be left after copying the "
+            "disks and reserving space for other machines. Free up space, or pass --no-snapshots",
+            units_format_size(bytes, sizes[0], sizeof(sizes[0])),
+            units_format_size(left, sizes[1], sizeof(sizes[1])));
     return bytes;
 }
 

@@ -39,7 +39,7 @@ static int migration_keys_keep(struct migration_keys *keys, unsigned index, cons
     keys->fds[index] = memfd_create("tls", MFD_CLOEXEC);
     if (keys->fds[index] < 0 ||
         write(keys->fds[index], text, strlen(text)) != (ssize_t)strlen(text))
-        return error_set_errno(err, errno, "preparing TLS");
+        return error_set_errno(err, errno, "cannot set up TLS");
     snprintf(keys->paths[index], sizeof(keys->paths[index]), "/proc/self/fd/%d", keys->fds[index]);
     return 0;
 }
@@ -107,7 +107,7 @@ int migration_start_call(struct control_client *client, const struct migration_s
         r = error_set(err, ECANCELED, "cancelled");
     if (r == 0 && command == COMMAND_STARTING)
         r = error_set(err, EBUSY,
-                      "cannot migrate '%s' until its command has started: try again later",
+                      "cannot migrate '%s' until its command has started. Try again later",
                       start->name);
     json_auto_t *record = command == COMMAND_MOVES ? command_record_read(start->command) : NULL;
     json_object_set(params, "moves_command", json_object_get(record, "moves"));
@@ -125,8 +125,8 @@ int migration_start_call(struct control_client *client, const struct migration_s
                         saved_command_export(start->runtime_dir, start->name));
     // A full disk must not keep machines on this host.
     if (r == 0 && machine_macs_retire(start->name) != 0)
-        log_warning("%s: the data directory can't be written, so a later machine of this name may "
-                    "get the same MAC address",
+        log_warning("%s: cannot write to the data directory, so a new machine with this name may "
+                    "reuse the MAC address",
                     start->name);
     if (r == 0)
         r = control_client_call(client, "migrate.start", json_incref(params), fds, fd_count,

@@ -30,8 +30,8 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         return INCOMING_NEW;
     if (found.status == DISK_EVIDENCE_CLAIMED && !uuid_equal(&found.machine, &expected.machine))
         return error_set(err, EEXIST,
-                         "'%s' exists on this host, and is another machine's disk: "
-                         "choose another host, or see whether it's still needed: ferry disk ls",
+                         "'%s' on this host belongs to another machine. Choose a different host, "
+                         "or check whether it's still needed: ferry disk ls",
                          basename(disk->path));
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),
@@ -39,21 +39,20 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const struct disk_facts facts = disk_evidence_judge_copy(&found, &expected, disk->number);
     // No migration has left this file behind, and the machine has claimed it in its last epoch.
     if (facts.state == DISK_STATE_DIVERGED && !found.copy && found.epoch >= expected.record.epoch)
-        return error_set(
-            err, EEXIST,
-            "'%s' on this host may be the disk itself: a pool that hosts share mustn't "
-            "be 'local'. Rename the file only if it is a copy",
-            basename(disk->path));
+        return error_set(err, EEXIST,
+                         "'%s' on this host may be the source disk itself (shared pools must not "
+                         "be 'local'). Rename the file only if it's a copy",
+                         basename(disk->path));
     const char *refusal = disk_rules_refuse_replacement(&facts);
     if (refusal) // keep these messages short, because the migration's record truncates them
-        return error_set(err, EEXIST, "'%s' exists on this host, and %s: rename it",
+        return error_set(err, EEXIST, "'%s' exists on this host and %s. Rename it",
                          basename(disk->path),
-                         facts.state == DISK_STATE_DETACHED ? "is another disk" : refusal);
+                         facts.state == DISK_STATE_DETACHED ? "is a different disk" : refusal);
     if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))
         return INCOMING_NEW;
     auto_close int fd = path_open(disk->path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, -fd, "opening the old copy '%s' on this host",
+        return error_set_errno(err, -fd, "cannot open old copy '%s' on this host",
                                basename(disk->path));
     if (S_ISLNK(st.st_mode) && disk->base) // the map lies beside the link, and not beside the image
         return INCOMING_IN_PLACE;
@@ -65,8 +64,8 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         return INCOMING_STAGED;
     return old.made_by_ferry && st.st_nlink > 1
                ? error_set(err, EEXIST,
-                           "'%s' exists on this host, and its hard links would be overwritten, "
-                           "too: rename it",
+                           "'%s' exists on this host and has hard links that would be overwritten. "
+                           "Rename it",
                            basename(disk->path))
                : INCOMING_IN_PLACE;
 }
@@ -113,7 +112,8 @@ int incoming_volumes_begin(struct incoming_disks *incoming, const struct machine
     const enum incoming_way way = incoming->ways[index];
     const char *path = incoming_disks_path(incoming, config, index, buffer);
     if (way == INCOMING_STAGED && lstat(path, &st) == 0)
-        return error_set(err, EEXIST, "'%s' exists on this host: rename it", basename(path));
+        return error_set(err, EEXIST, "'%s' already exists on this host. Rename it",
+                         basename(path));
     disk_epoch_examine(disk->path, &found);
     if (way == INCOMING_NEW)
         r = disk_files_delete_managed(path, &unfinished, err);

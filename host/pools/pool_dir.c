@@ -32,10 +32,10 @@ static int pool_dir_find(const char *where, char path[PATH_MAX], struct error *e
     while (length > 1 && where[length - 1] == '/')
         length--;
     if (*where != '/')
-        return error_set(err, EINVAL, "'%s' is not the absolute path of a directory", where);
+        return error_set(err, EINVAL, "invalid directory '%s': expected an absolute path", where);
     return (size_t)snprintf(path, PATH_MAX, "%.*s", (int)length, where) < PATH_MAX
                ? 0
-               : error_set(err, ENAMETOOLONG, "'%s': the path is too long", where);
+               : error_set(err, ENAMETOOLONG, "path '%s' is too long", where);
 }
 
 // Makes an empty file, unless it exists. Returns 0 or -errno.
@@ -124,7 +124,7 @@ int pool_check_mounted(const char *path, struct error *err)
         if (pool_dir_misses_mount(&entry, path) ||
             (is_resolved && pool_dir_misses_mount(&entry, resolved)))
             r = error_set(err, ENODEV,
-                          "the storage '%s' is in /etc/fstab, but isn't mounted: mount it",
+                          "'%s' is listed in /etc/fstab but isn't mounted. Mount it first",
                           entry.mnt_dir);
     endmntent(table);
     return r;
@@ -140,7 +140,7 @@ static int pool_dir_open_pool(const struct pool *pool, struct error *err)
         return r;
     snprintf(path, sizeof(path), "%s/.", pool->path);
     int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
-    return fd < 0 ? error_set_errno(err, -fd, "the pool's directory '%s'", pool->path) : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open pool directory '%s'", pool->path) : fd;
 }
 
 static int pool_dir_create(const struct pool *pool, const char *volume, uint64_t size,
@@ -150,7 +150,7 @@ static int pool_dir_create(const struct pool *pool, const char *volume, uint64_t
     if (directory < 0)
         return directory;
     int r = size > INT64_MAX ? -EFBIG : pool_dir_make(directory, volume, size, machine);
-    return r ? error_set_errno(err, -r, "making the disk '%s/%s'", pool->path, volume) : 0;
+    return r ? error_set_errno(err, -r, "cannot create disk '%s/%s'", pool->path, volume) : 0;
 }
 
 static bool pool_dir_has(const char *path, const char *suffix)
@@ -182,8 +182,8 @@ int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
         if (!only_claimed ||
             (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
             return error_set(err, EBUSY,
-                             "cannot overwrite or delete '%s': it's the base image of '%s'. Delete "
-                             "that file first if you no longer need it",
+                             "cannot overwrite or delete '%s': it's the backing file for '%s'. "
+                             "Delete that disk first if you no longer need it",
                              basename(path), basename(overlay));
     }
     return 0;
@@ -247,7 +247,7 @@ static int pool_dir_list(const struct pool *pool, const struct pool_visitor *vis
         return directory;
     auto_free char **names = directory_names(directory, ".");
     if (!names)
-        return error_set_errno(err, errno, "reading the pool's directory '%s'", pool->path);
+        return error_set_errno(err, errno, "cannot read pool directory '%s'", pool->path);
     for (char **name = names; *name; name++) {
         struct pool_volume volume = {.name = *name};
         struct stat st;
@@ -273,7 +273,7 @@ static int pool_dir_space(const struct pool *pool, struct pool_space *out, struc
         return r;
     r = free_space_measure(-1, pool->path, &space);
     if (r && r != -ENODATA)
-        return error_set_errno(err, -r, "the pool's directory '%s'", pool->path);
+        return error_set_errno(err, -r, "cannot check free space in '%s'", pool->path);
     *out = (struct pool_space){.size = space.size, .free = space.available};
     return 0;
 }
@@ -286,16 +286,14 @@ int pool_make_directory_of(const char *path, const struct uuid *uuid, struct err
     snprintf(name, sizeof(name), "%.*s", length, path);
     int r = path_make_directory(name, 0700);
     if (r)
-        return r == -EEXIST
-                   ? 0
-                   : error_set_errno(err, -r, "creating the directory '%s' for the machine's disk",
-                                     name);
+        return r == -EEXIST ? 0
+                            : error_set_errno(err, -r, "cannot create disk directory '%s'", name);
     int directory = path_open(name, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
     r = directory < 0 ? directory : touch(directory, mark);
     cleanup_close(&directory);
     if (!r)
         r = sync_directory_of(name);
-    return r ? error_set_errno(err, -r, "the directory '%s' for the machine's disk", name) : 0;
+    return r ? error_set_errno(err, -r, "cannot initialize disk directory '%s'", name) : 0;
 }
 
 // A machine from another cluster can have additional disks: "disk1", "disk2", ... A file with such
@@ -375,7 +373,7 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     r = path_remove_directory(directory);
     return !r || r == -ENOTEMPTY || r == -EEXIST
                ? 0
-               : error_set_errno(err, -r, "removing '%s'", directory);
+               : error_set_errno(err, -r, "cannot remove '%s'", directory);
 }
 
 // Whether the path is that of the file `name` in a directory that was made for this machine.

@@ -47,8 +47,7 @@ static bool pool_lvm_is_name(const char *name)
 static int pool_lvm_find(const char *where, char path[PATH_MAX], struct error *err)
 {
     if (!pool_lvm_is_name(where))
-        return error_set(err, EINVAL, "'%s' is not the name of a volume group (`vgs` lists them)",
-                         where);
+        return error_set(err, EINVAL, "invalid volume group name '%s' (see `vgs`)", where);
     snprintf(path, PATH_MAX, "/dev/%s", where);
     return 0;
 }
@@ -75,7 +74,7 @@ static json_t *pool_lvm_report(const char *program, const char *fields, const ch
     free(text);
     if (!json_is_array(list)) {
         json_decref(list);
-        error_set(err, EPROTO, "can't parse the output of %s", program);
+        error_set(err, EPROTO, "cannot parse the output of %s", program);
         return NULL;
     }
     return list;
@@ -163,20 +162,20 @@ static int clear(const char *path, uint64_t from, uint64_t size, FILE *progress,
 {
     int r = 0, fd = path_open(path, O_WRONLY | O_CLOEXEC | O_EXCL, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "clearing the new volume '%s'", path);
+        return error_set_errno(err, errno, "cannot wipe new volume '%s'", path);
     for (uint64_t at = from; at < size && !r; at += CLEARED_AT_ONCE) {
         uint64_t length = size - at < CLEARED_AT_ONCE ? size - at : CLEARED_AT_ONCE;
         uint64_t range[2] = {at, length};
         if (ioctl(fd, BLKZEROOUT, range) != 0)
-            r = error_set_errno(err, errno, "clearing the new volume '%s'", path);
+            r = error_set_errno(err, errno, "cannot wipe new volume '%s'", path);
         if (progress)
-            fprintf(progress, "clears the new volume, %u %%\n",
+            fprintf(progress, "wiping the new volume, %u%%\n",
                     (unsigned)((double)(at + length) * 100 / (double)size));
         if (progress)
             fflush(progress);
     }
     if (!r && fsync(fd) != 0)
-        r = error_set_errno(err, errno, "clearing the new volume '%s'", path);
+        r = error_set_errno(err, errno, "cannot wipe new volume '%s'", path);
     close(fd);
     return r;
 }
@@ -294,7 +293,7 @@ static int pool_lvm_create(const struct pool *pool, const char *name, uint64_t s
                            const struct uuid *machine, struct error *err)
 {
     if (!pool_lvm_is_name(name) || strlen(name) + sizeof(EPOCH) > NAME_SIZE)
-        return error_set(err, EINVAL, "'%s' is not a name for a logical volume", name);
+        return error_set(err, EINVAL, "invalid logical volume name '%s'", name);
     size = (size + SECTOR - 1) / SECTOR * SECTOR; // LVM refuses other sizes
     return pool->is_shared ? create_shared(pool, name, size, machine, err)
                            : create_one(pool, name, size, machine, false, err);

@@ -35,7 +35,7 @@ static int pool_rbd_find(const char *where, char path[PATH_MAX], struct error *e
         (at && (strchr(at + 1, '@') || !at[1])) ||
         (slash &&
          (slash == where || !slash[1] || strchr(slash + 1, '/') || (at && slash < at + 2))))
-        return error_set(err, EINVAL, "'%s' is not a Ceph pool: give [USER@]POOL[/NAMESPACE]",
+        return error_set(err, EINVAL, "invalid Ceph pool '%s': expected [USER@]POOL[/NAMESPACE]",
                          where);
     snprintf(path, PATH_MAX, PREFIX "%s", where);
     return 0;
@@ -90,7 +90,7 @@ static json_t *pool_rbd_ask(const struct pool *pool, const char *const *words, c
     json_t *answer = json_loads(text, 0, NULL);
     free(text);
     if (!answer)
-        error_set(err, EPROTO, "can't parse the output of rbd");
+        error_set(err, EPROTO, "cannot parse the output of rbd");
     return answer;
 }
 
@@ -120,7 +120,7 @@ static int pool_rbd_create(const struct pool *pool, const char *volume, uint64_t
     char bytes[32];
     struct error why = {0};
     if (!pool_rbd_is_name(volume, "._-"))
-        return error_set(err, EINVAL, "'%s' is not a name for an image of Ceph", volume);
+        return error_set(err, EINVAL, "invalid Ceph image name '%s'", volume);
     snprintf(bytes, sizeof(bytes), "%lluB", (unsigned long long)size);
     const char *const with_size[] = {"--size", bytes, "--no-progress", NULL};
     json_auto_t *image = pool_rbd_describe(pool, volume, &why);
@@ -203,9 +203,9 @@ static int pool_rbd_space(const struct pool *pool, struct pool_space *out, struc
     const json_t *entry = json_list_find(json_object_get(answer, "pools"), "name", name);
     out->free = json_field_number(json_object_get(entry, "stats"), "max_avail");
     out->size = out->free + json_field_number(json_object_get(entry, "stats"), "stored");
-    return r || out->size ? r
-                          : error_set(err, ENOENT,
-                                      "Ceph reports no information about the pool '%s'", location);
+    return r || out->size
+               ? r
+               : error_set(err, ENOENT, "Ceph returned no information for pool '%s'", location);
 }
 
 const struct pool_type pool_type_rbd = {

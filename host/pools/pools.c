@@ -49,8 +49,8 @@ int pool_parse(const char *text, struct pool *pool, struct error *err)
     }
     pool->type = colon ? find_type(text, (size_t)(colon - text)) : NULL;
     return pool->type ? pool->type->find(colon + 1, pool->path, err)
-                      : error_set(err, EINVAL, "'%s' is not a valid location for a pool: give %s",
-                                  text, pool_type_list(list, sizeof(list)));
+                      : error_set(err, EINVAL, "invalid pool location '%s': expected %s", text,
+                                  pool_type_list(list, sizeof(list)));
 }
 
 json_t *pool_to_json(const struct pool *pool, const char *name)
@@ -70,12 +70,12 @@ int pool_from_json(const json_t *object, struct pool *pool, struct error *err)
     pool->is_shared = json_is_true(json_object_get(object, "shared"));
     if (!pool->type)
         return error_set(err, ENOTSUP,
-                         "pools of type '%s' are unusable in this version of ferry: move the disks "
+                         "pool type '%s' isn't supported in this version of ferry. Move the disks "
                          "to a directory pool, as described in the 0.5.0 release notes",
                          type);
     return path && (size_t)snprintf(pool->path, sizeof(pool->path), "%s", path) < sizeof(pool->path)
                ? 0
-               : error_set(err, EINVAL, "a pool needs a path");
+               : error_set(err, EINVAL, "a pool requires a path");
 }
 
 int pool_activate(const char *path, struct error *err)

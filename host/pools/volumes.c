@@ -29,7 +29,7 @@ int volumes_name_disk(struct disk_config *disk, const char *pool, const char *na
     uint32_t number;
     int r = random_bytes(&number, sizeof(number));
     if (r)
-        return error_set_errno(err, -r, "random bytes");
+        return error_set_errno(err, -r, "cannot generate a volume name");
     // The machine's name may have a tenant prefix: TENANT/NAME.
     snprintf(path, sizeof(path), "%.*s:%s-%08x", (int)strcspn(pool, ":"), pool, basename(name),
              number);
@@ -48,7 +48,7 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
         if (disk->size || disk->base)
             return error_set(
                 err, EINVAL,
-                "disk '%s' is a new volume of that size, so it can't have another size or a base",
+                "disk '%s' creates a new volume and can't be combined with a separate size or base",
                 disk->path);
         disk->size = size;
         r = volumes_name_disk(disk, disk->path, name, err);
@@ -83,7 +83,7 @@ int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progre
         json_int_t size = json_integer_value(json_object_get(volume, "size"));
         int r = pool_from_json(json_object_get(volume, "pool"), &pool, err);
         if (!r && (!name || size <= 0))
-            r = error_set(err, EINVAL, "a volume must have \"name\" and \"size\"");
+            r = error_set(err, EINVAL, "a volume requires \"name\" and \"size\"");
         pool.progress = progress;
         if (!r)
             r = pool.type->create(&pool, name, (uint64_t)size,
@@ -106,7 +106,7 @@ int volumes_may_remove(const char *path, const struct uuid *machine, struct erro
     if (!r)
         r = lock_helper_name_local(path, local, err);
     if (!r && (disk_epoch_is_of_another(path, machine) || disk_epoch_is_of_another(local, machine)))
-        r = error_set(err, EPERM, "'%s' belongs to another machine now", path);
+        r = error_set(err, EPERM, "'%s' now belongs to another machine", path);
     if (!r)
         disk_files_delete_side_file(local, ".epoch", NULL);
     return r;
@@ -216,11 +216,12 @@ int volumes_remove_one(const json_t *object, const char *name, const struct uuid
         r = pool.type->remove(&pool, &removal, err);
     if (!r) // Ceph silently skips a volume that another machine has used, so check the result
         r = pool.type->list(&pool, &visitor, err);
-    return r || !search.is_found ? r
-                                 : error_set(err, EPERM,
-                                             "another machine has used '%s': delete the volume "
-                                             "with the tools of its storage",
-                                             name);
+    return r || !search.is_found
+               ? r
+               : error_set(
+                     err, EPERM,
+                     "volume '%s' was used by another machine. Delete it with your storage tools",
+                     name);
 }
 
 struct volumes_query {

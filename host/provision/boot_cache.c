@@ -173,7 +173,8 @@ int boot_cache_introduce(struct boot_cache *cache, struct guest_client *client,
     int r = template_describe(&cache->found, &original, err)
                 ?: clone_identity_send(client, config, &original, cache->login, err);
     cache->is_suspect = r && r != -EINTR;
-    return r ? error_prefix(err, "continuing from a cached boot (--no-cache boots instead)") : 0;
+    return r ? error_prefix(err, "cannot resume from the boot cache (use --no-cache to bypass it)")
+             : 0;
 }
 
 // The key doesn't cover what other commands have done, such as `ferry set` or `ferry exec`.
@@ -189,7 +190,8 @@ static int boot_cache_check_untouched(void *opaque, struct error *err)
     r = machine_client_call(&dir, request->machine, "query", &summary, err);
     runtime_dir_close(&dir);
     if (!r && json_field_number(summary, "touches") != OWN_TOUCHES)
-        r = error_set(err, EBUSY, "another command has used '%s' meanwhile", request->machine);
+        r = error_set(err, EBUSY, "another command accessed '%s' in the meantime",
+                      request->machine);
     return r;
 }
 

@@ -27,8 +27,8 @@ static int recognise_content(int fd, bool is_device, const char *path, enum boot
     }
     if (r == -ENODATA)
         return error_set(err, EINVAL,
-                         "'%s' is neither a disk, an installer nor a kernel: it has no partition "
-                         "table and no file system. If it is the data of a guest, use --disk %s",
+                         "'%s' isn't a disk image, installer or kernel: no partition table or file "
+                         "system found. To attach it as a data disk, use --disk %s",
                          path, path);
     if (r)
         return error_prefix(err, "'%s'", path);
@@ -58,14 +58,14 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
     }
     if (fd < 0 && errno == ENOENT && strstr(text, "://"))
         return error_set(err, EINVAL,
-                         "'%s' is a URL: download the file first (curl -LO ADDRESS), and start it "
-                         "with `ferry run FILE`",
+                         "cannot boot from URL '%s'. Download the file with `curl -LO URL`, then "
+                         "run: ferry run FILE",
                          text);
     if (fd < 0 && errno == ENOENT)
-        return error_set(err, ENOENT,
-                         "there is no file '%s'. Images have names such as debian:12 (`ferry image "
-                         "search` lists them)",
-                         text);
+        return error_set(
+            err, ENOENT,
+            "file '%s' not found. To find an image, such as debian:12, run: ferry image search",
+            text);
     if (fd < 0)
         return error_set_errno(err, errno, "'%s'", text);
     struct stat st;
@@ -75,7 +75,7 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
     else if (S_ISDIR(st.st_mode) && is_image_name(text))
         *source = BOOT_SOURCE_IMAGE; // a folder with this name, such as ferry's own "debian"
     else if (!S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
-        r = error_set(err, EINVAL, "'%s' is neither a file nor a block device", text);
+        r = error_set(err, EINVAL, "'%s' is not a regular file or block device", text);
     else
         r = recognise_content(fd, S_ISBLK(st.st_mode), text, source, err);
     return r;

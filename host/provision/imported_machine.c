@@ -125,10 +125,9 @@ int imported_machine_describe(struct new_machine *machine, struct machine_config
     const uint64_t position = json_field_number(machine->imported, "position");
     if (!r && machine->options.disk_size && position < hardware.disk_count &&
         hardware.disks[position].read_only)
-        return error_set(
-            err, EINVAL,
-            "--disk-size can't enlarge disk%u of the imported machine, which is read-only",
-            hardware.disks[position].number);
+        return error_set(err, EINVAL,
+                         "cannot apply --disk-size: the imported machine's disk%u is read-only",
+                         hardware.disks[position].number);
     if (!machine->options.disk_size)
         machine->options.disk_size = machine->image.size;
     if (!machine->options.login.user && seed_user_is_valid(user))
@@ -143,10 +142,10 @@ static int imported_create_file(const struct new_machine *machine, const char *n
 {
     struct image image;
     if (image_store_find(&machine->store, json_field_text(machine->imported, name), &image, err))
-        return error_prefix(err, "the %s of the imported machine", name);
+        return error_prefix(err, "cannot find the imported machine's %s", name);
     int r = stored_file_unpack(image.path, path);
     // Keep this image in the store, because further machines from the same import need it.
-    r = r ? error_set_errno(err, -r, "writing '%s'", path)
+    r = r ? error_set_errno(err, -r, "cannot write '%s'", path)
           : image_store_use(&machine->store, &image, machine->directory, err);
     image_release(&image);
     return r;
@@ -211,7 +210,7 @@ int imported_machine_arrange_disks(const struct new_machine *machine, struct mac
     if (r)
         return r;
     if (position > further || seed >= config->disk_count)
-        return error_set(err, EINVAL, "the record of the imported machine is damaged");
+        return error_set(err, EINVAL, "the imported machine's metadata is corrupt");
     for (unsigned i = 0; i < further; i++)
         imported_move_disk(config, config->disk_count - has_seed - further + i, 1 + i);
     imported_move_disk(config, 0, (unsigned)position);

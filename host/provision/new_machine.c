@@ -29,7 +29,7 @@ int new_machine_option_publish(void *options, const char *text, struct error *er
 {
     struct new_machine_options *o = options;
     if (o->port_count == PORT_FORWARDS_LIMIT)
-        return error_set(err, EINVAL, "more than %d ports", PORT_FORWARDS_LIMIT);
+        return error_set(err, EINVAL, "too many ports (maximum: %d)", PORT_FORWARDS_LIMIT);
     o->ports[o->port_count++] = text;
     return 0;
 }
@@ -224,10 +224,9 @@ static int new_machine_use_installer_image(struct new_machine *machine,
     image_store_close(&machine->store);
     if (login_is_wanted(&machine->options.login) || machine->options.disk_size ||
         machine->options.disk_cache)
-        return error_set(
-            err, EINVAL,
-            "--user, --ssh-key, --user-data, --disk-size and --disk-cache have no effect on an "
-            "installer: give the machine a disk with --disk FILE,size=20G");
+        return error_set(err, EINVAL,
+                         "--user, --ssh-key, --user-data, --disk-size and --disk-cache cannot be "
+                         "used with an installer. To add a disk, use --disk FILE,size=20G");
     return new_machine_add_installer(machine, config, machine->image.path, err);
 }
 
@@ -289,12 +288,14 @@ int new_machine_check_options(const struct new_machine *machine, struct error *e
 {
     if (!machine->from_image && login_is_wanted(&machine->options.login))
         return error_set(err, EINVAL,
-                         "--user, --ssh-key and --user-data are for images: `ferry image import` "
-                         "makes an image from a disk");
+                         "--user, --ssh-key and --user-data require an image. To create one from a "
+                         "disk, use `ferry image import`");
     if (!machine->from_image && machine->options.disk_size)
-        return error_set(err, EINVAL, "--disk-size is for images: use --disk FILE,size=SIZE");
+        return error_set(err, EINVAL,
+                         "--disk-size requires an image. Use --disk FILE,size=SIZE instead");
     if (!machine->from_image && machine->options.disk_cache)
-        return error_set(err, EINVAL, "--disk-cache is for images: use --disk FILE,cache=MODE");
+        return error_set(err, EINVAL,
+                         "--disk-cache requires an image. Use --disk FILE,cache=MODE instead");
     return 0;
 }
 
@@ -308,8 +309,8 @@ int new_machine_prepare(struct new_machine *machine, struct machine_config *conf
     switch (source) {
     case BOOT_SOURCE_KERNEL:
         if (config->kernel)
-            return error_set(err, EINVAL,
-                             "'%s' is a kernel, and --kernel names another: use only one", what);
+            return error_set(err, EINVAL, "'%s' is a kernel, so it cannot be used with --kernel",
+                             what);
         return machine_config_set_text(&config->kernel, what, err);
     case BOOT_SOURCE_DISK:
         return machine_option_add_disk_path(config, what, ",format=raw", true, err);
@@ -415,7 +416,7 @@ static int add_further_disks(const struct new_machine *machine, struct machine_c
         const char *reference = json_string_value(digest);
         int r = image_store_find(&machine->store, reference ? reference : "", &image, err);
         if (r)
-            return error_prefix(err, "an additional disk of the imported machine");
+            return error_prefix(err, "cannot add the imported machine's other disks");
         r = add_own_disk(machine, config, &image, file, image.size, err);
         image_release(&image);
         if (r)
@@ -437,7 +438,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
         return 0;
     const json_t *further = json_object_get(machine->imported, "disks");
     if (config->disk_count + json_array_size(further) >= MACHINE_DISKS_LIMIT)
-        return error_set(err, EINVAL, "a machine can have at most %d disks", MACHINE_DISKS_LIMIT);
+        return error_set(err, EINVAL, "too many disks (maximum: %d)", MACHINE_DISKS_LIMIT);
     uint64_t size = 0;
     int chosen = new_machine_choose_size(&machine->image, machine->options.disk_size, &size, err);
     if (chosen)
@@ -477,9 +478,9 @@ static int new_machine_admit(const char *runtime_dir, struct machine_config *con
 {
     char root[PATH_MAX];
     if (config->kernel && access(config->kernel, R_OK) != 0)
-        return error_set_errno(err, errno, "kernel '%s'", config->kernel);
+        return error_set_errno(err, errno, "cannot read kernel '%s'", config->kernel);
     if (config->initrd && access(config->initrd, R_OK) != 0)
-        return error_set_errno(err, errno, "initrd '%s'", config->initrd);
+        return error_set_errno(err, errno, "cannot read initrd '%s'", config->initrd);
     int r = machine_files_check_host(config, err);
     if (!r)
         r = host_path_check_neighbours(config, runtime_dir, err);

@@ -40,33 +40,31 @@ struct new_machine_options {
     OPTIONS_LASTING(type, config, options), OPTIONS_FIRST_BOOT(type, options)
 #define OPTIONS_FIRST_BOOT(type, options)                                                          \
     SIZE_OPTION("disk-size", "SIZE", type, options.disk_size,                                      \
-                "size of the disk of a machine from an image (10G)"),                              \
+                "Root disk size for an image (default: 10G)"),                                     \
         CHOICE_OPTION("disk-cache", "writeback|writethrough|none|unsafe", config_disk_cache_names, \
                       type, options.disk_cache,                                                    \
-                      "the cache mode of that disk, as for --disk (writeback)"),                   \
+                      "Root disk cache mode for an image; see --disk (default: writeback)"),       \
         OPTIONS_LOGIN(type, options.login)
 #define OPTIONS_LASTING(type, config, options)                                                     \
-    MEMBER_CALL_OPTION("publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish,  \
-                       type, options,                                                              \
-                       "forward this port of the host to the guest, through --net user or a "      \
-                       "named network; can be repeated",                                           \
-                       .letter = 'p'),                                                             \
-        FLAG_OPTION("screen", type, config.screen,                                                 \
-                    "add a screen, a keyboard and a pointer, for `ferry screen`, `screenshot` "    \
-                    "and `type`"),                                                                 \
+    MEMBER_CALL_OPTION(                                                                            \
+        "publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish, type, options,  \
+        "Forward a host port to the guest over --net user or a named network (repeatable)",        \
+        .letter = 'p'),                                                                            \
+        FLAG_OPTION(                                                                               \
+            "screen", type, config.screen,                                                         \
+            "Add a display, keyboard and pointer for `ferry screen`, `screenshot` and `type`"),    \
         CHOICE_OPTION("firmware", "uefi|bios", firmware_names, type, config.firmware,              \
-                      "the firmware for a machine without --kernel (detected: uefi if a disk can " \
-                      "boot with UEFI)"),                                                          \
+                      "Firmware to use when booting without --kernel (default: uefi if a disk is " \
+                      "UEFI-bootable)"),                                                           \
         MEMBER_CALL_OPTION("firmware-vars", "FILE", new_machine_option_vars, type, config,         \
-                           "keep the UEFI variables in this file, which is created if it is "      \
-                           "missing (lost when the machine ends)"),                                \
-        MEMBER_CALL_OPTION(                                                                        \
-            "boot", "DISK[,DISK]...", new_machine_option_boot, type, config,                       \
-            "disks that firmware tries first, such as disk1,disk0 (in their order)",               \
-            .excludes = "kernel", .separator = ","),                                               \
+                           "Store UEFI variables in FILE, creating it if needed (default: "        \
+                           "discard them when the machine stops)"),                                \
+        MEMBER_CALL_OPTION("boot", "DISK[,DISK]...", new_machine_option_boot, type, config,        \
+                           "Firmware boot order, such as disk1,disk0 (default: disk order)",       \
+                           .excludes = "kernel", .separator = ","),                                \
         CHOICE_OPTION("agent", "auto|on|off", new_machine_agent_names, type, options.agent,        \
-                      "ports for agents in the guest, which `ferry exec` needs (auto: QEMU's if "  \
-                      "the machine starts from a disk, and ferry's with an image)")
+                      "Add the guest agent ports that `ferry exec` requires; auto adds QEMU's "    \
+                      "when booting from a disk and ferry's for images (default: auto)")
 int new_machine_option_publish(void *options, const char *text, struct error *err);
 int new_machine_option_vars(void *config, const char *text, struct error *err);
 int new_machine_option_boot(void *config, const char *text, struct error *err);

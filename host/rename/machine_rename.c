@@ -81,10 +81,10 @@ static int rename_finish(const struct renaming *n, const char *from, const char 
         return r;
     r = removal_proof_rename(n->runtime_dir, &config, from);
     if (r)
-        return error_set_errno(err, -r, "updating the record of its backups");
+        return error_set_errno(err, -r, "cannot update the backup records");
     rename_register_images(directory);
     snprintf(marker, sizeof(marker), "%s/" RENAME_MARKER, directory);
-    return unlink(marker) == 0 ? 0 : error_set_errno(err, errno, "removing '%s'", marker);
+    return unlink(marker) == 0 ? 0 : error_set_errno(err, errno, "cannot remove '%s'", marker);
 }
 
 // ---- the commit ----
@@ -114,7 +114,7 @@ static int rename_move_directory(struct renaming *n, int directory, struct error
     snprintf(marker, sizeof(marker), "%s %s", n->from, n->to);
     int r = machine_macs_retire(n->from) ?: replace_file(directory, RENAME_MARKER, marker, 0600);
     if (r)
-        return error_set_errno(err, -r, "writing to the data directory");
+        return error_set_errno(err, -r, "cannot write to the data directory");
     r = rename_copy_schedules(n, &schedules, err);
     if (!r)
         r = rename_logs(n, n->from, n->logs, err);
@@ -137,8 +137,8 @@ static int rename_check_backing(const struct inventory_machine *machine, struct 
         const struct disk_config files = inventory_files_of(&machine->disks[i]);
         for (unsigned k = 0; k < DISK_BACKING_LIMIT && files.backing[k]; k++)
             if (inventory_is_inside(machine, files.backing[k]))
-                return error_set(err, EBUSY, "'%s' needs its backing file to remain at '%s'",
-                                 files.path, files.backing[k]);
+                return error_set(err, EBUSY, "'%s' depends on the backing file at '%s'", files.path,
+                                 files.backing[k]);
     }
     return 0;
 }
@@ -158,8 +158,7 @@ static int rename_commit(struct renaming *n, struct error *err)
         return r;
     if (inventory_find_machine(&inventory, n->to) ||
         (n->dir && runtime_dir_is_alive(n->dir, n->to) != -ENOENT))
-        return error_set(err, EEXIST, "there is already a machine named '%s'. Choose another name",
-                         n->to);
+        return error_set(err, EEXIST, "machine '%s' already exists. Choose another name", n->to);
     const struct inventory_machine *machine = inventory_find_machine(&inventory, n->from);
     if (!machine || machine->damage.code)
         return error_set(err, EIO, "%s", machine ? machine->damage.message : "it was removed");
@@ -232,7 +231,7 @@ int machine_rename(const struct runtime_dir *dir, const char *runtime_dir, const
     if (r && n.is_committed)
         return error_prefix(
             err,
-            "the machine is now named '%s', but the cleanup failed (to retry: ferry rename %s %s)",
+            "the machine was renamed to '%s', but cleanup failed (retry with `ferry rename %s %s`)",
             to, from, to);
     return r ? error_prefix(err, "cannot rename '%s'", from) : 0;
 }

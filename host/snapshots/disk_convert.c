@@ -48,7 +48,7 @@ static int disk_convert_all(struct machine_config *config, void *converted, stru
             r = disk_convert_one(&config->disks[i], converted, err);
     return r || json_array_size(converted)
                ? r
-               : error_set(err, ENOENT, "the description of '%s' has no qcow2 disk", config->name);
+               : error_set(err, ENOENT, "machine '%s' has no qcow2 disks", config->name);
 }
 
 // The description may have been saved although that was reported as a failure.
@@ -78,7 +78,7 @@ int disk_convert(const char *runtime_dir, const char *name, json_t *converted, s
     // This lock keeps the machine from starting with the old disks meanwhile.
     auto_close int record = saved_migration_open(runtime_dir, name, false, err);
     if (record == -EBUSY)
-        return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
+        return error_set(err, EBUSY, "'%s' is in use. Stop it first: ferry stop %s", name, name);
     r = record < 0 ? record : saved_machine_check_current(runtime_dir, name, err);
     if (!r)
         r = saved_memory_admit_disk_change(runtime_dir, name, err);

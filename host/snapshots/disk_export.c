@@ -52,7 +52,7 @@ static int disk_export_create(const char *file, char partial[PATH_MAX], struct e
                        number) >= PATH_MAX)
         r = -ENAMETOOLONG;
     const int fd = r ? r : disk_files_create_unnamed(partial);
-    return fd < 0 ? error_set_errno(err, -fd, "exporting to '%s'", file) : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot export to '%s'", file) : fd;
 }
 
 static int disk_export_convert(const struct export_format *format, int raw, int converted,
@@ -72,7 +72,7 @@ static int disk_export_produce(const char *extension, disk_export_writer *write_
     char partial[PATH_MAX];
     if (!format) {
         const int r = write_raw(opaque, result, err);
-        return r == -ENOSPC ? error_prefix(err, "writing '%s'", file) : r;
+        return r == -ENOSPC ? error_prefix(err, "cannot write '%s'", file) : r;
     }
     auto_close int raw = disk_export_create(file, partial, err);
     if (raw < 0)
@@ -106,14 +106,15 @@ static int disk_export_publish(const char *extension, disk_export_writer *write_
     close(fd);
     path_remove(partial);
     janitor_dismiss(&janitor);
-    return r && !write_error ? error_set_errno(err, -r, "exporting to '%s'", file) : r;
+    return r && !write_error ? error_set_errno(err, -r, "cannot export to '%s'", file) : r;
 }
 
 int disk_export_as(const char *extension, disk_export_writer *write_raw, void *opaque,
                    const char *file, struct error *err)
 {
     if (faccessat(AT_FDCWD, file, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
-        return error_set(err, EEXIST, "'%s' exists: remove it, or choose another name", file);
+        return error_set(err, EEXIST, "'%s' already exists. Remove it or choose another name",
+                         file);
     return disk_export_publish(extension, write_raw, opaque, file, false, err);
 }
 
@@ -157,7 +158,7 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
     struct block_reader reader;
     if (block_nbd_is_address(disk->path) || rbd_address_is(disk->path))
         return error_set(err, ENOTSUP,
-                         "'%s' is a whole disk on a server: copy it with qemu-img convert",
+                         "'%s' is a network disk. Copy it with `qemu-img convert` instead",
                          disk->path);
     if (block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_COPY)
         reading.base = NULL;
@@ -165,8 +166,8 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
                            : machine_files_open_disk(&reading, true, &files, err);
     if (r == -EAGAIN)
         return error_set(err, EBUSY,
-                         "a machine or another program writes to '%s': stop the writer, or take a "
-                         "snapshot and export the snapshot with --snapshot",
+                         "a machine or another program is writing to '%s'. Stop it first, or take "
+                         "a snapshot and export that with --snapshot",
                          disk->path);
     if (!r && !disk->is_qcow2)
         r = block_reader_open(&reader, &files, disk->path, err);
@@ -188,7 +189,7 @@ static int disk_export_snapshot(const struct snapshot_home *home, const char *sn
         return r;
     const struct disk_config *disk = machine_config_find_disk_id(&source.then, id);
     if (!disk || disk->read_only)
-        return error_set(err, ENOENT, "the snapshot '%s' has no copy of %s%s", snapshot, id,
+        return error_set(err, ENOENT, "snapshot '%s' doesn't include %s%s", snapshot, id,
                          disk ? ", which was read-only" : "");
     r = snapshot_source_open_disk(&source, disk, true, &reader, err);
     if (!r)
@@ -211,7 +212,7 @@ int disk_export_open(const struct snapshot_home *home, const char *snapshot, con
         return r;
     const struct disk_config *disk = machine_config_find_disk_id(&config, id);
     return disk ? disk_export_open_files(disk, sink, opaque, err)
-                : error_set(err, ENOENT, "'%s' has no %s", home->machine, id);
+                : error_set(err, ENOENT, "machine '%s' has no %s", home->machine, id);
 }
 
 int disk_export(const struct snapshot_home *home, const char *snapshot, const char *id,
@@ -255,7 +256,7 @@ static int disk_export_add_base(struct block_reader *reader, const struct disk_c
     reader->layers[1].size = remaining;
     reader->size = MIN(roundup(size, 512), limit);
     if (lost)
-        log_warning("up to %llu bytes of guest data were cut off, and are exported as zeros",
+        log_warning("up to %llu bytes of guest data were truncated and will be exported as zeros",
                     (unsigned long long)lost);
     return 0;
 }

@@ -40,7 +40,7 @@ static int disk_move_resolve(const char *to, const char *runtime_dir, const char
 {
     const int r = host_path_resolve_for(to, runtime_dir, machine, resolved, err);
     if (!r && !*basename(to) && access(to, F_OK) != 0)
-        return error_set_errno(err, errno, "the directory '%s'", to);
+        return error_set_errno(err, errno, "cannot access directory '%s'", to);
     return r;
 }
 
@@ -52,7 +52,7 @@ static int disk_move_choose_path(const char *from, const char *to, char path[PAT
     const bool is_directory = stat(to, &st) == 0 && S_ISDIR(st.st_mode);
     auto_free char *given = strndup(to, is_directory ? strlen(to) : (size_t)(basename(to) - to));
     if (!given || access(given, F_OK) != 0)
-        return error_set_errno(err, errno, "the directory of '%s'", to);
+        return error_set_errno(err, errno, "cannot access the parent directory of '%s'", to);
     if (snprintf(path, PATH_MAX, "%s%s%s", to, is_directory && to[1] ? "/" : "",
                  is_directory ? basename(from) : "") >= PATH_MAX)
         return error_set_errno(err, ENAMETOOLONG, "'%s'", to);
@@ -68,7 +68,8 @@ static int disk_move_check_not_runtime(const struct move *move, const char *dire
     if (r)
         return r;
     if (inventory_is_inside(&(struct inventory_machine){.directory = runtime.path}, directory))
-        r = error_set(err, EINVAL, "ferry deletes the files in '%s': choose another place",
+        r = error_set(err, EINVAL,
+                      "files in '%s' are deleted automatically. Choose another location",
                       runtime.path);
     runtime_dir_close(&runtime);
     return r;
@@ -80,7 +81,7 @@ static int disk_move_check_target(const struct move *move, struct error *err)
     auto_free char *directory = strndup(move->to, (size_t)(basename(move->to) - move->to));
     if (!directory || inventory_is_inside(&all, directory) ||
         inventory_is_same_file(all.directory, directory))
-        return error_set(err, EINVAL, "ferry names the files in '%s' itself: choose another place",
+        return error_set(err, EINVAL, "'%s' is managed by ferry. Choose another location",
                          all.directory);
     if (disk_move_check_not_runtime(move, directory, err) != 0)
         return -err->code;
@@ -89,7 +90,8 @@ static int disk_move_check_target(const struct move *move, struct error *err)
         const struct inventory_disk *other = inventory_find_file(machine, move->to);
         if (other && other != move->disk && !other->is_forgotten &&
             (other->number >= 0 || !other->is_missing) && !inventory_may_be_replaced(other))
-            return error_set(err, EEXIST, "'%s' is another disk of '%s' (see `ferry disk ls`)",
+            return error_set(err, EEXIST,
+                             "'%s' is already a disk on machine '%s' (see `ferry disk ls`)",
                              move->to, machine->name);
     }
     return 0;
@@ -102,24 +104,24 @@ static int disk_move_check_users(const struct move *move, struct error *err)
     struct qcow2_header header;
     char backing[PATH_MAX];
     if (disk_epoch_exists(from) || (move->is_there && disk_epoch_exists(move->to)))
-        return error_set(err, EPERM, "the file belongs to a machine which a cluster manages");
+        return error_set(err, EPERM, "the file belongs to a cluster-managed machine");
     if (move->is_there && !move->disk->read_only && !inventory_is_same_file(move->to, from))
         return inventory_check_not_base(move->inventory, move->to, err)
-                   ? error_prefix(err, "the file can't become this disk")
+                   ? error_prefix(err, "cannot use the file for this disk")
                    : 0;
     if (move->is_there)
         return 0;
     for (size_t i = 0; i < move->machine->disk_count; i++)
         if (inventory_is_overlay_of(&move->machine->disks[i], from))
-            return error_set(err, EBUSY, "'%s' is based on '%s', which has to stay where it is",
+            return error_set(err, EBUSY, "cannot move the disk: '%s' uses '%s' as its backing file",
                              move->machine->disks[i].path, from);
     if (move->disk->backing && qcow2_chain_peek(from, &header, backing, err) == 0 &&
         *header.backing && *header.backing != '/' &&
         (basename(from) - from != basename(move->to) - move->to ||
          strncmp(from, move->to, (size_t)(basename(from) - from)) != 0))
         return error_set(err, EINVAL,
-                         "'%s' names its backing file by a relative path: change that first "
-                         "(qemu-img rebase -u -b %s -F FORMAT %s)",
+                         "'%s' uses a relative path to its backing file. Make it absolute first: "
+                         "qemu-img rebase -u -b %s -F FORMAT %s",
                          from, backing, from);
     return inventory_check_unneeded(move->inventory, from, move->machine, err);
 }
@@ -131,11 +133,11 @@ static int disk_move_check(struct move *move, struct error *err)
     if (disk->path[0] != '/' ||
         (disk->state != DISK_STATE_CURRENT && disk->state != DISK_STATE_DETACHED))
         return error_set(err, EINVAL,
-                         "'%s' can't be moved: only current and detached disks that are files of "
-                         "a machine on this host can",
+                         "cannot move '%s': only current or detached disk files that belong to a "
+                         "local machine can be moved",
                          disk->path);
     if (strcmp(disk->path, move->to) == 0)
-        return error_set(err, EEXIST, "the disk is at '%s' already", move->to);
+        return error_set(err, EEXIST, "the disk is already at '%s'", move->to);
     if ((!disk->is_missing && inventory_check_storage(disk, err) != 0) ||
         inventory_check_mounted(move->inventory->root, move->to, err) != 0 ||
         pool_check_mounted(move->to, err) != 0 || disk_move_check_target(move, err) != 0)
@@ -143,20 +145,21 @@ static int disk_move_check(struct move *move, struct error *err)
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
         return error_set(err, EEXIST,
-                         "'%s' exists: choose another path. If that is a copy which is to become "
-                         "the disk, move '%s' away first",
+                         "'%s' already exists. Choose another path or, if it's a copy you want to "
+                         "switch to, move '%s' aside first",
                          move->to, disk->path);
     if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
         return error_set(err, EINVAL,
-                         "'%s' is missing or not a regular file: move the disk yourself, and then "
-                         "name its new path with this command",
+                         "'%s' is missing or not a regular file. Move the disk manually, then "
+                         "rerun this command with its new path",
                          disk->path);
     // A disk doesn't start beside a file that has the name of its map.
     char map[PATH_MAX];
     if (block_overlay_map_path(move->to, map) == 0 && lstat(map, &st) == 0 &&
         !block_overlay_has_map(move->to))
         return error_set(err, EEXIST,
-                         "ferry would take '%s' for the disk's map: choose another path", map);
+                         "'%s' would be mistaken for the disk's map file. Choose another path",
+                         map);
     return disk_move_check_users(move, err);
 }
 
@@ -168,7 +171,7 @@ static int disk_move_write_copy(void *opaque, int raw, struct error *err)
     auto_layers struct snapshot_layers whole = {0};
     auto_close int from = path_open(path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
     if (from < 0)
-        return error_set_errno(err, -from, "copying '%s'", path);
+        return error_set_errno(err, -from, "cannot copy '%s'", path);
     int r = block_reader_add(&whole.reader, fcntl(from, F_DUPFD_CLOEXEC, 0), -1, path, err);
     if (!r)
         r = snapshot_layers_extract(&whole, raw, err);
@@ -177,7 +180,8 @@ static int disk_move_write_copy(void *opaque, int raw, struct error *err)
     r = disk_files_give_access(from, raw);
     if (r == -EPERM || r == -ENOTSUP) // as with mv: exFAT, for example, has no owners
         return 0;
-    return r ? error_set_errno(err, -r, "giving the copy the owner and the mode of '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot copy ownership and permissions from '%s'", path)
+             : 0;
 }
 
 static int disk_move_copy(const char *from, const char *to, struct error *err)
@@ -328,10 +332,10 @@ static int disk_move_locked(struct move *move, struct error *err)
     if ((r == -ENOSPC || r == -EDQUOT) && move->is_copied && disk_move_free_space(move, &fd))
         r = disk_move_record(move, err);
     if (r && disk_move_undo(move))
-        return error_prefix(err, "the disk stays where it was");
+        return error_prefix(err, "cannot move the disk");
     if (r || snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
         return error_prefix(err,
-                            "moved the disk to '%s', but cannot update its records (repeat the "
+                            "moved the disk to '%s' but couldn't update its metadata (rerun the "
                             "command if `ferry disk ls` still shows the old path)",
                             move->to);
     return disk_files_delete_moved(disk->path, move->is_copied, err);
@@ -361,14 +365,15 @@ int disk_move(const char *runtime_dir, const char *reference, const char *to, ch
     if (r)
         return r;
     if (record == -EBUSY)
-        return error_set(err, EBUSY, "'%s' is in use: stop it first (ferry stop %s)", name, name);
+        return error_set(err, EBUSY, "'%s' is in use. Stop it first: ferry stop %s", name, name);
     r = record < 0 ? record : snapshot_restore_finish(SNAPSHOTS_OF(runtime_dir, name), err);
     if (!r)
         r = saved_memory_admit_disk_change(runtime_dir, name, err);
     if (!r)
         r = disk_move_find(runtime_dir, reference, &inventory, &move, err);
     if (!r && strcmp(name, move.machine->name) != 0)
-        r = error_set(err, EBUSY, "another command has just changed '%s': try again", reference);
+        r = error_set(err, EBUSY, "'%s' was just modified by another command. Try again",
+                      reference);
     if (!r)
         r = disk_move_resolve(to, runtime_dir, name, target, err);
     if (!r)

@@ -52,13 +52,12 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
     bool is_saved = saved_machine_exists(request->runtime_dir, machine);
     if (!is_saved && !runtime_dir_may_run(request->dir, machine))
         return error_set(err, ENOENT,
-                         "there is no machine named '%s' (see `ferry ps -a`, and `ferry snapshot "
-                         "--help`)",
+                         "machine '%s' not found (see `ferry ps -a` and `ferry snapshot --help`)",
                          machine);
     if (!is_saved)
         return error_set(err, ENOENT,
-                         "'%s' has no data directory for snapshots, because it was started without "
-                         "a name, or is named by its UUID: name a file (ferry snapshot %s ./%s)",
+                         "'%s' has no snapshot directory because it was started without a name or "
+                         "specified by UUID. Save to a file instead: ferry snapshot %s ./%s",
                          machine, machine, request->name);
     int r = machine_client_connect(request->dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
@@ -98,7 +97,7 @@ static int machine_snapshot_launch(void *opaque, struct error *err)
                                "state", state, err);
     if (r || machine_spawn_with_memory(launch->config, state, &request, err) == STATUS_OK)
         return r;
-    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
+    return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
 }
 
 static int machine_snapshot_try(const struct machine_snapshot *request,
@@ -115,15 +114,15 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);
     if (r && !restore->has_memory)
-        return error_set(err, -r, "the machine couldn't start: %s. Nothing was changed",
-                         why.message);
+        return error_set(err, -r, "cannot start the machine: %s. Nothing was changed", why.message);
     if (r)
         return error_set(err, -r,
-                         "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
+                         "cannot resume the guest: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",
                          why.message);
     if (*trial.untried)
-        json_array_append_new(notes, json_sprintf("not tried beforehand: %s", trial.untried));
+        json_array_append_new(notes,
+                              json_sprintf("not covered by the trial start: %s", trial.untried));
     return 0;
 }
 
@@ -151,7 +150,7 @@ static int machine_snapshot_fail(const struct machine_snapshot *request, struct 
     const char *name = request->machine;
     if (runtime_dir_may_run(request->dir, name))
         return -err->code;
-    return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
+    return error_prefix(err, "'%s' was left stopped (start it with `ferry start %s`)", name, name);
 }
 
 // The user gives up the present data of the disks that a restore replaces, but not that of others.
@@ -163,8 +162,8 @@ static int machine_snapshot_check_deleted(const struct machine_snapshot *request
         const char *path = json_field_text(json_array_get(deleted, i), "path");
         if (snapshot_find_file(restore->record, path, NULL) < 0)
             return error_set(err, ESTALE,
-                             "'%s' has the only copy of the deleted disk '%s', which isn't part of "
-                             "the snapshot: save it first (ferry stop %s)",
+                             "'%s' holds the only copy of deleted disk '%s', which isn't in the "
+                             "snapshot. To save the disk, first run: ferry stop %s",
                              request->machine, path, request->machine);
     }
     return 0;
@@ -196,8 +195,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     r = snapshot_restore_begin(&restore, &home, name, err);
     if (!r && is_running && restore.before.temporary)
         r = error_set(err, EINVAL,
-                      "'%s' is temporary (--rm), so a restore would remove it with its snapshots: "
-                      "restore a copy with --name",
+                      "'%s' is temporary (--rm), so restoring it would remove the machine and its "
+                      "snapshots. Use --name to restore a copy",
                       machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);
@@ -218,7 +217,7 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         json_array_extend(notes, restore.notes);
     if (!r && restore.has_memory && !restore.no_command &&
         saved_command_exists(request->runtime_dir, machine))
-        json_array_append_new(notes, json_string("the machine's command starts again"));
+        json_array_append_new(notes, json_string("restarting the machine's command"));
     snapshot_restore_end(&restore);
     if (!r) // saved memory belongs to the disks that were replaced
         r = saved_memory_discard(request->runtime_dir, machine, err);
@@ -226,7 +225,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
         return has_begun ? machine_snapshot_fail(request, err) : r;
     if (restore.has_memory && restore.was_running && !request->stays_paused &&
         machine_client_call(dir, machine, "resume", NULL, err) != 0) {
-        error_prefix(err, "'%s' is restored, but not resumed (ferry resume %s)", machine, machine);
+        error_prefix(err, "restored '%s' but couldn't resume it (try `ferry resume %s`)", machine,
+                     machine);
         return machine_snapshot_fail(request, err);
     }
     return restore.has_memory;

@@ -187,9 +187,9 @@ static int receive_explain(const struct arriving_file *file, int result)
     struct error *err = &file->files->link->err;
     if (result == -EDQUOT)
         return error_set(err, EDQUOT,
-                         "the snapshot exceeds a quota, the tenant's --disk, or the size that "
-                         "this host takes (--new-disks)");
-    return result ? error_set_errno(err, -result, "writing its files") : 0;
+                         "the snapshot exceeds a quota, the tenant's --disk limit or this host's "
+                         "--new-disks limit");
+    return result ? error_set_errno(err, -result, "cannot write its files") : 0;
 }
 
 // Creates the file as a layer over the parent's file. Makes a whole copy of the parent's contents
@@ -229,7 +229,7 @@ static int receive_ranges(struct arriving_file *file)
         if ((kind != SNAPSHOT_DATA && kind != SNAPSHOT_ZEROS) || in->failed || !length ||
             length > SNAPSHOT_DATA_LIMIT || offset % BLOCK_READER_BLOCK || offset < end ||
             offset > file->size || length > file->size - offset)
-            return transfer_refuse(link, "data that doesn't fit its file");
+            return transfer_refuse(link, "an invalid data range");
         int r = kind == SNAPSHOT_ZEROS
                     ? file_range_zero(file->fd, length, offset)
                     : receive_write(file, byte_reader_view(in, length), length, offset);
@@ -304,8 +304,8 @@ int receive_files_run(const struct receive_files *f, const char *directory)
     if (machine_config_init(&then) != 0 || !record || !sums)
         return error_set(err, ENOMEM, "out of memory");
     auto_close int dir = snapshot_tree_open_directory(f->snapshots, directory);
-    int r =
-        dir < 0 ? error_set_errno(err, -dir, "its directory") : receive_describe(f, &then, record);
+    int r = dir < 0 ? error_set_errno(err, -dir, "cannot open its directory")
+                    : receive_describe(f, &then, record);
     if (!r)
         r = receive_check_config(f, record);
     if (!r)

@@ -61,7 +61,7 @@ static int clone_copy_disk(struct clone *c, const struct disk_config *then,
         snprintf(file, sizeof(file), "disk%u", disk->number);
     int r = saved_machine_path(c->runtime_dir, c->name, file, to, err);
     if (!r && block_overlay_map_path(to, map))
-        r = error_set(err, ENAMETOOLONG, "'%s' is too long", to);
+        r = error_set(err, ENAMETOOLONG, "path '%s' is too long", to);
     if (!r)
         r = then->read_only ? disk_export_files(disk, to, err)
                             : snapshot_source_copy_disk(&c->source, then, to, map, &base, err);
@@ -151,7 +151,7 @@ static int clone_renew_identity(struct clone *c, struct error *err)
         machine_config_forget_addresses(&config->nets[i]);
     machine_config_choose_macs(config);
     return uuid_generate_random(&config->uuid)
-               ? error_set(err, EIO, "can't get random bytes for a UUID")
+               ? error_set(err, EIO, "cannot generate a random UUID")
                : 0;
 }
 
@@ -189,10 +189,9 @@ int snapshot_clone(const char *runtime_dir, const char *machine, const char *sna
 {
     struct clone c = {runtime_dir, machine, .name = name};
     if (!name_is_free(name))
-        return error_set(err, EINVAL, "'%s' is not a name for a machine", name);
+        return error_set(err, EINVAL, "invalid machine name '%s'", name);
     if (saved_machine_has_directory(runtime_dir, name))
-        return error_set(err, EEXIST,
-                         "there is already a machine named '%s': choose another --name", name);
+        return error_set(err, EEXIST, "machine '%s' already exists. Use a different --name", name);
     if (machine_config_init(&c.config) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = snapshot_source_open(&c.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);

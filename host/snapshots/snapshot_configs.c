@@ -23,8 +23,7 @@ int snapshot_describe_disk(struct machine_config *config, const struct disk_conf
                            unsigned number, struct error *err)
 {
     if (config->disk_count == MACHINE_DISKS_LIMIT)
-        return error_set(err, E2BIG, "the machine would have more than %d disks",
-                         MACHINE_DISKS_LIMIT);
+        return error_set(err, E2BIG, "too many disks (maximum: %d)", MACHINE_DISKS_LIMIT);
     return machine_config_append_disk(config, disk, number, err);
 }
 
@@ -79,8 +78,8 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     if (r)
         return r;
     json_array_append_new(notes,
-                          json_sprintf("'%s' is no longer a writable disk of the machine, and is "
-                                       "left alone: disk%u is restored to '%s'",
+                          json_sprintf("not overwriting '%s', which is no longer attached as a "
+                                       "writable disk. Restoring disk%u to '%s' instead",
                                        disk->path, disk->number, path));
     free(disk->base);
     disk->base = NULL;
@@ -119,8 +118,8 @@ static int describe_check_same_file(const struct snapshot_home *home,
         describe_is_in_copied_directory(machine, known))
         return r;
     return error_set(err, EEXIST,
-                     "'%s' is another file than the one that the machine has had as disk%u: move "
-                     "it away, or overwrite it with --force",
+                     "'%s' isn't the file that the machine used as disk%u. Move it aside, or pass "
+                     "--force to overwrite it",
                      disk->path, disk->number);
 }
 
@@ -143,8 +142,8 @@ static int describe_former_file(const struct snapshot_home *home, struct disk_co
     }
     if (!former)
         return error_set(err, ENOENT,
-                         "the snapshot's disk '%s' is no longer a writable file of the machine: "
-                         "`ferry restore %s` restores such a disk to a new file",
+                         "snapshot disk '%s' is no longer attached as a writable file. To restore "
+                         "it to a new file, use `ferry restore %s`",
                          disk->path, home->machine);
     const struct disk_config files = inventory_files_of(former);
     disk->identity = former->identity;
@@ -259,7 +258,7 @@ static int describe_check_read_only(const struct snapshot_source *source,
     if (machine_file_fingerprint(fd, &size, &changed_ns) != 0 || size != size_then ||
         (changed_ns != changed_then_ns &&
          !snapshot_seal_fits_read_only_disk(source->record, disk->number, fd)))
-        r = error_set(err, ESTALE, "the read-only disk '%s' has changed", disk->path);
+        r = error_set(err, ESTALE, "read-only disk '%s' was modified", disk->path);
     block_files_close(&files);
     return r;
 }
@@ -290,11 +289,12 @@ static int describe_seen_disk(struct restore_plan *plan, const struct snapshot_s
     const struct guest_disk *seen = &snapshot_offer(state)->hardware.disks[index];
     const struct disk_config *then = machine_config_find_disk(&source->then, seen->number);
     if (!then || then->read_only != seen->read_only)
-        return error_set(err, EBADMSG, "the snapshot's record lacks disk%u", seen->number);
+        return error_set(err, EBADMSG, "disk%u is missing from the snapshot metadata",
+                         seen->number);
     const struct disk_config *shared =
         then->read_only ? describe_find_read_only(source, then) : NULL;
     if (then->read_only && !shared)
-        return error_set(err, ENOMEDIUM, "the read-only disk '%s' is gone", then->path);
+        return error_set(err, ENOMEDIUM, "read-only disk '%s' is missing", then->path);
     int r = shared ? snapshot_describe_disk(&plan->config, shared, seen->number, err)
                    : describe_writable_disk(plan, source, then, notes, err);
     if (r)
@@ -318,7 +318,7 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
         own = former;
     if (!own)
         return error_set(err, ENODEV,
-                         "the machine's description lacks net%u (ferry set %s --net ...)",
+                         "the machine no longer has net%u (add it with `ferry set %s --net ...`)",
                          seen->number, config->name);
     int r = machine_config_append_net(config, own, seen->number, err);
     if (r)
@@ -327,8 +327,8 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     // The guest has negotiated the NIC's offloads and queues.
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
         return error_set(err, ENODEV,
-                         "net%u needs its earlier type of network and number of queues (ferry set "
-                         "%s --net net%u=NETWORK)",
+                         "net%u must have its original network type and queue count (ferry set %s "
+                         "--net net%u=NETWORK)",
                          seen->number, config->name, seen->number);
     guest_nic_apply(seen, net);
     net->link_down |= former && former->link_down; // a 0.4.0 process doesn't report this
@@ -346,11 +346,11 @@ static int describe_seen_settings(struct machine_config *config,
     if (source->has_own_paths &&
         (seen->cpus != source->then.cpus || seen->memory != source->then.memory))
         return error_set(err, EBADMSG,
-                         "the saved state has other CPUs or memory than the snapshot's record");
+                         "the saved vCPU count or memory size doesn't match the snapshot metadata");
     if (seen->firmware != source->present.firmware)
-        return error_set(err, EINVAL, "the machine has different firmware now");
+        return error_set(err, EINVAL, "the machine now uses different firmware");
     if (seen->vsock_cid && !source->present.vsock.socket)
-        return error_set(err, ENODEV, "the machine's description lacks the vsock device");
+        return error_set(err, ENODEV, "the machine no longer has a vsock device");
     config->vsock.cid = seen->vsock_cid;
     // A machine with shared folders can't save its memory.
     const config_members dropped =
@@ -458,7 +458,7 @@ int snapshot_describe_next(struct machine_config *next, const struct machine_con
         undone |= CONFIG_NETS;
     if (undone)
         json_array_append_new(notes,
-                              json_sprintf("these settings are again as at the snapshot: %s",
+                              json_sprintf("settings reverted to their snapshot values: %s",
                                            config_members_format(undone, list, sizeof(list))));
     return 0;
 }
@@ -477,7 +477,7 @@ static void describe_note_shrinking(const struct restore_plan *plan,
             snapshot_source_open_disk(source, plan->from[i], false, &then, &ignored) == 0 &&
             then.size < now)
             json_array_append_new(notes,
-                                  json_sprintf("disk%u is back to its earlier size of %s",
+                                  json_sprintf("disk%u reverted to its previous size of %s",
                                                plan->config.disks[i].number,
                                                units_format_size(then.size, size, sizeof(size))));
         block_reader_close(&then);
@@ -496,7 +496,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
         return error_set(err, EEXIST, "%s", why.message);
     if (refused)
         return error_set(err, why.code,
-                         "the guest can't continue: %s. Nothing was changed. Fix the problem, or "
+                         "cannot resume the guest: %s. Nothing was changed. Fix the problem, or "
                          "use --disks-only",
                          why.message);
     if (!memory && source->home.with_hardware &&
@@ -510,7 +510,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
         if (!machine_config_find_path(&plan->config, source->present.disks[i].path))
             json_array_append_new(
                 notes,
-                json_sprintf("'%s' isn't part of the snapshot: it is detached, and keeps its data",
+                json_sprintf("detached '%s' because it isn't in the snapshot. Its data was kept",
                              source->present.disks[i].path));
     return r ? r : machine_config_check(&plan->config, err);
 }

@@ -40,7 +40,7 @@ struct snapshot_archive {
 
 static int export_fail(const char *path, struct error *err)
 {
-    return error_set_errno(err, errno, "exporting '%s'", path);
+    return error_set_errno(err, errno, "cannot export '%s'", path);
 }
 
 static const char *export_member_name(const struct snapshot_archive *e, unsigned index)
@@ -104,13 +104,13 @@ static int export_disks(struct snapshot_archive *e, struct error *err)
             r = export_disk(e, i++, err);
             continue;
         }
-        text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "the read-only disk%u",
+        text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "read-only disk%u",
                       then->disks[i].number);
         machine_config_remove_disk(then, i);
     }
     return r || e->ovf.file_count
                ? r
-               : error_set(err, EINVAL, "'%s' has no disk to export", e->source.home.machine);
+               : error_set(err, EINVAL, "'%s' has no disks to export", e->source.home.machine);
 }
 
 // Only paths that this host has checked are read.
@@ -121,7 +121,7 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
     const char *const paths[] = {
         [APPLIANCE_KERNEL] = checked->kernel, [APPLIANCE_INITRD] = checked->initrd};
     if (source->then.kernel && !checked->kernel)
-        return error_set(err, ENOENT, "the machine no longer has the kernel of this snapshot");
+        return error_set(err, ENOENT, "the machine no longer has this snapshot's kernel");
     for (unsigned i = 0; i <= APPLIANCE_INITRD && source->then.kernel; i++) {
         if (!paths[i])
             continue;
@@ -156,7 +156,7 @@ static void snapshot_export_list_host_settings(const struct machine_config *then
         limits |= !machine_limits_are_none(&then->disks[i].limits);
         caches |= then->disks[i].cache != BLOCK_CACHE_WRITEBACK;
     }
-    const char *const settings[] = {networks ? "the networks of the cards (--net)" : NULL,
+    const char *const settings[] = {networks ? "network connections (--net)" : NULL,
                                     ports ? "published ports" : NULL,
                                     limits ? "I/O limits" : NULL,
                                     caches ? "cache modes" : NULL,
@@ -202,15 +202,14 @@ static void export_add_login(struct snapshot_archive *e, const char *runtime_dir
     if (!has_user && !has_seed)
         return;
     machine_config_clear_oem_strings(&e->source.then); // they contain the SSH keys, too
-    text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ",
-                  "the SSH keys and user data of the seed");
+    text_list_add(e->omitted, SNAPSHOT_OMITTED_SIZE, ", ", "cloud-init SSH keys and user data");
 }
 
 static int export_describe(struct snapshot_archive *e, struct error *err)
 {
     auto_free char *settings = json_dumps(e->settings, JSON_COMPACT | JSON_ENSURE_ASCII);
     if (!settings || strlen(settings) >= APPLIANCE_SETTINGS_SIZE)
-        return error_set(err, E2BIG, "the command line and the SMBIOS strings are too long");
+        return error_set(err, E2BIG, "the kernel command line and SMBIOS strings are too long");
     e->members[DESCRIPTION_AT] = memfd_create(DESCRIPTION, MFD_CLOEXEC);
     const int fd = fcntl(e->members[DESCRIPTION_AT], F_DUPFD_CLOEXEC, 0);
     FILE *out = fd < 0 ? NULL : fdopen(fd, "w");
@@ -311,7 +310,7 @@ static int export_pack(void *opaque, int out, struct error *err)
     if (!r && tar.archive_write_close(archive) != ARCHIVE_OK)
         r = export_tar_error(archive);
     tar.archive_write_free(archive);
-    return r ? error_set_errno(err, -r, "packing the snapshot") : 0;
+    return r ? error_set_errno(err, -r, "cannot archive the snapshot") : 0;
 }
 
 static int export_gather_members(struct snapshot_archive *e, const char *runtime_dir,

@@ -86,24 +86,23 @@ int snapshot_layers_add(struct snapshot_layers *layers, int dir, unsigned number
     struct block_reader *reader = &layers->reader;
     char name[SNAPSHOT_FILE_NAME_SIZE];
     if (reader->count == SNAPSHOT_LAYERS_LIMIT)
-        return error_set(err, ELOOP, "it has more than %d layers", SNAPSHOT_LAYERS_LIMIT);
+        return error_set(err, ELOOP, "too many layers (maximum: %d)", SNAPSHOT_LAYERS_LIMIT);
     int fd = layers_open(dir, number, "", flags);
     bool is_layer = fd == -ENOENT;
     if (is_layer)
         fd = layers_open(dir, number, ".layer", flags);
     if (fd < 0)
-        return error_set_errno(err, -fd, "its file '%u'", number);
+        return error_set_errno(err, -fd, "cannot open file '%u'", number);
     snapshot_layers_name(number, is_layer ? ".map" : "", name);
     auto_close int map = is_layer ? layers_open(dir, number, ".map", O_RDONLY) : -1;
     if (is_layer && map < 0) {
         close(fd);
-        return error_set_errno(err, -map, "its file '%s'", name);
+        return error_set_errno(err, -map, "cannot open file '%s'", name);
     }
     layers->numbers[reader->count] = number;
     int r = block_reader_add(reader, fd, map, name, err);
     if (!r && reader->layers[reader->count - 1].size != reader->size)
-        r = error_set(err, EBADMSG, "its file '%u' differs in size from the layer above it",
-                      number);
+        r = error_set(err, EBADMSG, "file '%u' isn't the same size as the layer above it", number);
     return r;
 }
 
@@ -225,7 +224,7 @@ int snapshot_layers_extract(struct snapshot_layers *layers, int to, struct error
     if (!r && (!shares || copy.sums))
         r = block_reader_visit(reader, 0, reader->size, layers_copy_data, &copy);
     if (r)
-        return error_set_errno(err, -r, "%s the data", to < 0 ? "reading" : "copying");
+        return error_set_errno(err, -r, "cannot %s the data", to < 0 ? "read" : "copy");
     return copy.sums ? snapshot_sums_compare(&found, &layers->sums, err) : 0;
 }
 

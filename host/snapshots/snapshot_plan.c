@@ -113,7 +113,7 @@ static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *c
     }
     if (!failed && r > 0 && json_object_set_new(file, "layer", json_true()) != 0)
         failed = -ENOMEM;
-    return failed ? error_set_errno(err, -failed, "copying the changes of '%s'",
+    return failed ? error_set_errno(err, -failed, "cannot copy changes from '%s'",
                                     snapshot_path_of(file))
                   : r;
 }
@@ -133,7 +133,7 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
         const json_t *file = json_array_get(copy->files, i);
         auto_close int from = path_open(snapshot_path_of(file), O_RDONLY | O_CLOEXEC, 0);
         if (from < 0 || fstat(from, &st) != 0)
-            return error_set_errno(err, from < 0 ? -from : errno, "copying '%s'",
+            return error_set_errno(err, from < 0 ? -from : errno, "cannot copy '%s'",
                                    snapshot_path_of(file));
         const struct disk_config *qcow2 = snapshot_plan_find_qcow2(copy, file);
         if (!qcow2 && disk_files_can_share(from, copy->fd))
@@ -152,9 +152,10 @@ int snapshot_plan(struct snapshot_copy *copy, struct control_client *client, int
     }
     if (!bytes || free_space_measure(copy->fd, NULL, &space) != 0 || space.available > bytes)
         return 0;
-    return error_set(err, ENOSPC,
-                     "the snapshot needs up to %llu MiB, and there are %llu MiB free in '%s': "
-                     "remove older ones (ferry snapshot rm), or free some space",
-                     (unsigned long long)(bytes >> 20), (unsigned long long)(space.available >> 20),
-                     copy->directory);
+    return error_set(
+        err, ENOSPC,
+        "not enough space: the snapshot needs up to %llu MiB, but only %llu MiB is free in '%s'. "
+        "Free up space, or remove old snapshots with `ferry snapshot rm`",
+        (unsigned long long)(bytes >> 20), (unsigned long long)(space.available >> 20),
+        copy->directory);
 }

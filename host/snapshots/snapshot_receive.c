@@ -90,7 +90,7 @@ static int receive_rename(struct snapshot_receiver *s, const char *from, const c
         json_array_append_new(s->renames, json_pack("{s:s, s:s}", "from", from, "to", to));
         r = fsync(s->snapshots) != 0 ? -errno : receive_relink(s->snapshots);
     }
-    return r ? error_set_errno(&s->link.err, -r, "naming the snapshot '%s'", to) : 0;
+    return r ? error_set_errno(&s->link.err, -r, "cannot rename the snapshot to '%s'", to) : 0;
 }
 
 // Renames a snapshot of this host to NAME-old, NAME-old2 and so on.
@@ -130,7 +130,7 @@ static int receive_lock(struct snapshot_receiver *s)
     s->snapshots = transfer_lock(&s->link, s->home);
     int r = s->snapshots < 0 ? s->snapshots : receive_relink(s->snapshots);
     if (r)
-        return s->snapshots < 0 ? r : error_set_errno(&s->link.err, -r, "renaming a snapshot");
+        return s->snapshots < 0 ? r : error_set_errno(&s->link.err, -r, "cannot rename a snapshot");
     receive_apply_removals(s);
     // Complete pending removals first, because a removed snapshot may arrive again.
     r = snapshot_tree_merge(s->snapshots, &s->link.err);
@@ -152,7 +152,7 @@ static int receive_open(struct snapshot_receiver *s)
     if (directory && (!r || r == -EEXIST))
         r = sync_directory_of(directory);
     if (r)
-        return error_set_errno(&s->link.err, -r, "making '%s'", directory);
+        return error_set_errno(&s->link.err, -r, "cannot create '%s'", directory);
     r = receive_lock(s);
     if (r)
         return r;
@@ -160,7 +160,7 @@ static int receive_open(struct snapshot_receiver *s)
     snapshot_tree_present(s->snapshots, s->old_present);
     // s->layers is the parent directory of "snapshots". Sync it, because "snapshots" may be new.
     return fsync(s->layers) != 0
-               ? error_set_errno(&s->link.err, errno, "creating the directory for snapshots")
+               ? error_set_errno(&s->link.err, errno, "cannot create the snapshot directory")
                : 0;
 }
 
@@ -215,7 +215,7 @@ static int receive_new(struct snapshot_receiver *s, const json_t *offer)
                                         .allowance = &s->allowance};
     int r = image_remove_tree(s->snapshots, SNAPSHOT_PARTIAL);
     if (r || mkdirat(s->snapshots, SNAPSHOT_PARTIAL, 0700) != 0)
-        return error_set_errno(&s->link.err, r ? -r : errno, "creating its directory");
+        return error_set_errno(&s->link.err, r ? -r : errno, "cannot create its directory");
     r = *parent_name ? snapshot_source_open(&parent, s->home, parent_name, &s->link.err) : 0;
     return r ? r : receive_files_run(&files, SNAPSHOT_PARTIAL);
 }
@@ -237,12 +237,12 @@ static int receive_offer(struct snapshot_receiver *s)
     // `ferry snapshot rm` would delete the source's good copy.
     if (here && snapshot_verify(s->home, here, &s->link.err) < 0)
         return error_prefix(&s->link.err,
-                            "remove the target's damaged copy of the snapshot '%s' (%s)", here,
-                            s->home->directory ? "ferry disk rm MACHINE/snapshots --host TARGET"
-                                               : "ferry snapshot rm, on that host");
+                            "snapshot '%s' is corrupt on the destination (remove it with %s)", here,
+                            s->home->directory ? "`ferry disk rm MACHINE/snapshots --host TARGET`"
+                                               : "`ferry snapshot rm` on that host");
     if ((!here && receive_new(s, offer)) ||
         receive_give_name(s, here ? here : SNAPSHOT_PARTIAL, name))
-        return error_prefix(&s->link.err, "receiving the snapshot '%s'", name);
+        return error_prefix(&s->link.err, "cannot receive snapshot '%s'", name);
     json_object_set(s->offered, name, transfer_id_of(offer));
     if (json_is_true(json_object_get(offer, "present")))
         snprintf(s->present, sizeof(s->present), "%s", name);
@@ -276,7 +276,7 @@ static int receive_list_end(struct snapshot_receiver *s)
     if (!r)
         r = snapshot_tree_set_present(s->snapshots, s->present);
     receive_remove_empty(s);
-    return r ? error_set_errno(&s->link.err, -r, "recording the snapshots")
+    return r ? error_set_errno(&s->link.err, -r, "cannot save the snapshot list")
              : transfer_send(&s->link, SNAPSHOT_STORED, NULL, 0);
 }
 

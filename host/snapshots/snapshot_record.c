@@ -78,7 +78,7 @@ static int snapshot_record_check_file(const json_t *entry, bool needs_path, stru
         json_string_set(json_object_get(entry, "path"), file.path) != 0)
         r = error_set(err, ENOMEM, "out of memory");
     if (!r && needs_path && !file.path)
-        r = error_set(err, EINVAL, "a file has no path");
+        r = error_set(err, EINVAL, "a file entry has no path");
     json_record_free(file_fields, &file);
     return r;
 }
@@ -108,7 +108,7 @@ json_t *snapshot_record_check(json_t *record, const char *path, struct error *er
         r = snapshot_record_check_members(record, err);
     if (!r)
         return record;
-    error_prefix(err, r == -EINVAL ? "'%s' is damaged" : "'%s'", path);
+    error_prefix(err, r == -EINVAL ? "'%s' is corrupt" : "'%s'", path);
     json_decref(record);
     return NULL;
 }

@@ -273,7 +273,7 @@ int snapshot_restore_finish(const struct snapshot_home *home, struct error *err)
     r = path_remove(marker);
     if (!r)
         r = sync_directory_of(marker);
-    return r ? error_set_errno(err, -r, "removing '%s'", marker) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove '%s'", marker) : 0;
 }
 
 // Deletes the copies of an uncommitted restore. The caller must hold the snapshot lock.
@@ -341,20 +341,20 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
         // Whoever can write to the pool could choose the file that a link leads to.
         if (!snapshots_is_plain_file(now))
             return error_set(err, EINVAL,
-                             "disk%u can't be restored, because it is a symbolic link or not a "
-                             "regular file: put the file itself at '%s'",
+                             "cannot restore disk%u: it's a symbolic link or not a regular file. "
+                             "Move the actual file to '%s'",
                              now->number, now->path);
         if (snapshots_is_on_shared_storage(&source->home, now->path) && stat(now->path, &st) == 0 &&
             st.st_nlink > 1 && !restore_is_made_by_ferry(&source->home, now->path))
             return error_set(err, EMLINK,
-                             "disk%u can't be restored, because a file in a shared pool would lose "
-                             "its hard links: remove the other links to '%s'",
+                             "cannot restore disk%u: hard links can't be preserved in a shared "
+                             "pool. Remove the other links to '%s'",
                              now->number, now->path);
         plan->from[now - source->present.disks] = then;
         any = true;
     }
     if (!any)
-        return error_set(err, ENOENT, "the snapshot '%s' has none of the machine's disks",
+        return error_set(err, ENOENT, "snapshot '%s' contains none of the machine's disks",
                          source->name);
     int r = snapshots_read_config(&source->home, &plan->config, err);
     return r || !source->has_memory ? r : snapshot_source_check_state(source, err);
@@ -372,7 +372,7 @@ static int restore_write_record(const struct snapshot_restore *restore, const ch
         return error_set_errno(err, -dir, "'%s'", directory);
     snapshots_note_root(&restore->home, restore->record);
     r = snapshot_record_save(dir, name, restore->record);
-    return r ? error_set_errno(err, -r, "restoring '%s'", restore->home.machine) : 0;
+    return r ? error_set_errno(err, -r, "cannot restore '%s'", restore->home.machine) : 0;
 }
 
 // Adds the file `path` to the marker, and names the copy that will replace it. A symbolic link
@@ -384,12 +384,12 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
     struct stat st;
     auto_close int present = path_open(path, O_PATH | O_CLOEXEC, 0);
     if (present < 0 && present != -ENOENT)
-        return error_set_errno(err, -present, "'%s' can't be replaced", path);
+        return error_set_errno(err, -present, "cannot replace '%s'", path);
     auto_free char *target = disk_files_link_target(path) ?: strdup(path);
     if (!target || (access(path, W_OK) != 0 && errno != ENOENT))
-        return error_set_errno(err, errno, "'%s' can't be replaced", path);
+        return error_set_errno(err, errno, "cannot replace '%s'", path);
     if (stat(path, &st) == 0 && !S_ISREG(st.st_mode))
-        return error_set(err, EINVAL, "'%s' is not a regular file, so it can't be replaced", path);
+        return error_set(err, EINVAL, "cannot replace '%s': not a regular file", path);
     int r =
         home->config ? 0 : saved_machine_check_file(home->runtime_dir, home->machine, path, err);
     if (r)
@@ -398,7 +398,7 @@ static int restore_add_file(struct snapshot_restore *restore, const char *path, 
         json_array_append_new(
             json_object_get(restore->record, "files"),
             json_pack("{s:s, s:b}", "path", target, "made_by_ferry", made_by_ferry)))
-        return error_set(err, EINVAL, "the path '%s' is too long, or isn't UTF-8", target);
+        return error_set(err, EINVAL, "path '%s' is too long or isn't valid UTF-8", target);
     if (home->config)
         snapshot_remove_copies_of(path);
     disk_files_delete_staged(copy); // left by a restore that was killed
@@ -413,7 +413,9 @@ static int restore_copy_access(const struct snapshot_home *home, const char *pat
     int r = disk_files_copy_access(path, copy);
     if (r == -EPERM && !home->config)
         return 0;
-    return r ? error_set_errno(err, -r, "giving '%s' the owner and the mode of '%s'", copy, path)
+    return r ? error_set_errno(err, -r,
+                               "cannot set ownership and permissions on '%s' to match '%s'", copy,
+                               path)
              : 0;
 }
 
@@ -449,7 +451,7 @@ static int restore_write_whole_map(const char *path, struct error *err)
     int r = fd < 0 ? fd : block_map_write_header(fd, &header);
     if (!r)
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "writing '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s'", path) : 0;
 }
 
 // An image and its map are always replaced together. The disk may be an overlay only now, or only
@@ -466,10 +468,10 @@ static int restore_stage_disk(struct snapshot_restore *restore,
     if (!made_by_ferry && machine_config_find_path(&source->present, disk->path) &&
         access(disk->path, F_OK) != 0)
         json_array_append_new(
-            restore->notes, json_sprintf("'%s' was missing, and is a new file now. If its storage "
-                                         "isn't mounted, stop the machine, delete that file, mount "
-                                         "the storage, and restore again",
-                                         disk->path));
+            restore->notes,
+            json_sprintf("recreated missing file '%s'. If its storage isn't mounted, stop the "
+                         "machine, delete the new file, mount the storage and restore again",
+                         disk->path));
     int r = restore_add_file(restore, disk->path, made_by_ferry, image_copy, err);
     if (!r && has_map && block_overlay_map_path(disk->path, map) == 0)
         r = restore_add_file(restore, map, made_by_ferry, map_copy, err);
@@ -496,8 +498,8 @@ static int restore_stage_qcow2(struct snapshot_restore *restore,
         return r;
     if (r)
         return error_prefix(err,
-                            "disk%u can't be restored to its qcow2 file (after `ferry set %s "
-                            "--remove disk%u`, it gets a new file)",
+                            "cannot restore disk%u to its qcow2 file (to use a new file, first run "
+                            "`ferry set %s --remove disk%u`)",
                             disk->number, restore->home.machine, disk->number);
     r = restore_add_file(restore, disk->path, restore_is_made_by_ferry(&restore->home, disk->path),
                          copy, err);
@@ -634,7 +636,7 @@ static int restore_check_unchanged(const struct snapshot_restore *restore, struc
     return r || !machine_config_differences(&config, &restore->before)
                ? r
                : error_set(err, EBUSY,
-                           "another command has changed '%s' during the restore: try again",
+                           "another command modified '%s' during the restore. Try again",
                            restore->home.machine);
 }
 
@@ -672,7 +674,7 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err)
         int fd = path ? path_open(path, O_RDWR | O_NONBLOCK | O_CLOEXEC, 0) : -ENOENT;
         restore->claims[i] = fd;
         if (fd < 0 && fd != -ENOENT && restore->home.config)
-            return error_set_errno(err, -fd, "locking '%s'", path);
+            return error_set_errno(err, -fd, "cannot lock '%s'", path);
         int r = fd < 0 ? 0 : block_image_claim(fd, path, false, err);
         if (r == -EAGAIN) {
             err->code = EBUSY;
@@ -788,7 +790,7 @@ static int restore_stage_former(const struct snapshot_restore *restore,
         bool is_map = index && disk && strcmp(disk->path, path) != 0;
         return is_map && former->fds[index - 1] >= 0 ? restore_write_whole_map(copy, err) : 0;
     }
-    int r = fd < 0 ? error_set_errno(err, -fd, "keeping a copy of '%s'", path)
+    int r = fd < 0 ? error_set_errno(err, -fd, "cannot save a copy of '%s'", path)
                    : snapshot_copy_open_file(fd, copy, err);
     return r ? r : restore_copy_access(&restore->home, path, copy, err);
 }
@@ -826,11 +828,11 @@ static int restore_give_up(struct snapshot_restore *restore, const struct restor
     struct error why = {0};
     if (restore_undo(restore, former, &why) != 0 && !restore->is_committed)
         return error_prefix(err,
-                            "it has the disks of the snapshot, because the restore can't be "
-                            "undone (%s). The guest can't continue",
+                            "rollback failed (%s), so the machine now has the snapshot's disks. "
+                            "The guest couldn't be resumed",
                             why.message);
-    return error_prefix(
-        err, "it keeps its disks from before the restore, because the guest can't continue");
+    return error_prefix(err, "the disks were rolled back to their pre-restore state because the "
+                             "guest couldn't be resumed");
 }
 
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,

@@ -52,9 +52,9 @@ static int restore_link_overlay(const struct snapshot_restore *restore, const ch
         if (r)
             return r;
         if (!restore_find_copy(restore, file, copy))
-            return error_set(err, ENOENT, "the restore has no copy of '%s'", file);
+            return error_set(err, ENOENT, "no restored copy of '%s' found", file);
         if (symlink(copy, link) != 0)
-            return error_set_errno(err, errno, "creating the link '%s'", link);
+            return error_set_errno(err, errno, "cannot create link '%s'", link);
     }
     return 0;
 }

@@ -70,7 +70,7 @@ static int seal_file(int snapshots, int dir, json_t *record, unsigned number, st
         r = seal_compute(snapshots, json_field_text(record, "parent"), path, &file);
     if (!r)
         r = seal_save(&file, dir, snapshot_layers_name(number, ".sums", name), entry);
-    return r ? error_set_errno(err, -r, "the copy of '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot finalize the copy of '%s'", path) : 0;
 }
 
 // Reads a whole file, and takes ownership of `fd`, which may be -errno.
@@ -87,14 +87,14 @@ static int seal_state(int dir, json_t *record, struct error *err)
     int r = seal_read_whole(&file, regular_file_open(dir, "state"));
     if (!r)
         r = seal_save(&file, dir, "state.sums", json_object_get(record, "state"));
-    return r ? error_set_errno(err, -r, "the machine's memory") : 0;
+    return r ? error_set_errno(err, -r, "cannot finalize the saved memory") : 0;
 }
 
 int snapshot_seal(int snapshots, const char *directory, json_t *record, struct error *err)
 {
     auto_close int dir = snapshot_tree_open_directory(snapshots, directory);
     if (dir < 0)
-        return error_set_errno(err, -dir, "the directory '%s'", directory);
+        return error_set_errno(err, -dir, "cannot open directory '%s'", directory);
     int r = json_is_true(json_object_get(record, "memory")) ? seal_state(dir, record, err) : 0;
     for (unsigned i = 0; i < json_array_size(json_object_get(record, "files")) && !r; i++)
         r = seal_file(snapshots, dir, record, i, err);
@@ -103,7 +103,7 @@ int snapshot_seal(int snapshots, const char *directory, json_t *record, struct e
     r = snapshot_record_save(dir, "snapshot.json", record);
     if (!r && fsync(dir) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing the record") : 0;
+    return r ? error_set_errno(err, -r, "cannot write metadata") : 0;
 }
 
 // ---- read-only disks ----

@@ -91,7 +91,7 @@ static int send_file(struct sender *s, struct block_reader *file, struct block_r
             r = block_reader_read(parent, s->before, PIECE, offset);
         if (!r)
             r = snapshot_sums_add(&sums, s->now, length, offset);
-        r = r ? error_set_errno(&s->link.err, -r, "reading its data")
+        r = r ? error_set_errno(&s->link.err, -r, "cannot read its data")
               : send_piece(s, offset, length, block_map_choose_block_size(file->size));
     }
     bytes_put_u32(message, snapshot_sums_crc(&sums));
@@ -191,7 +191,7 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
 static int send_advise_removal(struct sender *s, const char *name)
 {
     return error_prefix(&s->link.err,
-                        "repair or remove the snapshot '%s' (ferry snapshot rm %s %s)", name,
+                        "snapshot '%s' must be repaired or removed (ferry snapshot rm %s %s)", name,
                         s->home->config ? "MACHINE" : s->home->machine, name);
 }
 
@@ -206,12 +206,12 @@ static int send_snapshot(struct sender *s, const json_t *entry, const char *pare
     int answer = r ? 0 : transfer_receive(&s->link);
     if (!r && answer != SNAPSHOT_STORED)
         r = answer == SNAPSHOT_WANTED ? send_files(s, &source, parent)
-                                      : transfer_refuse(&s->link, "an unexpected answer");
+                                      : transfer_refuse(&s->link, "an unexpected response");
     if (!r && json_array_append(json_object_get(s->notes, "sent"), transfer_id_of(entry)) != 0)
-        r = error_set(&s->link.err, EBADMSG, "its record has no creation time");
+        r = error_set(&s->link.err, EBADMSG, "its creation time is missing");
     if (r == -EBADMSG || r == -EINVAL || r == -ENOENT || r == -ESTALE || r == -EIO)
         return send_advise_removal(s, name);
-    return r ? error_prefix(&s->link.err, "sending the snapshot '%s'", name) : 0;
+    return r ? error_prefix(&s->link.err, "cannot send snapshot '%s'", name) : 0;
 }
 
 // Sends a snapshot after its ancestors. The list's order by creation time doesn't ensure that,
@@ -225,7 +225,7 @@ static int send_with_ancestors(struct sender *s, const json_t *list, const json_
         transfer_is_noted(s->notes, "stale", entry))
         return 0;
     if (depth > json_array_size(list))
-        return error_set(&s->link.err, ELOOP, "the snapshot '%s' is its own ancestor", name);
+        return error_set(&s->link.err, ELOOP, "snapshot '%s' is its own ancestor", name);
     int r = send_with_ancestors(s, list, parent, depth + 1);
     return r ? r : send_snapshot(s, entry, transfer_is_noted(s->notes, "sent", parent) ? name : "");
 }
@@ -248,7 +248,7 @@ static int send_all(struct sender *s)
         const char *name = json_string_value(json_array_get(names, i));
         const json_t *entry = json_list_find(list, "name", name);
         if (!entry)
-            error_set(&s->link.err, EBADMSG, "its record can't be read");
+            error_set(&s->link.err, EBADMSG, "its metadata is unreadable");
         r = entry ? send_with_ancestors(s, list, entry, 0) : send_advise_removal(s, name);
     }
     if (!r)

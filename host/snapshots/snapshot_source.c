@@ -101,7 +101,7 @@ bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *ma
 static int source_explain(const struct snapshot_source *source, const char *path, int result,
                           struct error *err)
 {
-    return result ? error_prefix(err, "'%s' in the snapshot '%s'", path, source->name) : 0;
+    return result ? error_prefix(err, "'%s' in snapshot '%s'", path, source->name) : 0;
 }
 
 int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,
@@ -129,7 +129,7 @@ int snapshot_source_open_state(const struct snapshot_source *source, struct snap
 {
     auto_close int dir = snapshot_tree_open_directory(source->snapshots, source->name);
     int fd = dir < 0 ? dir : regular_file_open(dir, "state");
-    int r = fd < 0 ? error_set_errno(err, -fd, "its file 'state'")
+    int r = fd < 0 ? error_set_errno(err, -fd, "cannot open file 'state'")
                    : block_reader_add(&state->reader, fd, -1, "state", err);
     return r ? r
              : snapshot_tree_load_sums(dir, "state.sums", json_object_get(source->record, "state"),
@@ -140,7 +140,7 @@ int snapshot_source_check_state(const struct snapshot_source *source, struct err
 {
     auto_layers struct snapshot_layers state = {0};
     if (snapshot_source_open_state(source, &state, err) || snapshot_layers_extract(&state, -1, err))
-        return error_prefix(err, "the memory in the snapshot '%s'", source->name);
+        return error_prefix(err, "cannot read memory from snapshot '%s'", source->name);
     return 0;
 }
 
@@ -168,7 +168,7 @@ static int source_find_base(const struct snapshot_source *source, const struct d
     const char *const bases[] = {now ? now->base : NULL, source->home.config ? NULL : then->base};
     const struct block_file_config config = {.read_only = true};
     struct error why = {0};
-    error_set(&why, ESTALE, "the disk is an overlay, and the machine no longer has its base");
+    error_set(&why, ESTALE, "the machine no longer has this overlay's backing file");
     for (unsigned i = 0; i < 2 && overlay->base_fd < 0; i++) {
         overlay->base = bases[i];
         if (bases[i])
@@ -185,15 +185,14 @@ static int source_open_overlay(const struct snapshot_source *source, const struc
     struct block_map_header header;
     *overlay = (struct source_overlay){.map = -1, .base_fd = -1};
     if (block_overlay_map_path(then->path, overlay->map_path) != 0)
-        return error_set(err, ENAMETOOLONG, "the record of the snapshot '%s' is damaged",
-                         source->name);
+        return error_set(err, ENAMETOOLONG, "snapshot '%s' has corrupt metadata", source->name);
     if (!then->base && snapshot_find_file(source->record, overlay->map_path, NULL) < 0)
         return 0;
     int r = snapshot_tree_open(source->snapshots, source->name, overlay->map_path, &map, err);
     if (r)
         return r;
     overlay->map = memfd_create("map", MFD_CLOEXEC);
-    r = overlay->map < 0 ? error_set_errno(err, errno, "reading its map")
+    r = overlay->map < 0 ? error_set_errno(err, errno, "cannot read its map")
                          : snapshot_layers_extract(&map, overlay->map, err);
     if (!r)
         r = block_map_read_header(overlay->map, overlay->map_path, &header, err);
@@ -300,8 +299,8 @@ int snapshot_source_check_space(const struct snapshot_source *source,
         const uint64_t available = space.available;
         if (needed > available)
             return error_set(err, ENOSPC,
-                             "the restore needs %llu MiB, and there are %llu MiB free beside '%s': "
-                             "free some space",
+                             "not enough space: the restore needs %llu MiB, but only %llu MiB is "
+                             "free on the file system containing '%s'",
                              (unsigned long long)((needed + (1 << 20) - 1) >> 20),
                              (unsigned long long)(available >> 20), path);
     }

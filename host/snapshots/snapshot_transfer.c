@@ -16,14 +16,14 @@ int transfer_send(struct transfer_link *link, enum snapshot_message kind, const 
 {
     struct iovec parts[] = {{&(uint8_t){(uint8_t)kind}, 1}, {(void *)(uintptr_t)contents, length}};
     if (length >= SNAPSHOT_MESSAGE_LIMIT)
-        return error_set(&link->err, EMSGSIZE, "the record is too long");
+        return error_set(&link->err, EMSGSIZE, "the metadata is too large");
     if (link->measured) {
         *link->measured += length;
         return 0;
     }
     return sendmsg(link->socket, &(struct msghdr){.msg_iov = parts, .msg_iovlen = 2},
                    MSG_NOSIGNAL) < 0
-               ? error_set_errno(&link->err, errno, "sending to the machine's process")
+               ? error_set_errno(&link->err, errno, "cannot send data to the machine process")
                : 0;
 }
 
@@ -50,7 +50,7 @@ void transfer_report(struct transfer_link *link)
 {
     char text[sizeof(link->err.message)];
     message_format(text, sizeof(text),
-                   "%s (`ferry migrate --no-snapshots` leaves all snapshots behind)",
+                   "%s (to skip all snapshots, use `ferry migrate --no-snapshots`)",
                    link->err.message);
     transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
 }
@@ -80,7 +80,7 @@ const struct disk_config *transfer_open_parent_disk(const struct snapshot_source
         if (disk->number == number && !disk->read_only)
             return snapshot_source_open_disk(parent, disk, false, reader, err) ? NULL : disk;
     }
-    error_set(err, ENOENT, "the parent snapshot has no such disk");
+    error_set(err, ENOENT, "disk not found in the parent snapshot");
     return NULL;
 }
 
@@ -178,7 +178,6 @@ int snapshot_transfer_lock_sent(const struct snapshot_home *home, int *lock, str
         return error_set(err, -*lock, "%s", link.err.message);
     return snapshot_transfer_has_sent_all(home)
                ? 0
-               : error_set(err, EPERM,
-                           "the snapshots of '%s' haven't all migrated with the machine",
+               : error_set(err, EPERM, "some snapshots of '%s' weren't migrated with the machine",
                            home->machine);
 }

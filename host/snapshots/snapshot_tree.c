@@ -31,7 +31,7 @@ int snapshot_tree_lock(int snapshots, int how, struct error *err)
         continue;
     if (r == 0)
         return fd;
-    r = error_set_errno(err, errno, "locking the snapshots");
+    r = error_set_errno(err, errno, "cannot lock the snapshots");
     snapshot_tree_unlock(fd);
     return r;
 }
@@ -63,11 +63,11 @@ json_t *snapshot_tree_read_file(int dir, const char *path, struct error *err)
     FILE *file = fd < 0 ? NULL : fdopen(fd, "r"); // json_loadfd() would read single bytes
     json_t *record = file ? json_loadf(file, 0, &why) : NULL;
     if (fd < 0)
-        error_set_errno(err, -fd, "reading '%s'", path);
+        error_set_errno(err, -fd, "cannot read '%s'", path);
     else if (!file || ferror(file))
-        error_set_errno(err, file ? EIO : ENOMEM, "reading '%s'", path);
+        error_set_errno(err, file ? EIO : ENOMEM, "cannot read '%s'", path);
     else if (!record)
-        error_set(err, EINVAL, "'%s' is damaged: %s", path, why.text);
+        error_set(err, EINVAL, "'%s' is corrupt: %s", path, why.text);
     if (file)
         fclose(file);
     else
@@ -80,7 +80,7 @@ json_t *snapshot_tree_read(int snapshots, const char *name, struct error *err)
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     if (dir >= 0)
         return snapshot_tree_read_file(dir, RECORD, err);
-    error_set_errno(err, -dir, "reading '%s/" RECORD "'", name);
+    error_set_errno(err, -dir, "cannot read '%s/" RECORD "'", name);
     return NULL;
 }
 
@@ -223,14 +223,14 @@ static json_t *tree_add_layer(int snapshots, const char *name, const json_t *chi
     // A user may have deleted the parent's directory, and used its name again.
     if (child && !json_equal(json_object_get(child, "parent_created_ns"),
                              json_object_get(record, "created_ns"))) {
-        error_set(err, ESTALE, "it isn't the snapshot that the later snapshots were made from");
+        error_set(err, ESTALE, "it was replaced after its child snapshots were taken");
         return NULL;
     }
     int number = snapshot_find_file(record, path, err);
     if (number < 0)
         return NULL;
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
-    int r = dir < 0 ? error_set_errno(err, -dir, "its directory")
+    int r = dir < 0 ? error_set_errno(err, -dir, "cannot open its directory")
                     : snapshot_layers_add(layers, dir, (unsigned)number, flags, err);
     return r ? NULL : json_incref(record);
 }
@@ -242,11 +242,11 @@ int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int 
     for (; !block_reader_is_complete(&layers->reader); flags = O_RDONLY) {
         const char *name = tree_parent_of(record);
         if (!*name)
-            return error_set(err, EBADMSG, "it is damaged: a layer has no parent");
+            return error_set(err, EBADMSG, "corrupt snapshot: a layer has no parent");
         json_auto_t *child = record;
         record = tree_add_layer(snapshots, name, child, path, flags, layers, err);
         if (!record)
-            return error_prefix(err, "the earlier snapshot '%s'", name);
+            return error_prefix(err, "parent snapshot '%s'", name);
     }
     return 0;
 }
@@ -256,14 +256,14 @@ int snapshot_tree_load_sums(int dir, const char *name, const json_t *entry,
 {
     const uint64_t size = layers->reader.size;
     if (json_object_get(entry, "size") && json_field_number(entry, "size") != size)
-        return error_set(err, EBADMSG, "it is damaged: a file doesn't have the recorded size");
+        return error_set(err, EBADMSG, "corrupt snapshot: file size doesn't match the metadata");
     layers->has_sums = json_object_get(entry, "sums") || faccessat(dir, name, F_OK, 0) == 0;
     int r = layers->has_sums ? snapshot_sums_load(&layers->sums, dir, name, size,
                                                   (uint32_t)json_field_number(entry, "sums"))
                              : 0;
     if (r == -EBADMSG)
-        return error_set(err, EBADMSG, "its checksums in '%s' are damaged", name);
-    return r ? error_set_errno(err, -r, "its checksums in '%s'", name) : 0;
+        return error_set(err, EBADMSG, "checksum file '%s' is corrupt", name);
+    return r ? error_set_errno(err, -r, "cannot read checksum file '%s'", name) : 0;
 }
 
 // With O_RDWR, the first two layers can be changed, and the checksums aren't needed.
@@ -281,7 +281,7 @@ static int tree_open_layers(int snapshots, const char *name, const char *path, i
                                     json_array_get(json_object_get(record, "files"), number),
                                     layers, err);
     }
-    return r ? error_prefix(err, "the snapshot '%s'", name) : 0;
+    return r ? error_prefix(err, "snapshot '%s'", name) : 0;
 }
 
 int snapshot_tree_open(int snapshots, const char *name, const char *path,
@@ -317,7 +317,7 @@ static int tree_find_children(int snapshots, const char *name, json_t *children,
 {
     json_auto_t *names = tree_names(snapshots, snapshot_name_is_valid);
     if (!names)
-        return error_set_errno(err, errno, "listing the snapshots");
+        return error_set_errno(err, errno, "cannot list snapshots");
     for (size_t i = 0; i < json_array_size(names); i++) {
         struct error why = {0};
         const char *other = tree_name_at(names, i);
@@ -348,13 +348,13 @@ static int tree_merge_file(const struct tree_merge *m, unsigned number, const ch
     if (r == 0) // a whole copy; an interrupted merge may have left its former layer
         snapshot_layers_remove(m->child_dir, number);
     if (r <= 0)
-        return r ? error_set_errno(err, -r, "the snapshot '%s'", m->child) : 0;
+        return r ? error_set_errno(err, -r, "cannot read snapshot '%s'", m->child) : 0;
     struct snapshot_layers layers = {0};
     r = tree_open_layers(m->snapshots, m->child, path ? path : "", O_RDWR, &layers, err);
     if (!r && layers.reader.count > 1) {
         r = snapshot_layers_merge(&layers, m->child_dir, m->dir, m->is_last);
         if (r)
-            error_set_errno(err, -r, "merging its data into '%s'", m->child);
+            error_set_errno(err, -r, "cannot merge its data into '%s'", m->child);
     }
     snapshot_layers_close(&layers);
     return r;
@@ -368,7 +368,7 @@ static int tree_merge_child(struct tree_merge *m, struct error *err)
         return -err->code;
     auto_close int dir = m->child_dir = snapshot_tree_open_directory(m->snapshots, m->child);
     const json_t *files = json_object_get(record, "files");
-    int r = dir < 0 ? error_set_errno(err, -dir, "the snapshot '%s'", m->child) : 0;
+    int r = dir < 0 ? error_set_errno(err, -dir, "cannot open snapshot '%s'", m->child) : 0;
     for (unsigned i = 0; i < json_array_size(files) && !r; i++)
         r = tree_merge_file(m, i, snapshot_path_of(json_array_get(files, i)), err);
     if (r)
@@ -378,7 +378,7 @@ static int tree_merge_child(struct tree_merge *m, struct error *err)
                 json_object_set(record, "parent_created_ns", created ? created : json_null())
             ? -ENOMEM
             : snapshot_record_save(dir, RECORD, record);
-    return r ? error_set_errno(err, -r, "writing the record of '%s'", m->child) : 0;
+    return r ? error_set_errno(err, -r, "cannot write metadata for '%s'", m->child) : 0;
 }
 
 static bool tree_is_data(const char *file)
@@ -419,18 +419,18 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     auto_close int dir = snapshot_tree_open_directory(snapshots, name);
     struct tree_merge m = {.snapshots = snapshots, .dir = dir, .record = record};
     if (dir < 0)
-        return error_set_errno(err, -dir, "its directory");
+        return error_set_errno(err, -dir, "cannot open its directory");
     // The merge changes the snapshot's files, so the removal must be durable.
     int r = snapshot_tree_remove(snapshots, name);
     if (r)
-        return error_set_errno(err, -r, "its directory");
+        return error_set_errno(err, -r, "cannot mark it as removed");
     unlinkat(dir, "state", 0); // no child needs the memory file, and the merge may need its space
     r = tree_find_children(snapshots, name, children, err);
     size_t count = json_array_size(children);
     if (r || (count && only_leaf))
         return r;
     if (count && !record)
-        return error_set(err, EBADMSG, "its record can't be read, and '%s' depends on it",
+        return error_set(err, EBADMSG, "its metadata is unreadable, and '%s' depends on it",
                          tree_name_at(children, 0));
     for (size_t i = 0; i < count && !r; i++) {
         m.child = tree_name_at(children, i);
@@ -440,7 +440,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     if (r)
         return r;
     r = tree_delete(&m, name);
-    return r ? error_set_errno(err, -r, "deleting the snapshot") : 1;
+    return r ? error_set_errno(err, -r, "cannot delete the snapshot") : 1;
 }
 
 // Returns whether a snapshot was deleted.
@@ -455,7 +455,7 @@ static bool tree_merge_round(int snapshots, bool only_leaves, struct error *err)
                     ? tree_merge_one(snapshots, name, only_leaves, &why)
                     : 0;
         if (r < 0)
-            error_set(err, -r, "merging the removed snapshot '%s': %s", name, why.message);
+            error_set(err, -r, "cannot merge removed snapshot '%s': %s", name, why.message);
         progress |= r > 0;
     }
     return progress;

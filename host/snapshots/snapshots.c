@@ -57,7 +57,7 @@ static json_t *snapshots_read_in_pool(const char *path, struct error *err)
     const char *file;
     auto_close int dir = path_open_parent(path, &file);
     if (dir < 0) {
-        error_set_errno(err, -dir, "reading '%s'", path);
+        error_set_errno(err, -dir, "cannot read '%s'", path);
         return NULL;
     }
     json_t *record = snapshot_tree_read_file(dir, file, err);
@@ -104,8 +104,10 @@ bool snapshot_is_saved(const struct snapshot_home *home, const char *name)
 
 int snapshots_refuse_unknown(const char *machine, const char *name, struct error *err)
 {
-    return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
-                     machine);
+    return error_set(
+        err, ENOENT,
+        "'%s' has no snapshot named '%s'. To list snapshots, run: ferry snapshot ls %s", machine,
+        name, machine);
 }
 
 int snapshots_open(const struct snapshot_home *home, bool create, struct error *err)
@@ -116,7 +118,7 @@ int snapshots_open(const struct snapshot_home *home, bool create, struct error *
         return r;
     r = create ? path_make_directory(path, 0700) : 0;
     if (r && r != -EEXIST)
-        return error_set_errno(err, -r, "making '%s'", path);
+        return error_set_errno(err, -r, "cannot create '%s'", path);
     int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
     return fd >= 0 ? fd : error_set_errno(err, -fd, "'%s'", path);
 }
@@ -135,7 +137,7 @@ int snapshots_lock(const struct snapshot_home *home, struct error *err)
     } while (attempts < ATTEMPTS && retry_pause(&retry));
     close(fd);
     return error_set(err, EBUSY,
-                     "another command is working on snapshots of '%s': wait for it to finish",
+                     "another snapshot operation is in progress for '%s'. Wait for it to finish",
                      home->machine);
 }
 
@@ -146,8 +148,8 @@ static int snapshots_refuse_non_file(const struct snapshot_copy *copy, const cha
 {
     return error_set(
         err, EINVAL,
-        "%s '%s' is not a file, so ferry can't copy it. Let its storage make a snapshot while "
-        "the machine is paused, and save the memory to a file (ferry snapshot %s ./FILE)",
+        "cannot copy %s '%s': not a regular file. Pause the machine, take a storage-level "
+        "snapshot, and save the memory to a file: ferry snapshot %s ./FILE",
         what, path, copy->home.machine);
 }
 
@@ -159,7 +161,7 @@ static int snapshots_add_file(struct snapshot_copy *copy, const char *path, cons
     if (fd < 0 && block_image_refuse_unfilled(path, err))
         return -EUCLEAN;
     if (fd < 0 || fstat(fd, &st) != 0)
-        return error_set_errno(err, fd < 0 ? -fd : errno, "%s '%s'", what, path);
+        return error_set_errno(err, fd < 0 ? -fd : errno, "cannot open %s '%s'", what, path);
     if (!S_ISREG(st.st_mode))
         return snapshots_refuse_non_file(copy, path, what, err);
     json_array_append_new(copy->files, json_pack("{s:s, s:b}", "path", path, "disk", is_disk));
@@ -187,8 +189,7 @@ static int snapshots_add_disk(struct snapshot_copy *copy, struct disk_config *di
     if (kind < 0)
         return kind;
     if (kind == BLOCK_OVERLAY_NEEDED && !disk->base)
-        return error_set(err, EINVAL,
-                         "disk '%s' is an overlay, and the machine's description lacks its base",
+        return error_set(err, EINVAL, "disk '%s' is an overlay, but no backing file is configured",
                          disk->path);
     if (kind == BLOCK_OVERLAY_COPY || !disk->base) {
         return machine_config_set_text(&disk->base, NULL, err);
@@ -226,7 +227,8 @@ static int open_partial(struct snapshot_copy *copy, struct error *err)
     copy->fd = r ? -1
                  : openat(copy->snapshots, SNAPSHOT_PARTIAL,
                           O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "making '%s'", copy->partial) : 0;
+    return copy->fd < 0 ? error_set_errno(err, r ? -r : errno, "cannot create '%s'", copy->partial)
+                        : 0;
 }
 
 // Completes merges, which frees space and names. After that, the parent can't change.
@@ -235,7 +237,7 @@ static int snapshots_find_parent(struct snapshot_copy *copy, struct error *err)
     struct error why = {0};
     if (snapshot_tree_merge(copy->snapshots, &why) != 0 &&
         snapshot_tree_is_removed(copy->snapshots, copy->name))
-        return error_set(err, why.code, "the name '%s' isn't free yet: %s", copy->name,
+        return error_set(err, why.code, "the name '%s' is still in use: %s", copy->name,
                          why.message);
     copy->layers = snapshot_tree_lock(copy->snapshots, LOCK_SH, err);
     if (copy->layers < 0)
@@ -262,8 +264,8 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
         return copy->snapshots;
     if (snapshot_is_saved(home, name))
         return error_set(err, EEXIST,
-                         "'%s' has a snapshot '%s' already: choose another name, or remove it "
-                         "(ferry snapshot rm %s %s)",
+                         "'%s' already has a snapshot named '%s'. Choose another name, or remove "
+                         "it first: ferry snapshot rm %s %s",
                          home->machine, name, home->machine, name);
     int r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)
@@ -290,7 +292,7 @@ static void snapshots_pass_file(const struct snapshot_copy *copy, const char *na
     }
     fds[*count] = snapshots_open_copy(copy, name);
     if (fds[*count] < 0)
-        error_set_errno(err, errno, "creating a file in '%s'", copy->partial);
+        error_set_errno(err, errno, "cannot create a file in '%s'", copy->partial);
     else
         json_object_set_new(object, key, json_pack("{s:i}", "fd", (int)(*count)++));
 }
@@ -328,7 +330,7 @@ static int snapshots_ask(struct snapshot_copy *copy, struct control_client *clie
     int fds[DESCRIPTORS_IN_MESSAGE];
     unsigned count = 1;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, fds) != 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     int pause_socket = fds[1];
     json_auto_t *params = snapshots_request(copy, fds, &count, err);
     json_object_set_new(params, "gate", json_pack("{s:i}", "fd", 0));
@@ -383,7 +385,7 @@ static int snapshots_copy_qcow2(const struct disk_config *disk, int to, struct e
     auto_layers struct snapshot_layers contents = {0};
     int r = qcow2_contents_open(&contents.reader, disk, NULL, err);
     if (!r && snapshot_layers_extract(&contents, to, err) != 0)
-        r = error_prefix(err, "copying '%s'", disk->path);
+        r = error_prefix(err, "cannot copy '%s'", disk->path);
     return r;
 }
 
@@ -414,7 +416,7 @@ static int snapshots_copy_file(struct snapshot_copy *copy, unsigned number, stru
     }
     if (r) {
         if (!is_explained)
-            error_set_errno(err, -r, "copying '%s'", snapshot_path_of(file));
+            error_set_errno(err, -r, "cannot copy '%s'", snapshot_path_of(file));
         snapshot_explain_lack_of_space(err);
         return r;
     }
@@ -435,7 +437,7 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err)
         const char *path = snapshot_path_of(json_array_get(copy->files, count));
         int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0);
         if (fd < 0) {
-            r = error_set_errno(err, -fd, "copying '%s'", path);
+            r = error_set_errno(err, -fd, "cannot copy '%s'", path);
             break;
         }
         locks[count++] = fd;
@@ -495,7 +497,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 {
     int r = result ? result : snapshots_complete(copy, err);
     if (r && !result) {
-        error_prefix(err, "saving the snapshot '%s'", copy->name);
+        error_prefix(err, "cannot save snapshot '%s'", copy->name);
         snapshot_explain_lack_of_space(err);
     }
     if (r && copy->fd >= 0)
@@ -515,7 +517,7 @@ int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 int snapshot_copy_file(const char *from_path, const char *to_path, struct error *err)
 {
     auto_close int from = path_open(from_path, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);
-    return from < 0 ? error_set_errno(err, errno, "copying '%s'", from_path)
+    return from < 0 ? error_set_errno(err, errno, "cannot copy '%s'", from_path)
                     : snapshot_copy_open_file(from, to_path, err);
 }
 
@@ -526,15 +528,15 @@ int snapshots_write_file(struct snapshot_layers *from, const char *to_path, uint
                                   (long)(changed_ns % NSEC_PER_SEC)};
     auto_close int to = disk_files_create_unnamed(to_path);
     if (to < 0)
-        return error_set_errno(err, -to, "copying to '%s'", to_path);
+        return error_set_errno(err, -to, "cannot copy data to '%s'", to_path);
     int r = snapshot_layers_extract(from, to, err);
     if (r)
-        return r == -EBADMSG ? r : error_prefix(err, "writing '%s'", to_path);
+        return r == -EBADMSG ? r : error_prefix(err, "cannot write '%s'", to_path);
     if (changed_ns && futimens(to, (const struct timespec[]){time, time}) != 0)
         r = -errno;
     if (!r)
         r = disk_files_link(to, to_path);
-    return r ? error_set_errno(err, -r, "copying to '%s'", to_path) : 0;
+    return r ? error_set_errno(err, -r, "cannot copy data to '%s'", to_path) : 0;
 }
 
 int snapshot_copy_open_file(int from, const char *to_path, struct error *err)
@@ -584,7 +586,7 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
         if (destination && strcmp(destination, path) == 0)
             return (int)i;
     }
-    return error_set(err, ENOENT, "the snapshot has no copy of '%s'", path);
+    return error_set(err, ENOENT, "the snapshot doesn't include '%s'", path);
 }
 
 // ---- snapshots of ferry 0.2 ----
@@ -645,7 +647,7 @@ static int snapshots_identify(int snapshots, const char *name, const struct iden
     if (r > 0) {
         r = snapshot_record_save(dir, "snapshot.json", record);
         if (r)
-            error_set_errno(err, -r, "writing the record of the snapshot '%s'", name);
+            error_set_errno(err, -r, "cannot write metadata for snapshot '%s'", name);
     }
     snapshot_tree_unlock(lock);
     return r;
@@ -685,7 +687,8 @@ int snapshot_identify_disk(const struct snapshot_home *home, const char *path,
 json_t *snapshot_list(const struct snapshot_home *home, struct error *err)
 {
     if (!home->directory && !saved_machine_exists(home->runtime_dir, home->machine)) {
-        error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", home->machine);
+        error_set(err, ENOENT, "machine '%s' not found. To list machines, run: ferry ps -a",
+                  home->machine);
         return NULL;
     }
     auto_close int snapshots = snapshots_open(home, false, NULL);
@@ -700,7 +703,7 @@ json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err)
     auto_free char **all = snapshots < 0 ? NULL : directory_names(snapshots, ".");
     json_t *names = all ? json_array() : NULL;
     if (!names)
-        error_set_errno(err, snapshots < 0 ? -snapshots : errno, "listing the snapshots of '%s'",
+        error_set_errno(err, snapshots < 0 ? -snapshots : errno, "cannot list snapshots for '%s'",
                         home->machine);
     for (char **name = all; names && *name; name++)
         if (snapshot_name_is_valid(*name) && !snapshot_tree_is_removed(snapshots, *name))
@@ -724,7 +727,7 @@ int snapshot_discard(const struct snapshot_home *home, const char *name, struct 
     if (!r)
         r = snapshot_tree_remove(snapshots, name);
     snapshot_tree_unlock(snapshots);
-    return r ? error_set_errno(err, -r, "removing the snapshot '%s'", name) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove snapshot '%s'", name) : 0;
 }
 
 unsigned snapshot_count_unmerged(const struct snapshot_home *home)
@@ -744,12 +747,12 @@ int snapshot_merge(const struct snapshot_home *home, struct error *err)
     if (snapshot_tree_merge(snapshots, &why) == 0)
         return 0;
     return error_set(err, why.code,
-                     "%s. The machine and its other snapshots are as before: %s, and continue with "
-                     "`ferry snapshot rm %s --wait`",
+                     "%s. The machine and its other snapshots are unaffected. %s, then run: ferry "
+                     "snapshot rm %s --wait",
                      why.message,
                      why.code == ENOSPC || why.code == EDQUOT
-                         ? "free some space"
-                         : "fix the problem, or remove the snapshot named in this message",
+                         ? "Free up space"
+                         : "Fix the problem or remove the affected snapshot",
                      home->machine);
 }
 

@@ -49,8 +49,8 @@ static void packer_count(struct packer *p, const struct packing_work *work)
     const int before = p->policy.level;
     packing_policy_add(&p->policy, work);
     if (p->policy.level != before)
-        log_debug("migration: compression level %d; a KiB took %" PRIu64 " ns without, %" PRIu64
-                  " ns with it",
+        log_debug("migration: compression level %d; %" PRIu64 " ns/KiB uncompressed, %" PRIu64
+                  " ns/KiB compressed",
                   p->policy.level, p->policy.plain_cost, p->policy.packed_cost);
 }
 

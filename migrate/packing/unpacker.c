@@ -8,18 +8,18 @@
 
 static int unpacker_refuse(struct error *err, const char *what)
 {
-    return error_set(err, EPROTO, "the stream of RAM is damaged: compressed data %s", what);
+    return error_set(err, EPROTO, "corrupt RAM stream: compressed data %s", what);
 }
 
 static int unpacker_fail(int code, struct error *err)
 {
-    return channel_exchange_error(code, "receiving RAM from the source", err);
+    return channel_exchange_error(code, "cannot receive RAM from the source", err);
 }
 
 static int unpacker_prepare(struct unpacker *u, struct error *err)
 {
     if (!zstd_library_load())
-        return unpacker_refuse(err, "arrives, which this host hasn't asked for");
+        return unpacker_refuse(err, "was sent without being negotiated");
     if (!u->context) {
         u->context = zstd_library.ZSTD_createDCtx();
         u->plain = malloc(MIGRATE_PACKED_LIMIT);
@@ -27,7 +27,7 @@ static int unpacker_prepare(struct unpacker *u, struct error *err)
     }
     return u->context && u->plain && u->packed
                ? 0
-               : error_set_errno(err, ENOMEM, "unpacking data from the source");
+               : error_set_errno(err, ENOMEM, "cannot decompress data from the source");
 }
 
 // Receives the contents of a PACKED frame.
@@ -48,7 +48,7 @@ static int unpacker_unpack(struct unpacker *u, uint32_t length, struct error *er
     // This call writes only into the buffer, and allocates no window, whatever the data asks for.
     if (zstd_library.ZSTD_decompressDCtx(u->context, u->plain, size, u->packed + 4, length - 4) !=
         size)
-        return unpacker_refuse(err, "can't be unpacked");
+        return unpacker_refuse(err, "failed to decode");
     u->length = size;
     u->taken = 0;
     return 0;

@@ -41,12 +41,12 @@ struct ram_receiver {
 
 static int bad(struct error *err, const char *what)
 {
-    return error_set(err, EPROTO, "the stream of RAM is damaged: %s", what);
+    return error_set(err, EPROTO, "corrupt RAM stream: %s", what);
 }
 
 static int receive_failed(int rc, struct error *err)
 {
-    return channel_exchange_error(rc, "receiving RAM from the source", err);
+    return channel_exchange_error(rc, "cannot receive RAM from the source", err);
 }
 
 // The memory of whole pages at `gpa`, or NULL.
@@ -75,14 +75,14 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     uint8_t gpa[8];
     if (length < sizeof(gpa) || (length - sizeof(gpa)) % GUEST_PAGE_SIZE ||
         (length - sizeof(gpa)) / GUEST_PAGE_SIZE > MIGRATE_RUN_LIMIT)
-        return bad(err, "a run of pages has an invalid length");
+        return bad(err, "invalid page range length");
     int rc = unpacker_receive(&t->unpacker, gpa, sizeof(gpa));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = (length - sizeof(gpa)) / GUEST_PAGE_SIZE;
     uint8_t *hva = find_pages(r, bytes_get_u64(gpa), pages);
     if (!hva)
-        return bad(err, "a run of pages lies outside of RAM");
+        return bad(err, "page range is out of bounds");
     rc = ram_receiver_fill(t, hva, pages * GUEST_PAGE_SIZE, err);
     if (rc < 0)
         return rc;
@@ -95,14 +95,14 @@ static int receive_coming(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t range[16];
     if (length != sizeof(range))
-        return bad(err, "an announcement of pages has an invalid length");
+        return bad(err, "invalid page announcement length");
     int rc = unpacker_receive(&t->unpacker, range, sizeof(range));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = bytes_get_u64(range + 8);
     uint8_t *hva = find_pages(t->receiver, bytes_get_u64(range), pages);
     if (!hva || pages > MIGRATE_COMING_LIMIT)
-        return bad(err, "announced pages lie outside of RAM or are too many");
+        return bad(err, "announced page range is too large or out of bounds");
     if (t->later || t->receiver->memory->is_preallocated)
         return 0;
     if (!t->prefault)
@@ -116,14 +116,14 @@ static int receive_zero(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t run[16];
     if (length != sizeof(run))
-        return bad(err, "a run of zero pages has an invalid length");
+        return bad(err, "invalid zero page range length");
     int rc = unpacker_receive(&t->unpacker, run, sizeof(run));
     if (rc < 0)
         return receive_failed(rc, err);
     uint64_t pages = bytes_get_u64(run + 8);
     uint8_t *hva = find_pages(t->receiver, bytes_get_u64(run), pages);
     if (!hva)
-        return bad(err, "a run of zero pages lies outside of RAM");
+        return bad(err, "zero page range is out of bounds");
     // The pages may be in the balloon. If the state has an empty one, huge pages are allowed again.
     if (!t->receiver->memory->is_preallocated)
         guest_memory_keep_hole(t->receiver->memory, bytes_get_u64(run), pages * GUEST_PAGE_SIZE);
@@ -146,7 +146,7 @@ static int pass_round(struct stream *t, uint32_t number, uint32_t streams, struc
         rc = bad(err, "rounds are out of order");
     } else if (streams != r->awaited || streams < r->initial_count || streams > r->stream_count ||
                t >= r->streams + streams) {
-        rc = bad(err, "a barrier has the wrong number of connections");
+        rc = bad(err, "wrong connection count in barrier");
     } else if (++r->waiting == streams) {
         r->waiting = 0;
         r->round = number;
@@ -168,7 +168,7 @@ static int receive_round(struct stream *t, uint32_t length, struct error *err)
     uint8_t barrier[8];
     bytes_put_u32(barrier + 4, t->receiver->initial_count);
     if (length != 4 && length != sizeof(barrier))
-        return bad(err, "a barrier has an invalid length");
+        return bad(err, "invalid barrier length");
     int rc = unpacker_receive(&t->unpacker, barrier, length);
     if (rc < 0)
         return receive_failed(rc, err);
@@ -199,7 +199,7 @@ static int receive_one(struct stream *t, struct error *err)
     case MIGRATE_COMING:
         return receive_coming(t, length, err);
     default:
-        return error_set(err, EPROTO, "the stream of RAM is damaged: it contains %s",
+        return error_set(err, EPROTO, "corrupt RAM stream: unexpectedly received %s",
                          migrate_frame_name(type));
     }
 }
@@ -248,7 +248,7 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
 {
     struct ram_receiver *r = calloc(1, sizeof(*r));
     if (!r)
-        return error_set_errno(err, ENOMEM, "preparing to receive RAM");
+        return error_set_errno(err, ENOMEM, "cannot set up the RAM transfer");
     r->memory = memory;
     r->host = host;
     r->disks = disks;
@@ -261,7 +261,7 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
         rc = ram_receiver_start_stream(r, &r->streams[i], &channels[i]);
     if (rc < 0) {
         ram_receiver_stop(r);
-        return error_set_errno(err, -rc, "starting a migration thread");
+        return error_set_errno(err, -rc, "cannot start a migration thread");
     }
     *receiver = r;
     return 0;

@@ -391,7 +391,7 @@ static int ram_sender_send_round(struct stream *t, uint32_t round, struct error 
         rc = packer_flush(&t->packer);
     if (rc == 0)
         rc = channel_send_frame(t->packer.channel, MIGRATE_ROUND, &w);
-    return rc < 0 ? channel_exchange_error(rc, "sending RAM to the target", err) : 0;
+    return rc < 0 ? channel_exchange_error(rc, "cannot send RAM to the destination", err) : 0;
 }
 
 static void *ram_sender_stream_main(void *opaque)
@@ -516,7 +516,7 @@ static void ram_sender_adapt_streams(struct ram_sender *s)
         if (s->policy.active == active)
             continue;
         ram_sender_add_streams(s);
-        log_debug("migration: %u connections carry data", s->policy.active);
+        log_debug("migration: using %u data connections", s->policy.active);
         since.ns = 0;
         pthread_cond_broadcast(&s->changed);
     }
@@ -580,7 +580,7 @@ int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
         if (s)
             page_bitmap_free(&s->nonzero);
         free(s);
-        return error_set_errno(err, -rc, "preparing to send RAM");
+        return error_set_errno(err, -rc, "cannot set up the RAM transfer");
     }
     s->memory = memory;
     s->disks = disks;
@@ -599,7 +599,7 @@ int ram_sender_start(struct ram_sender **sender, struct guest_memory *memory,
         rc = ram_sender_start_stream(s, &channels[i], 0);
     if (rc < 0) {
         ram_sender_stop(s);
-        return error_set_errno(err, -rc, "starting a migration thread");
+        return error_set_errno(err, -rc, "cannot start a migration thread");
     }
     *sender = s;
     return 0;

@@ -22,11 +22,11 @@ enum { PIECE = 1 << 20 }; // bytes that are read at once
 static int snapshot_disks_fail(const struct snapshot_file_copy *file, int code, struct error *err)
 {
     if (code == -ESTALE)
-        return error_set(err, EBUSY, "'%s' was resized during the snapshot: try again", file->path);
+        return error_set(err, EBUSY, "'%s' was resized during the snapshot. Try again", file->path);
     if (code == -ENOBUFS)
         return error_refuse(err, "too-large", ENOBUFS,
-                            "the last changes don't fit into the buffer");
-    return error_set_errno(err, -code, "copying '%s' for the snapshot", file->path);
+                            "the remaining changes don't fit in the buffer");
+    return error_set_errno(err, -code, "cannot copy '%s' for the snapshot", file->path);
 }
 
 // ---- begin and end ----
@@ -49,8 +49,7 @@ static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_c
         return -err->code;
     const uint32_t since = change_map_find(map, file->point);
     if (file->map_fd >= 0 && !since)
-        return error_set(err, EBUSY, "'%s' was resized or replaced while it was copied",
-                         file->path);
+        return error_set(err, EBUSY, "'%s' was resized or replaced during the copy", file->path);
     file->changes = calloc(1, sizeof(*file->changes));
     if (!file->changes || block_changes_init(file->changes, file->size) < 0) {
         free(file->changes);
@@ -83,9 +82,9 @@ static int snapshot_disks_begin_file(struct snapshot_disks *d, struct snapshot_f
     int map_fd, disk;
     file->from = machine_find_file(d->machine, file->path, &disk, &map_fd);
     if (file->from < 0 || (disk < 0 && file->map_fd >= 0))
-        return error_set(err, ENOENT, "the machine doesn't write to '%s'", file->path);
+        return error_set(err, ENOENT, "'%s' isn't one of the machine's writable files", file->path);
     if (disk >= 0 && snapshot_disks_have(d, (unsigned)disk))
-        return error_set(err, EINVAL, "'%s' is named twice", file->path);
+        return error_set(err, EINVAL, "'%s' is specified twice", file->path);
     file->disk = disk;
     file->is_overlay = map_fd >= 0;
     file->is_served = disk >= 0 && machine_config(d->machine)->disks[disk].is_qcow2;
@@ -117,7 +116,7 @@ int snapshot_disks_begin(struct snapshot_disks *d, struct machine *machine, stru
     d->machine = machine;
     int r = posix_memalign((void **)&d->buffer, GUEST_PAGE_SIZE, PIECE);
     if (r > 0)
-        return error_set_errno(err, r, "preparing to copy the machine's disks");
+        return error_set_errno(err, r, "cannot set up the disk copy");
     for (unsigned i = 0; i < d->count && r == 0; i++)
         r = snapshot_disks_begin_file(d, &d->files[i], err);
     return r;

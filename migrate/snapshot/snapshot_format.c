@@ -29,7 +29,7 @@ int snapshot_layout_decode(struct snapshot_layout *l, struct byte_reader *r, str
     l->image_offset[1] = byte_reader_u64(r);
     l->region_count = byte_reader_u32(r);
     if (l->region_count > GUEST_MEMORY_REGIONS)
-        return error_set(err, EPROTO, "the snapshot has %u regions of RAM", l->region_count);
+        return error_set(err, EPROTO, "too many RAM regions in the snapshot (%u)", l->region_count);
     for (uint32_t i = 0; i < l->region_count; i++) {
         l->regions[i].gpa = byte_reader_u64(r);
         l->regions[i].size = byte_reader_u64(r);
@@ -37,13 +37,13 @@ int snapshot_layout_decode(struct snapshot_layout *l, struct byte_reader *r, str
     }
     l->disk_count = byte_reader_u32(r);
     if (l->disk_count > MACHINE_DISKS_LIMIT)
-        return error_set(err, EPROTO, "the snapshot has %u disks", l->disk_count);
+        return error_set(err, EPROTO, "too many disks in the snapshot (%u)", l->disk_count);
     for (uint32_t i = 0; i < l->disk_count; i++) {
         l->disks[i].size = byte_reader_u64(r);
         l->disks[i].changed_ns = byte_reader_u64(r);
     }
     l->running = byte_reader_u8(r) != 0;
-    return r->failed ? error_set(err, EPROTO, "the snapshot's metadata is truncated") : 0;
+    return r->failed ? error_set(err, EPROTO, "the snapshot metadata is truncated") : 0;
 }
 
 void snapshot_header_encode(const struct byte_writer *metadata,
@@ -67,7 +67,7 @@ int snapshot_header_decode(const uint8_t header[SNAPSHOT_HEADER_SIZE], uint64_t 
     struct byte_reader r;
     byte_reader_init(&r, header, SNAPSHOT_HEADER_SIZE);
     if (byte_reader_u64(&r) != SNAPSHOT_MAGIC)
-        return error_set(err, EPROTO, "not a snapshot, or one that was never finished");
+        return error_set(err, EPROTO, "the file is incomplete or not a snapshot");
     uint16_t major = byte_reader_u16(&r), minor = byte_reader_u16(&r);
     byte_reader_u32(&r);
     uint64_t offset = byte_reader_u64(&r);
@@ -75,12 +75,11 @@ int snapshot_header_decode(const uint8_t header[SNAPSHOT_HEADER_SIZE], uint64_t 
     *checksum = byte_reader_u32(&r);
     uint32_t own = byte_reader_u32(&r);
     if (own != crc32c(0, header, SNAPSHOT_HEADER_SIZE - sizeof(own)))
-        return error_set(err, EPROTO, "the snapshot's header is damaged");
+        return error_set(err, EPROTO, "the snapshot header is corrupt");
     if (major != SNAPSHOT_VERSION_MAJOR)
-        return error_set(err, ENOTSUP,
-                         "the snapshot has format %u.%u, but this ferry supports %u.%u", major,
-                         minor, SNAPSHOT_VERSION_MAJOR, SNAPSHOT_VERSION_MINOR);
+        return error_set(err, ENOTSUP, "unsupported snapshot format %u.%u (supported: %u.%u)",
+                         major, minor, SNAPSHOT_VERSION_MAJOR, SNAPSHOT_VERSION_MINOR);
     if (offset != SNAPSHOT_METADATA_OFFSET || *length > SNAPSHOT_METADATA_LIMIT)
-        return error_set(err, EPROTO, "the snapshot's header has invalid lengths");
+        return error_set(err, EPROTO, "invalid lengths in the snapshot header");
     return 0;
 }

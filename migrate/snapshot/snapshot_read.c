@@ -34,7 +34,7 @@ static int snapshot_reader_read_at(int fd, void *out, size_t length, uint64_t of
 {
     ssize_t n = file_range_read(fd, out, length, offset);
     if (n < 0)
-        return error_set_errno(err, (int)-n, "reading the snapshot");
+        return error_set_errno(err, (int)-n, "cannot read the snapshot");
     return (size_t)n == length ? 0 : error_set(err, EPROTO, "the snapshot is truncated");
 }
 
@@ -48,20 +48,21 @@ static int check_layout(const struct snapshot_file *f, struct error *err)
     uint64_t total = 0;
     for (unsigned i = 0; i < 2; i++)
         if (!lies_in_file(f, f->layout.image_offset[i], f->description.image_size[i]))
-            return error_set(err, EPROTO, "an image lies outside of the snapshot");
+            return error_set(err, EPROTO, "a boot image is out of bounds");
     for (uint32_t i = 0; i < f->layout.region_count; i++) {
         const struct snapshot_region *r = &f->layout.regions[i];
         if (r->offset % GUEST_PAGE_SIZE || !lies_in_file(f, r->offset, r->size))
-            return error_set(err, EPROTO, "RAM lies outside of the snapshot");
+            return error_set(err, EPROTO, "a RAM region is out of bounds");
         total += r->size;
     }
     const struct machine_config *config = &f->description.config;
     if (total != ram_total(config->firmware ? &layout_firmware : &layout_direct, config->memory))
         return error_set(err, EPROTO,
-                         "the snapshot has %" PRIu64 " bytes of RAM, but its machine has %" PRIu64,
+                         "the snapshot contains %" PRIu64
+                         " bytes of RAM, but the machine has %" PRIu64,
                          total, config->memory);
     if (f->layout.disk_count != f->description.config.disk_count)
-        return error_set(err, EPROTO, "the snapshot's list of disks doesn't match its machine");
+        return error_set(err, EPROTO, "the snapshot's disk list doesn't match its configuration");
     return 0;
 }
 
@@ -77,18 +78,18 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
         return rc;
     uint8_t *buffer = byte_writer_reserve(&f->metadata, (size_t)length);
     if (!buffer)
-        return error_set_errno(err, ENOMEM, "reading the snapshot");
+        return error_set_errno(err, ENOMEM, "cannot read the snapshot");
     rc = snapshot_reader_read_at(f->fd, buffer, (size_t)length, SNAPSHOT_METADATA_OFFSET, err);
     if (rc < 0)
         return rc;
     if (crc32c(0, buffer, (size_t)length) != checksum)
-        return error_set(err, EPROTO, "the snapshot's metadata is damaged");
+        return error_set(err, EPROTO, "the snapshot metadata is corrupt");
     struct byte_reader r;
     byte_reader_init(&r, buffer, (size_t)length);
     size_t size;
     const uint8_t *description = byte_reader_blob(&r, SIZE_MAX, &size);
     if (!description)
-        return error_set(err, EPROTO, "the snapshot's metadata is truncated");
+        return error_set(err, EPROTO, "the snapshot metadata is truncated");
     rc = migrate_description_decode(&f->description, description, size, err);
     if (rc == 0)
         rc = snapshot_layout_decode(&f->layout, &r, err);
@@ -96,7 +97,7 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
         return rc;
     f->state = byte_reader_blob(&r, SIZE_MAX, &f->state_length);
     if (!f->state)
-        return error_set(err, EPROTO, "the snapshot's metadata is truncated");
+        return error_set(err, EPROTO, "the snapshot metadata is truncated");
     return check_layout(f, err);
 }
 
@@ -105,23 +106,23 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
     struct stat st = {0};
     struct snapshot_file *f = calloc(1, sizeof(*f));
     if (!f)
-        return error_set_errno(err, ENOMEM, "reading the snapshot");
+        return error_set_errno(err, ENOMEM, "cannot read the snapshot");
     byte_writer_init(&f->metadata);
     f->fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);
     int rc = 0;
     if (f->fd < 0)
-        rc = error_set_errno(err, -f->fd, "opening the file");
+        rc = error_set_errno(err, -f->fd, "cannot open the file");
     else if (fstat(f->fd, &st) < 0)
-        rc = error_set_errno(err, errno, "opening the file");
+        rc = error_set_errno(err, errno, "cannot open the file");
     if (rc == 0 && !S_ISREG(st.st_mode))
-        rc = error_set(err, EINVAL, "not a file");
+        rc = error_set(err, EINVAL, "not a regular file");
     if (rc == 0) {
         f->size = (uint64_t)st.st_size;
         rc = read_metadata(f, err);
     }
     if (rc < 0) {
         snapshot_close(f);
-        return error_prefix(err, "snapshot '%s'", path);
+        return error_prefix(err, "cannot load snapshot '%s'", path);
     }
     *file = f;
     return 0;
@@ -157,11 +158,11 @@ static int snapshot_reader_copy_image(const struct snapshot_file *f, unsigned wh
     if (fd < 0 || ftruncate(fd, (off_t)size) < 0) {
         int code = errno;
         descriptor_close(&fd);
-        return error_set_errno(err, code, "allocating memory for the machine's images");
+        return error_set_errno(err, code, "cannot allocate memory for the boot images");
     }
     void *buffer = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0);
     int rc = buffer == MAP_FAILED
-                 ? error_set_errno(err, errno, "allocating memory for the machine's images")
+                 ? error_set_errno(err, errno, "cannot allocate memory for the boot images")
                  : snapshot_reader_read_at(f->fd, buffer, size, f->layout.image_offset[which], err);
     if (buffer != MAP_FAILED)
         munmap(buffer, size);
@@ -200,11 +201,11 @@ int snapshot_check_disk(const struct snapshot_file *f, unsigned index, int fd, s
     const char *path = f->description.config.disks[index].path;
     const int rc = machine_file_fingerprint(fd, &size, &changed_ns);
     if (rc < 0)
-        return error_set_errno(err, -rc, "disk '%s'", path);
+        return error_set_errno(err, -rc, "cannot access disk '%s'", path);
     if (size != f->layout.disks[index].size || changed_ns != f->layout.disks[index].changed_ns)
         return error_set(err, ESTALE,
-                         "disk '%s' has changed since the snapshot: the guest would damage it "
-                         "(--force restores anyway)",
+                         "disk '%s' has changed since the snapshot, so restoring would corrupt it. "
+                         "To restore anyway, pass --force",
                          path);
     return 0;
 }
@@ -226,7 +227,7 @@ static int snapshot_reader_map_region(const struct snapshot_file *f,
     // private.
     if (mmap(to->hva, to->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_FIXED, f->fd,
              (off_t)from->offset) == MAP_FAILED)
-        return error_set_errno(err, errno, "mapping the snapshot's RAM");
+        return error_set_errno(err, errno, "cannot map the snapshot's RAM");
     to->from_file = true;
     to->file_fd = f->fd;
     to->file_offset = from->offset;
@@ -249,7 +250,7 @@ static int snapshot_reader_load_region(const struct snapshot_file *f,
         if (f->description.has_holes && stop % HUGE_PAGE_SIZE)
             guest_memory_keep_hole(machine_memory(machine), to->gpa + stop - 1, 1);
         if (host_memory_fill(machine_host_memory(machine), to->hva + start, stop - start, err) != 0)
-            return error_prefix(err, "loading the snapshot's RAM");
+            return error_prefix(err, "cannot load the snapshot's RAM");
         int rc = snapshot_reader_read_at(f->fd, to->hva + (at - from->offset), length, at, err);
         if (rc < 0)
             return rc;
@@ -266,14 +267,14 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole,
     whole |= memory->is_preallocated || machine_config(machine)->tuning.has_numa_node;
     if (memory->count != f->layout.region_count)
         return error_set(err, EPROTO,
-                         "the snapshot's RAM layout differs from that of this version of ferry");
+                         "the snapshot's RAM layout is incompatible with this version of ferry");
     for (unsigned i = 0; i < memory->count; i++) {
         const struct snapshot_region *from = &f->layout.regions[i];
         struct guest_memory_region *to = &memory->regions[i];
         if (from->gpa != to->gpa || from->size != to->size)
             return error_set(
                 err, EPROTO,
-                "the snapshot's RAM layout differs from that of this version of ferry");
+                "the snapshot's RAM layout is incompatible with this version of ferry");
         int rc = whole ? snapshot_reader_load_region(f, from, to, machine, err)
                        : snapshot_reader_map_region(f, from, to, err);
         if (rc < 0)

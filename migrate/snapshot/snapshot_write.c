@@ -69,7 +69,7 @@ static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, s
                                  uint64_t offset, struct error *err)
 {
     int r = snapshot_output_write(&s->output, s->fd, bytes, length, offset);
-    return r < 0 ? error_set_errno(err, -r, "writing the snapshot") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot write the snapshot") : 0;
 }
 
 // The saved memory is only usable with matching disks. So the pause flushes a disk, unless the
@@ -178,7 +178,7 @@ static int write_metadata(struct snapshot_writer *s, struct error *err)
     snapshot_layout_encode(&s->layout, &w);
     byte_writer_blob(&w, s->state.data, s->state.length);
     if (rc == 0 && (w.failed || w.length > SNAPSHOT_METADATA_LIMIT))
-        rc = error_set_errno(err, ENOMEM, "writing the snapshot");
+        rc = error_set_errno(err, ENOMEM, "cannot write the snapshot");
     if (rc == 0)
         rc = snapshot_writer_write(s, w.data, w.length, SNAPSHOT_METADATA_OFFSET, err);
     if (rc == 0) {
@@ -195,11 +195,11 @@ static int snapshot_writer_write_image(struct snapshot_writer *s, unsigned which
     enum { CHUNK = 1 << 20 };
     auto_free uint8_t *buffer = malloc(CHUNK);
     uint64_t size = s->description.image_size[which];
-    int rc = buffer ? 0 : error_set_errno(err, ENOMEM, "writing the snapshot");
+    int rc = buffer ? 0 : error_set_errno(err, ENOMEM, "cannot write the snapshot");
     for (uint64_t done = 0; done < size && rc == 0;) {
         size_t n = size - done < CHUNK ? (size_t)(size - done) : CHUNK;
         if (pread(machine_image_fd(s->machine, which), buffer, n, (off_t)done) != (ssize_t)n)
-            rc = error_set(err, EIO, "the machine's images can't be read again");
+            rc = error_set(err, EIO, "cannot reread the boot images");
         else
             rc = snapshot_writer_write(s, buffer, n, s->layout.image_offset[which] + done, err);
         done += n;
@@ -248,7 +248,7 @@ static int write_pages(struct snapshot_writer *s, struct error *err)
     int rc = s->fd < 0 ? 0 : dirty_log_take(&s->log, &s->pages, err);
     if (rc == 0 && s->fd >= 0 && s->first &&
         used_pages_collect(machine_memory(s->machine), &s->pages) != 0)
-        rc = error_set_errno(err, ENOMEM, "writing the snapshot");
+        rc = error_set_errno(err, ENOMEM, "cannot write the snapshot");
     for (unsigned i = 0; i < s->pages.regions && rc == 0; i++)
         rc = write_region(s, i, err);
     page_bitmap_clear(&s->pages);
@@ -295,7 +295,7 @@ static int snapshot_writer_write_back(struct snapshot_writer *s, struct error *e
     while (rc == 0 && !atomic_load(&s->output.cancelled))
         rc = write_back_wait(s->write_back, CANCEL_POLL_MS * NSEC_PER_MSEC, err);
     if (rc == 0)
-        return error_set_errno(err, ECANCELED, "writing the snapshot");
+        return error_set_errno(err, ECANCELED, "cannot write the snapshot");
     return rc < 0 ? rc : 0;
 }
 
@@ -332,7 +332,7 @@ static int begin_memory(struct snapshot_writer *s, struct error *err)
     if (rc == 0 && ftruncate(s->fd, (off_t)(last->offset + last->size)) < 0)
         rc = -errno;
     if (rc < 0)
-        return error_set_errno(err, -rc, "writing the snapshot");
+        return error_set_errno(err, -rc, "cannot write the snapshot");
     for (unsigned i = 0; i < 2 && rc == 0; i++)
         rc = snapshot_writer_write_image(s, i, err);
     return rc < 0
@@ -355,7 +355,8 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
            clock_monotonic_ns() < limit)
         continue;
     if (recv(s->pause_socket, &byte, 1, MSG_DONTWAIT) != 1)
-        return error_set(err, ECANCELED, "the snapshot was aborted: its client didn't continue");
+        return error_set(err, ECANCELED,
+                         "the snapshot was aborted because the client stopped responding");
     return 0;
 }
 
@@ -372,7 +373,7 @@ static int write_most(struct snapshot_writer *s, struct error *err)
     if (rc == 0)
         rc = snapshot_writer_run_rounds(s, err);
     if (rc == 0 && s->fd >= 0 && fdatasync(s->fd) < 0)
-        rc = error_set_errno(err, errno, "writing the snapshot");
+        rc = error_set_errno(err, errno, "cannot write the snapshot");
     if (rc == 0)
         rc = snapshot_disks_sync(&s->disks, err);
     if (rc == 0 && s->pause_socket >= 0)
@@ -386,18 +387,17 @@ void snapshot_explain_lack_of_space(struct error *err)
 {
     const struct error why = *err;
     if (why.code == ENOSPC || why.code == EDQUOT)
-        error_set(
-            err, why.code,
-            "%s. The machine and its older snapshots are as before: free some space, or remove "
-            "one of them (ferry snapshot rm), and try again",
-            why.message);
+        error_set(err, why.code,
+                  "%s. The machine and its existing snapshots are unaffected. Free up space or "
+                  "remove a snapshot (ferry snapshot rm), then try again",
+                  why.message);
 }
 
 static int write_rest(struct snapshot_writer *s, struct error *err)
 {
     int rc = snapshot_output_hold(&s->output, snapshot_writer_left(s));
     if (rc < 0)
-        return error_set_errno(err, -rc, "writing the snapshot");
+        return error_set_errno(err, -rc, "cannot write the snapshot");
     loop_call(s->main, snapshot_writer_freeze_on_main, s);
     rc = s->code;
     if (rc == 0)
@@ -407,7 +407,7 @@ static int write_rest(struct snapshot_writer *s, struct error *err)
     loop_call(s->main, snapshot_writer_unfreeze_on_main, s);
     int released = snapshot_output_release(&s->output);
     if (rc == 0 && released < 0)
-        rc = error_set_errno(err, -released, "writing the snapshot");
+        rc = error_set_errno(err, -released, "cannot write the snapshot");
     if (rc == 0)
         rc = snapshot_disks_save_maps(&s->disks, err);
     return rc < 0 || s->fd < 0 ? rc : write_metadata(s, err);
@@ -423,7 +423,7 @@ static void *snapshot_writer_main(void *opaque)
     if (!s->disks.buffer_limit)
         snapshot_explain_lack_of_space(&s->err);
     else if (s->code < 0 && atomic_load(&s->output.cancelled))
-        error_set(&s->err, EBUSY, "the machine has stopped");
+        error_set(&s->err, EBUSY, "the machine stopped");
     machine_throttle(s->machine, 0);
     write_back_free(s->write_back);
     dirty_log_stop(&s->log);
@@ -433,7 +433,7 @@ static void *snapshot_writer_main(void *opaque)
     s->result.disks = &s->disks;
     const char *what = s->disks.buffer_limit ? "backup" : "snapshot";
     if (s->code == 0)
-        log_info("%s: %llu bytes, the machine was paused for %llu us", what,
+        log_info("%s: %llu bytes, machine paused for %llu us", what,
                  (unsigned long long)s->result.bytes,
                  (unsigned long long)(s->result.paused_ns / NSEC_PER_USEC));
     else
@@ -468,7 +468,7 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
     if (rc < 0) {
         free(s->finished);
         s->finished = NULL;
-        return error_set_errno(err, -rc, "taking a snapshot");
+        return error_set_errno(err, -rc, "cannot take a snapshot");
     }
     s->finished->data = s;
     rc = snapshot_writer_describe(s, err);
@@ -482,7 +482,7 @@ static int snapshot_writer_start(struct snapshot_writer *s, struct error *err)
     s->thread_started = rc == 0;
     if (rc < 0)
         machine_hold(s->machine, false);
-    return rc < 0 ? error_set_errno(err, -rc, "starting the snapshot's thread") : 0;
+    return rc < 0 ? error_set_errno(err, -rc, "cannot start the snapshot thread") : 0;
 }
 
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
@@ -493,7 +493,7 @@ int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_
     if (!s) {
         snapshot_writer_close_files(
             &(struct snapshot_writer){.fd = fd, .pause_socket = pause_socket, .disks = *disks});
-        return error_set_errno(err, ENOMEM, "taking a snapshot");
+        return error_set_errno(err, ENOMEM, "cannot take a snapshot");
     }
     s->machine = machine;
     s->loop = loop;

@@ -87,7 +87,7 @@ static int command_read_request(struct command *c, struct error *err)
         c->held[i].size = byte_reader_u32(body);
         c->held[i].ring = c->held[i].size ? malloc(c->held[i].size) : NULL;
         if (c->held[i].size && !c->held[i].ring)
-            return error_set(err, ENOMEM, "there is no memory for the command's output");
+            return error_set(err, ENOMEM, "cannot allocate the command's output buffer");
     }
     c->purpose = byte_reader_left(body) ? byte_reader_u8(body) : GUEST_FOR_FERRY;
     c->ignores_hangup = byte_reader_left(body) && byte_reader_u8(body);
@@ -102,7 +102,9 @@ static int command_set_environment(const struct command *c, struct error *err)
         setenv("TERM", "xterm", 1);
     for (char **variable = c->environment; *variable; variable++)
         putenv(*variable);
-    return chdir(c->directory) ? error_set_errno(err, errno, "changing to '%s'", c->directory) : 0;
+    return chdir(c->directory)
+               ? error_set_errno(err, errno, "cannot change directory to '%s'", c->directory)
+               : 0;
 }
 
 static bool command_open_streams(struct command *c)
@@ -150,7 +152,7 @@ static void command_exec_child(const struct command *c, int failure)
     execvp(c->arguments[0], c->arguments);
     const int code = errno;
     (void)!write(failure, "", 1);
-    fprintf(stderr, "ferry: the guest can't run '%s': %s\n", c->arguments[0], strerror(code));
+    fprintf(stderr, "ferry: cannot run '%s' in the guest: %s\n", c->arguments[0], strerror(code));
     _exit(code == ENOENT ? 127 : 126);
 }
 
@@ -174,12 +176,12 @@ static int command_start_child(struct command *c, struct error *err)
     sigprocmask(SIG_BLOCK, &child, NULL);
     c->child_signal = signalfd(-1, &child, SFD_CLOEXEC | SFD_NONBLOCK);
     if (c->child_signal < 0 || !command_open_streams(c) || pipe2(failure, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
+        return error_set_errno(err, errno, "cannot start '%s'", c->arguments[0]);
     prctl(PR_SET_CHILD_SUBREAPER, 1); // so that a timeout finds all descendants
     command_mask_end_signals(SIG_BLOCK);
     c->pid = fork();
     if (c->pid < 0)
-        return error_set_errno(err, errno, "starting '%s'", c->arguments[0]);
+        return error_set_errno(err, errno, "cannot start '%s'", c->arguments[0]);
     if (c->pid == 0)
         command_exec_child(c, failure[1]);
     close(failure[1]);

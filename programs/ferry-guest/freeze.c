@@ -35,7 +35,7 @@ static int freeze_list(struct freeze *f, struct error *err)
 {
     auto_fclose FILE *table = fopen("/proc/self/mounts", "re");
     if (!table)
-        return error_set_errno(err, errno, "reading /proc/self/mounts");
+        return error_set_errno(err, errno, "cannot read /proc/self/mounts");
     for (const struct mntent *mount; (mount = getmntent(table));) {
         struct stat st;
         if ((strncmp(mount->mnt_fsname, "/dev/", 5) != 0 &&
@@ -44,10 +44,10 @@ static int freeze_list(struct freeze *f, struct error *err)
             !S_ISDIR(st.st_mode) || freeze_has_device(f, st.st_dev))
             continue;
         if (f->count == MOUNTS_LIMIT)
-            return error_set(err, E2BIG, "there are too many file systems");
+            return error_set(err, E2BIG, "too many file systems");
         int fd = open(mount->mnt_dir, O_RDONLY | O_CLOEXEC);
         if (fd < 0)
-            return error_set_errno(err, errno, "opening '%s'", mount->mnt_dir);
+            return error_set_errno(err, errno, "cannot open '%s'", mount->mnt_dir);
         f->mounts[f->count].fd = fd;
         f->mounts[f->count++].device = st.st_dev;
     }
@@ -62,7 +62,7 @@ static int freeze_all(struct freeze *f, struct error *err)
         const int fd = f->mounts[i].fd;
         f->mounts[i].is_frozen = ioctl(fd, FIFREEZE, 0) == 0;
         if (!f->mounts[i].is_frozen && errno != EBUSY && (errno != EOPNOTSUPP || syncfs(fd) != 0))
-            return error_set_errno(err, errno, "freezing a file system");
+            return error_set_errno(err, errno, "cannot freeze a file system");
     }
     return 0;
 }
@@ -76,7 +76,7 @@ int request_freeze(struct guest_channel *channel, bool owns_kernel, struct error
     // Sessions take turns. Otherwise the first one would thaw while the second one still copies.
     auto_close int lock = open("/run/ferry-guest.freeze", O_RDWR | O_CREAT | O_CLOEXEC, 0600);
     if (lock < 0 || flock(lock, LOCK_EX) != 0)
-        return error_set_errno(err, errno, "locking /run/ferry-guest.freeze");
+        return error_set_errno(err, errno, "cannot lock /run/ferry-guest.freeze");
     int r = owns_kernel ? freeze_list(&f, err) : 0;
     if (!r)
         r = freeze_all(&f, err);
@@ -86,6 +86,6 @@ int request_freeze(struct guest_channel *channel, bool owns_kernel, struct error
         r = guest_message_expect(channel, GUEST_MESSAGE_DONE, err);
     for (unsigned i = 0; i < f.count; i++)
         if (f.mounts[i].is_frozen && ioctl(f.mounts[i].fd, FITHAW, 0) != 0 && !r)
-            r = error_set_errno(err, errno, "thawing a file system");
+            r = error_set_errno(err, errno, "cannot thaw a file system");
     return r;
 }

@@ -97,7 +97,7 @@ static bool login_session_pass_request(const struct guest_channel *client,
     struct pollfd fds[] = {{.fd = link->fd, .events = POLLIN},
                            {.fd = client->fd, .events = POLLRDHUP}};
     if (poll(fds, 2, OPEN_LIMIT_MS) <= 0) {
-        dprintf(su_output, "it hasn't answered within a minute");
+        dprintf(su_output, "timed out after one minute");
         return false;
     }
     if (fds[1].revents)
@@ -114,10 +114,9 @@ static void login_session_warn(struct guest_channel *client, int su_output)
     char reason[300] = "", text[400];
     if (pread(su_output, reason, sizeof(reason) - 1, 0) <= 0)
         return;
-    const int length =
-        snprintf(text, sizeof(text),
-                 "warning: the command has no login session, because su has failed: %.*s\n",
-                 (int)strcspn(reason, "\n"), reason);
+    const int length = snprintf(
+        text, sizeof(text), "warning: running without a login session because su failed: %.*s\n",
+        (int)strcspn(reason, "\n"), reason);
     guest_message_send(client, GUEST_MESSAGE_ERROR_OUTPUT, text, (size_t)length, NULL);
 }
 
@@ -129,7 +128,8 @@ static void login_session_report_loss(struct guest_channel *client)
     // NOLINTNEXTLINE(cert-env33-c): the command is a constant
     if (system("systemctl is-system-running | grep -qx stopping") == 0)
         poll(&(struct pollfd){.fd = client->fd, .events = POLLRDHUP}, 1, -1);
-    request_answer(client, error_set(&err, EINTR, "the command's login session was ended"), &err);
+    request_answer(client, error_set(&err, EINTR, "the command's login session was terminated"),
+                   &err);
 }
 
 // Waits for a message, and returns its sender, or 0. The process in the session belongs to the

@@ -216,13 +216,13 @@ int main(int argc, char **argv)
     server.owns_kernel = argc == 2;
     if (argc < 2 || *argv[1] == '-' || (argc > 2 && strcmp(argv[2], "--container") != 0)) {
         fprintf(stderr, "usage: ferry-guest LOGIN_USER [--container]\n"
-                        "In a container, standard input is the port, and the kernel's clock, "
-                        "random numbers and file systems are left alone.\n");
+                        "With --container, use standard input as the port and don't touch the "
+                        "kernel's clock, RNG or file systems.\n");
         return 2;
     }
     server.port = server.owns_kernel ? port_await() : fcntl(STDIN_FILENO, F_DUPFD_CLOEXEC, 3);
     if (server.port < 0 || fcntl(server.port, F_SETFL, O_NONBLOCK) != 0) {
-        fprintf(stderr, "ferry-guest: can't open the virtio port " GUEST_PORT_NAME "\n");
+        fprintf(stderr, "ferry-guest: cannot open virtio port " GUEST_PORT_NAME "\n");
         return 0; // another start wouldn't help
     }
     clearenv();

@@ -64,7 +64,7 @@ static int request_await_boot(const struct guest_channel *channel, struct error 
 {
     while (request_cloud_init_is_busy())
         if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, BOOT_POLL_MS) > 0)
-            return error_set(err, ECANCELED, "the client has stopped waiting");
+            return error_set(err, ECANCELED, "canceled by the client");
     return 0;
 }
 
@@ -81,9 +81,10 @@ static int request_reseed(struct guest_channel *channel, struct error *err)
     // Without the second call, the kernel would use the new bytes only after up to a minute.
     auto_close int fd = open("/dev/urandom", O_WRONLY | O_CLOEXEC);
     if (fd < 0 || ioctl(fd, RNDADDENTROPY, &entropy) != 0 || ioctl(fd, RNDRESEEDCRNG, 0) != 0)
-        return error_set_errno(err, errno, "reseeding the kernel's random numbers");
-    return clock_settime(CLOCK_REALTIME, &time) ? error_set_errno(err, errno, "setting the clock")
-                                                : 0;
+        return error_set_errno(err, errno, "cannot reseed the kernel RNG");
+    return clock_settime(CLOCK_REALTIME, &time)
+               ? error_set_errno(err, errno, "cannot set the clock")
+               : 0;
 }
 
 static int request_dispatch(struct guest_channel *channel, bool owns_kernel, struct error *err)

@@ -56,9 +56,9 @@ int user_find(char *text, struct user *user, struct error *err)
     char *name = *text ? text : getenv("FERRY_LOGIN_USER");
     *user = (struct user){.has_group = group != NULL};
     if (!user_find_account(user, name))
-        return error_set(err, ENOENT, "/etc/passwd has no user '%s'", name);
+        return error_set(err, ENOENT, "user '%s' not found in /etc/passwd", name);
     if (group && !user_find_group(user, group))
-        return error_set(err, ENOENT, "/etc/group has no group '%s'", group);
+        return error_set(err, ENOENT, "group '%s' not found in /etc/group", group);
     return 0;
 }
 
@@ -91,7 +91,7 @@ int user_become(const struct user *user, bool may_return, struct error *err)
 {
     const struct passwd *account = &user->account;
     if (user_take_rights(user, may_return) != 0)
-        return error_set_errno(err, errno, "changing to the user '%s'", account->pw_name);
+        return error_set_errno(err, errno, "cannot switch to user '%s'", account->pw_name);
     setenv("HOME", account->pw_dir, 1);
     setenv("USER", account->pw_name, 1);
     setenv("LOGNAME", account->pw_name, 1);

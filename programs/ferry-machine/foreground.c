@@ -87,7 +87,7 @@ static void *write_output(void *opaque)
         pthread_mutex_unlock(&f->lock);
         int r = file_stream_write(STDOUT_FILENO, f->output, length);
         if (r)
-            log_warning("can't write the console output (%s): further output is dropped",
+            log_warning("cannot write console output (%s); discarding further output",
                         strerror(-r));
         pthread_mutex_lock(&f->lock);
         f->output_length = 0;
@@ -105,14 +105,14 @@ static void foreground_say(const char *text)
 {
     // Ignore errors: a message that can't be shown is no reason to disturb the guest.
     if (write(STDERR_FILENO, text, strlen(text)) < 0)
-        log_debug("a message could not be shown");
+        log_debug("cannot write to stderr");
 }
 
 static void menu_open(void *opaque)
 {
     foreground_say("\r\n"
-                   "[ferry] p power button, s pause or resume, r reset, k kill, Ctrl-] sends "
-                   "Ctrl-], any other key goes back: ");
+                   "[ferry] p = power button, s = pause/resume, r = reset, k = kill, Ctrl-] = send "
+                   "Ctrl-], any other key = cancel: ");
 }
 
 static void menu_choose(void *opaque, uint8_t key)
@@ -295,12 +295,12 @@ close_wake:
     // process is about to end with an error.
     uv_close((uv_handle_t *)&f->wake, NULL);
     close(f->stop_fd);
-    return error_set_errno(err, -r, "foreground: starting its threads");
+    return error_set_errno(err, -r, "cannot start the foreground threads");
 close_fd:
     if (f->stop_fd >= 0)
         close(f->stop_fd);
     free(f);
-    return error_set_errno(err, -r, "foreground");
+    return error_set_errno(err, -r, "cannot run in the foreground");
 }
 
 static void foreground_on_closed(uv_handle_t *handle)

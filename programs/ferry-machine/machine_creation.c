@@ -67,7 +67,7 @@ int machine_creation_claim(struct process *p, struct error *err)
     if (p->request->incoming || lease)
         p->saving.former_ssh_port = forwarding_login_port(p->dir.path, p->config);
     if (getenv(SUPERVISOR_RESTARTS))
-        log_info("started again by its policy (restart %s)", getenv(SUPERVISOR_RESTARTS));
+        log_info("restarted by the restart policy (attempt %s)", getenv(SUPERVISOR_RESTARTS));
     return 0;
 }
 
@@ -163,7 +163,7 @@ static void log_holders(const struct process *p)
         if (block_image_holder(p->files.disks[i].fds[BLOCK_IN_IMAGE], disk->read_only, holder,
                                sizeof(holder)))
             log_info("disk image '%s' is in use by %s", disk->path,
-                     *holder ? holder : "another process (perhaps on another host)");
+                     *holder ? holder : "another process (possibly on another host)");
     }
 }
 
@@ -190,7 +190,7 @@ static void choose_user(struct process *p, struct sandbox_access *allowed)
     if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
         cpu_cgroup_give(p->cpu.cgroup, allowed->user, &why) < 0 ||
         (!p->request->trial && runtime_machine_give(&p->runtime, allowed->user, &why) < 0))
-        log_warning("sandbox: no user of its own: %s", why.message);
+        log_warning("sandbox: cannot assign a dedicated user: %s", why.message);
     if (why.code)
         allowed->user = 0;
 }
@@ -246,14 +246,15 @@ static int enter_sandbox(struct process *p, struct error *err)
     choose_user(p, &allowed);
     struct error why = {0}; // a machine must start even on a full file system
     if (!p->request->trial && run_record_create(&p->dir, p->config, p->ssh_port, &why) != 0)
-        log_warning("commands will use the machine's saved description: %s", why.message);
+        log_warning("commands will fall back to the saved configuration: %s", why.message);
     // The runtime directory also contains other machines. From now on this process needs only the
     // machine's own directory.
     runtime_dir_close(&p->dir);
     if (!p->request->sandbox_off)
         return sandbox_shut(&allowed, err);
     sandbox_allow_descriptors();
-    log_warning("sandbox: off: an attacker in this process has all rights of its user");
+    log_warning("sandbox: off; an attacker who compromises this process gains all of the user's "
+                "privileges");
     return 0;
 }
 
@@ -303,7 +304,7 @@ static int machine_creation_keep_variables(const struct process *p, struct error
 {
     const char *path = p->config->firmware_vars;
     int r = path && p->request->incoming_files.new_disks ? sync_directory_of(path) : 0;
-    return r ? error_set_errno(err, -r, "the UEFI variables '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot save UEFI variables to '%s'", path) : 0;
 }
 
 // Snapshots may use the part of the receiver's size limit that the new disks don't need.

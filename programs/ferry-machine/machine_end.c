@@ -96,14 +96,14 @@ void machine_end_report(const struct machine_end *end)
     if (crash)
         fprintf(stderr, "ferry: run: the guest crashed:\n%s", crash);
     else if (reason == MACHINE_STOP_MIGRATED)
-        fprintf(stderr, "note: '%s' has migrated to %s\n", end->config->name,
+        fprintf(stderr, "note: '%s' migrated to %s\n", end->config->name,
                 json_field_text(migration, "target"));
     else if (reason == MACHINE_STOP_KILLED)
         fprintf(stderr, "ferry: run: '%s' was killed\n", end->config->name);
     else if (reason == MACHINE_STOP_LEASE_LOST)
         fprintf(stderr, "ferry: run: '%s' lost its lease\n", end->config->name);
     else if (reason == MACHINE_STOP_FAILED)
-        fprintf(stderr, "ferry: run: '%s' could not continue: `ferry logs --vmm %s` says why\n",
+        fprintf(stderr, "ferry: run: '%s' failed. For details, run: ferry logs --vmm %s\n",
                 end->config->name, end->config->name);
 }
 
@@ -112,7 +112,7 @@ bool machine_end_await_observer(int observer)
     struct error answer = {0};
     if (wait_ready(observer, POLLIN, clock_monotonic_ns() + 30 * NSEC_PER_SEC) < 0 ||
         read(observer, answer.message, sizeof(answer.message) - 1) <= 0)
-        error_set(&answer, EIO, "--report: the process that writes the report has ended or hangs");
+        error_set(&answer, EIO, "--report: the report writer exited or isn't responding");
     if (!*answer.message)
         return true;
     log_error("%s", answer.message);

@@ -45,7 +45,7 @@ static void start_report_send(int *fd, int status, const char *name,
     // The starter may have ended already. That must not end the machine.
     signal(SIGPIPE, SIG_IGN);
     if (write(*fd, &report, sizeof(report)) < 0)
-        log_debug("the command that started the machine has ended");
+        log_debug("the command that started the machine already exited");
     close(*fd);
     *fd = -1;
 }
@@ -111,11 +111,12 @@ static int await_report(int fd, pid_t child, const struct start_request *request
         int how = 0;
         waitpid(child, &how, 0);
         if (request->trial && WIFSIGNALED(how) && WTERMSIG(how) == SIGALRM)
-            error_set(err, ETIMEDOUT, "the start hangs: does the machine's storage answer?");
+            error_set(err, ETIMEDOUT,
+                      "timed out starting the machine. Check that its storage is responding");
         else if (WIFSIGNALED(how))
-            error_set(err, EIO, "the machine's process was killed by signal %d", WTERMSIG(how));
+            error_set(err, EIO, "the machine process was killed by signal %d", WTERMSIG(how));
         else
-            error_set(err, EIO, "the machine's process ended without a message");
+            error_set(err, EIO, "the machine process exited unexpectedly");
         return failure;
     }
     if (request->trial)
@@ -156,7 +157,7 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     const struct machine_lease_params *lease = request->lease;
     // This process was started late. The cluster may have given up this start long ago.
     if (lease && lease->begin_until_ns && clock_boottime_ns() >= lease->begin_until_ns) {
-        error_set(err, ETIMEDOUT, "the lease has run out before the machine's start");
+        error_set(err, ETIMEDOUT, "the lease expired before the machine started");
         return failure;
     }
     if (request->command)
@@ -164,7 +165,7 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     if (!request->trial && !request->incoming && !request->snapshot)
         machine_launch_record_backing(config);
     if (pipe2(ends, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "creating a pipe");
+        error_set_errno(err, errno, "cannot create a pipe");
         return failure;
     }
     // Ctrl-C reaches this process, too. The starter ends the machine then, and must learn that it
@@ -182,7 +183,7 @@ int machine_launch(struct machine_config *config, struct start_request *request,
         _exit(run_detached(config, request, ends[1]));
     }
     if (child < 0)
-        error_set_errno(err, errno, "starting a process");
+        error_set_errno(err, errno, "cannot start a process");
     close(ends[1]);
     int status = child < 0 ? failure : await_report(ends[0], child, request, failure, err);
     close(ends[0]);
@@ -202,7 +203,7 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
         return machine_launch(config, request, err);
     int r = saved_command_read_for(request->runtime_dir, config, &command, err);
     if (r && request->snapshot) { // the memory is worth more than the command
-        fprintf(stderr, "warning: '%s' continues without its command: %s\n", config->name,
+        fprintf(stderr, "warning: resuming '%s' without its command: %s\n", config->name,
                 err->message);
         *err = (struct error){0};
         saved_command_free(&command);
@@ -210,8 +211,8 @@ int machine_launch_with_command(struct machine_config *config, struct start_requ
     }
     if (!r && command.arguments && !command.is_prepared)
         fprintf(stderr,
-                "warning: '%s' boots without its command, because its first run has ended before "
-                "--setup and --in had finished\n",
+                "warning: booting '%s' without its command because the first run stopped before "
+                "--setup and --in finished\n",
                 config->name);
     request->awaits_client = command.is_prepared;
     saved_command_free(&command);
@@ -242,8 +243,10 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
         saved_machine_write(request->runtime_dir, &config, &(struct error){0});
     }
     if (!r && request->offline && config.temporary)
-        r = error_set(err, EINVAL,
-                      "'%s' is removed when it ends (--rm), so it can't migrate offline", name);
+        r = error_set(
+            err, EINVAL,
+            "cannot migrate '%s' offline: it was created with --rm and is removed when it stops",
+            name);
     cpu_settings_note_removed_backend(&config.cpu_time);
     int status = r ? STATUS_FAILED : machine_launch_with_command(&config, request, err);
     machine_config_free(&config);
@@ -260,7 +263,8 @@ static int machine_launch_read_request(const struct start_request *request,
         return r ? r : machine_offer_confirm(offer, record, err);
     return uuid_equal(&offer->uuid, &record->uuid)
                ? 0
-               : error_set(err, EPERM, "the source sends another machine than it has announced");
+               : error_set(err, EPERM,
+                           "the source sent a different machine from the one it announced");
 }
 
 // A name that the source alone has chosen must not belong to another machine. Users would mistake
@@ -271,14 +275,15 @@ static int machine_launch_check_name(const struct start_request *request, const 
     if (request->name || request->lease || is_known)
         return 0;
     if (!name_is_free(name) && !request->force)
-        return error_set(err, EPERM,
-                         "'%s' is reserved for machines of a cluster: give `ferry %s` another NAME",
-                         name, command);
+        return error_set(
+            err, EPERM,
+            "name '%s' is reserved for cluster machines. Pass a different NAME to `ferry %s`", name,
+            command);
     if (!saved_machine_has_directory(request->runtime_dir, name))
         return 0;
     return request->incoming
                ? incoming_check_refuse_name(request->runtime_dir, name,
-                                            "pass another name to `ferry receive`", err)
+                                            "pass a different name to `ferry receive`", err)
                : saved_machine_refuse_name(request->runtime_dir, name, err);
 }
 
@@ -295,8 +300,8 @@ static int machine_launch_check_copies(const struct start_request *request,
                         : disk->read_only;
         if (request->lease->new_disks & 1u << i && !fits)
             return error_set(err, EPERM,
-                             "disk%u can't be copied, because the machine's disks don't match its "
-                             "record: if its guest has ejected a disk, use `ferry vm restart`",
+                             "cannot copy disk%u: the machine's disks don't match its cluster "
+                             "record. If the guest ejected a disk, use `ferry vm restart`",
                              disk->number);
     }
     return 0;
@@ -308,13 +313,11 @@ static int machine_launch_check_options(const struct machine_config *options,
 {
     for (unsigned i = 0; i < options->disk_count; i++)
         if (!machine_config_find_disk(config, options->disks[i].number))
-            return error_set(err, ENODEV, "--disk: the machine has no disk%u",
-                             options->disks[i].number);
+            return error_set(err, ENODEV, "--disk: disk%u not found", options->disks[i].number);
     for (unsigned i = 0; i < options->net_count; i++)
         if (options->nets[i].kind != NET_NONE &&
             !machine_config_find_net(config, options->nets[i].number))
-            return error_set(err, ENODEV, "--net: the machine has no net%u",
-                             options->nets[i].number);
+            return error_set(err, ENODEV, "--net: NIC net%u not found", options->nets[i].number);
     return options->vsock.socket && !config->vsock.socket
                ? error_set(err, ENODEV, "--vsock: the machine has no vsock device")
                : 0;
@@ -354,8 +357,8 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     bool is_requested = request->requested;
     if (request->origin && !is_requested && offer->has_host_settings)
         return error_set(err, EPERM,
-                         "the machine would lose its restart policy or limits, because the source "
-                         "has sent no record of them: update ferry there, or use `ferry receive`");
+                         "the source didn't send the machine's restart policy or limits, so they "
+                         "would be lost. Upgrade ferry on the source, or use `ferry receive`");
     int r = is_requested ? machine_launch_read_request(request, offer, &known, err) : 0;
     if (!r && request->incoming && request->lease)
         r = machine_launch_check_copies(request, config, err);
@@ -400,9 +403,9 @@ static int check_snapshot_cluster(struct machine_config *config,
         return 0;
     if (!request->force)
         return error_set(err, EPERM,
-                         "the snapshot is of a machine of a cluster, which may still run there. "
-                         "--force creates a second machine from the snapshot");
-    return uuid_generate_random(&config->uuid) ? error_set(err, EIO, "can't get random bytes") : 0;
+                         "the snapshot belongs to a cluster machine that may still be running. To "
+                         "restore it as a separate machine, pass --force");
+    return uuid_generate_random(&config->uuid) ? error_set(err, EIO, "cannot generate a UUID") : 0;
 }
 
 int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err)

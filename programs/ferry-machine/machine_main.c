@@ -20,7 +20,8 @@ int main(int argc, char **argv)
     standard_files_occupy();
     bool has_descriptor = argc > 2 && strcmp(argv[1], MACHINE_REQUEST_OPTION) == 0;
     if (has_descriptor ? units_parse_number(argv[2], INT32_MAX, &fd) != 0 : isatty(STDIN_FILENO)) {
-        fprintf(stderr, "ferry-machine: only ferry and ferryd start this program: see ferry run\n");
+        fprintf(stderr, "ferry-machine: this program is internal to ferry and ferryd. Use `ferry "
+                        "run` instead\n");
         return STATUS_USAGE;
     }
     return standard_output_end("ferry", machine_program_run((int)fd));

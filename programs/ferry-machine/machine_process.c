@@ -114,7 +114,7 @@ static void process_on_time_limit(uv_timer_t *timer)
     if (p->ending)
         return;
     p->has_timed_out = timer == &p->timeout_timer;
-    notify(p, p->has_timed_out ? "the timeout has expired" : "the guest hasn't shut down in time");
+    notify(p, p->has_timed_out ? "timed out" : "the guest didn't shut down in time");
     machine_finish(p->machine);
     process_limit_reader(p);
 }
@@ -129,7 +129,7 @@ static void on_machine_event(void *opaque, enum machine_event event)
     if (p->control)
         control_machine_event(p->control, event);
     if (event == MACHINE_EVENT_PAUSED && machine_guest_has_stopped(p->machine))
-        notify(p, "`ferry stop` saves the deleted disk, and `ferry kill` gives it up");
+        notify(p, "run `ferry stop` to save the deleted disk, or `ferry kill` to discard it");
     // Without the lease, an unfinished migration can't be completed.
     if (event == MACHINE_EVENT_LEASE_LOST)
         migrate_control_machine_stopped(p->migrate);
@@ -193,7 +193,7 @@ static int on_incoming_loaded(void *opaque, struct error *err)
 {
     struct process *p = opaque;
     const int r = oom_score_restore(&p->oom_score);
-    return r ? error_set_errno(err, -r, "restoring the OOM score of the machine's process") : 0;
+    return r ? error_set_errno(err, -r, "cannot restore the OOM score") : 0;
 }
 
 // The record has to keep listing the shared disks, so that removing this copy doesn't delete them.
@@ -218,7 +218,7 @@ static int on_incoming_starting(void *opaque, struct error *err)
     struct process *p = opaque;
     // A process that was killed after COMMIT must not replace this host's old copies of the disks.
     if (p->ending && !p->request->lease)
-        return error_set(err, ECANCELED, "the machine was killed on the target");
+        return error_set(err, ECANCELED, "the machine was killed on the destination");
     if (supervisor_switch_macvtaps(p->supervisor, p->config, err) != 0)
         return -err->code;
     p->is_undecided = p->request->lease != NULL;
@@ -241,7 +241,7 @@ static int on_incoming_runs(void *opaque, struct error *err)
 {
     struct process *p = opaque;
     if (p->ending)
-        return error_set(err, ECANCELED, "the process is ending");
+        return error_set(err, ECANCELED, "the process is exiting");
     p->may_have_run = true;
     return p->is_undecided ? runtime_machine_withdraw_exit(&p->runtime, err) : 0;
 }
@@ -330,7 +330,7 @@ static void process_kill_machine(void *opaque)
 {
     struct process *p = opaque;
     if (machine_disks_find_deleted(p->machine))
-        notify(p, "the data of a disk is lost, because its file was deleted or replaced");
+        notify(p, "a disk's data was lost because its file was deleted or replaced");
     machine_kill(p->machine);
 }
 
@@ -352,13 +352,13 @@ static void on_signal(uv_signal_t *handle, int number)
         p->button_pressed = false;
     if (number == SIGHUP && !p->request->foreground) {
         // No terminal has closed. The sender probably expects a daemon that reopens its log.
-        log_info("SIGHUP is ignored: it kills only machines that have a terminal");
+        log_info("ignoring SIGHUP because the machine has no terminal");
     } else if (p->ending) {
         // A client isn't reading its last events, and the user doesn't want to wait.
         uv_stop(&p->loop);
     } else if (gently && !p->button_pressed && process_shut_down(p, number, &err) == 0) {
         p->button_pressed = true;
-        notify(p, "pressed the guest's power button; the same signal again kills the machine");
+        notify(p, "pressed the guest's power button; send the signal again to kill the machine");
         // Programs such as timeout(1) send only one signal, and then wait.
         if (number == SIGTERM && p->request->foreground)
             uv_timer_start(&p->term_timer, process_on_time_limit, SHUTDOWN_MS, 0);
@@ -375,7 +375,7 @@ static void on_log_timer(uv_timer_t *timer)
     if (!p->ending) // sharing this timer saves an idle machine another wake-up
         control_check_disks(p->control);
     if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
-        log_warning("the log had reached %d bytes: older entries were discarded", LOG_LIMIT);
+        log_warning("the log exceeded %d bytes; older entries were discarded", LOG_LIMIT);
 }
 
 // If the loop is awake anyway, a check that is due soon needs no wake-up of its own. A machine of a
@@ -397,7 +397,7 @@ static int start_handles(struct process *p, struct error *err)
                               // gets an I/O error
     int r = uv_async_init(&p->loop, &p->stopped, on_stopped);
     if (r)
-        return error_set_errno(err, -r, "preparing the event loop");
+        return error_set_errno(err, -r, "cannot set up the event loop");
     p->stopped.data = p;
     for (int i = 0; i < MACHINE_SIGNALS; i++) {
         uv_signal_init(&p->loop, &p->signals[i]);
@@ -536,7 +536,7 @@ static int process_take_lease(struct process *p, struct error *err)
 static int create_control(struct process *p, struct error *err)
 {
     if (listen(p->control_fd, LOCAL_SOCKET_BACKLOG) != 0)
-        return error_set_errno(err, errno, "listening at the control socket");
+        return error_set_errno(err, errno, "cannot listen on the control socket");
     int r = control_create(&p->control, &p->loop, p->control_fd, p->machine, err);
     if (r)
         return r;
@@ -651,7 +651,7 @@ static int process_start(struct process *p, struct error *err)
     // Before the guest's first instruction, so that the observer can trust the name.
     if (p->request->observer &&
         write(p->request->observer, p->config->name, strlen(p->config->name)) < 0)
-        return error_set_errno(err, errno, "--report: reaching the process that writes the report");
+        return error_set_errno(err, errno, "--report: cannot contact the report writer");
     r = start_or_wait(p, err);
     if (r)
         return r;
@@ -758,7 +758,7 @@ static void limit_thread_stacks(void)
     pthread_attr_init(&attributes);
     if (pthread_attr_setstacksize(&attributes, STACK_SIZE) ||
         pthread_setattr_default_np(&attributes))
-        log_debug("can't reduce the stack size of threads");
+        log_debug("cannot reduce the thread stack size");
     pthread_attr_destroy(&attributes);
 }
 
@@ -790,7 +790,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
     spare_memory();
     int r = sandbox_loop_init(&p.loop);
     if (r) {
-        error_set_errno(err, -r, "preparing the event loop");
+        error_set_errno(err, -r, "cannot set up the event loop");
         return start_failure_status(config);
     }
     r = process_start(&p, err);
@@ -807,7 +807,7 @@ int machine_process_run(struct machine_config *config, const struct start_reques
         request->lease ? p.is_undecided && !request->offline : request->incoming != NULL;
     if (!r && was_arriving && !p.may_have_run && !p.incoming_err.code)
         error_set(&p.incoming_err, ECANCELED,
-                  "the machine has stopped before its guest ran here: %s",
+                  "the machine stopped before the guest resumed on this host: %s",
                   machine_stop_reason_name(machine_stop_reason(p.machine)));
     if (!r && p.incoming_err.code) {
         *err = p.incoming_err;

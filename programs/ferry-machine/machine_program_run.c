@@ -153,14 +153,14 @@ static int machine_program_read_request(struct parsed_request *parsed, struct er
         request->opaque = parsed->answer;
     }
     if (json_object_get(document, "holder")) // newer versions send it inside of "expected"
-        return error_set(err, EPROTONOSUPPORT, "ferryd is too old: upgrade one version at a time");
+        return error_set(err, EPROTONOSUPPORT, "ferryd is too old. Upgrade one version at a time");
     if (grants_init(&parsed->grants) != 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = machine_program_read_config(parsed, err);
     if (request->observer)
         fcntl(request->observer, F_SETFD, FD_CLOEXEC);
     if (!r && request->record && fcntl(request->record, F_SETFD, FD_CLOEXEC) != 0)
-        r = error_set_errno(err, errno, "the record of the start request");
+        r = error_set_errno(err, errno, "invalid record descriptor in the start request");
     if (r || !lease)
         return r;
     r = machine_program_read_lease(lease, &parsed->lease, err);
@@ -226,7 +226,7 @@ static int machine_program_listen(struct receiver *receiver, json_t *answer, str
     if (child == 0)
         _exit(receiver_run(receiver, err));
     if (child < 0) {
-        error_set_errno(err, errno, "starting a process");
+        error_set_errno(err, errno, "cannot start a process");
         return STATUS_FAILED;
     }
     channel_address_format(&receiver->params.listen, address, sizeof(address));
@@ -317,7 +317,7 @@ static json_t *machine_program_read(int fd, struct error *err)
     if (fd != STDIN_FILENO)
         close(fd);
     if (!document)
-        error_set(err, EINVAL, "the start request can't be read: %s", why.text);
+        error_set(err, EINVAL, "cannot parse the start request: %s", why.text);
     return document;
 }
 

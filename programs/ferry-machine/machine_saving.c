@@ -72,8 +72,8 @@ static int machine_saving_check_images(const struct machine_saving *saving, stru
     if (request->own_images || !saving->config->kernel || !limit || sizes[0] + sizes[1] <= limit)
         return 0;
     return error_set(err, EFBIG,
-                     "the machine's kernel and initrd are larger than the %s that this host stores "
-                     "(ferry receive --new-disks DIR,size=SIZE)",
+                     "the machine's kernel and initrd exceed this host's %s storage limit. To "
+                     "raise it, use: ferry receive --new-disks DIR,size=SIZE",
                      units_format_size(limit, text, sizeof(text)));
 }
 
@@ -191,7 +191,7 @@ static int machine_saving_take_disks(const struct machine_saving *saving, struct
     int identified = r ? r : machine_saving_identify(config, err);
     if (identified <= 0 || saved_machine_write(runtime_dir, config, &why) == 0)
         return identified < 0 ? identified : 0;
-    log_warning("the disks have no UUIDs yet: %s", why.message);
+    log_warning("cannot assign disk UUIDs yet: %s", why.message);
     for (unsigned i = 0; i < config->disk_count; i++)
         if (identified & 1 << i)
             config->disks[i].identity = (struct disk_identity){0};
@@ -233,7 +233,7 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
     if (r)
         return r;
     if (renew_port(saving, &why) != 0)
-        log_warning("`ferry ssh` may not reach the machine until its next start: %s", why.message);
+        log_warning("`ferry ssh` may not work until the machine is restarted: %s", why.message);
     return 0;
 }
 
@@ -272,8 +272,8 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
         return saving->migration_fd < 0 ? saving->migration_fd : save_return(saving, &old, err);
     }
     if (saved_machine_has_directory(runtime_dir, name))
-        return incoming_check_refuse_name(runtime_dir, name, "pass another name to `ferry receive`",
-                                          err);
+        return incoming_check_refuse_name(runtime_dir, name,
+                                          "pass a different name to `ferry receive`", err);
     if (request->incoming_files.new_disks || request->incoming_files.login || request->offline ||
         request->next_start)
         return save_incoming(saving, err);
@@ -281,7 +281,7 @@ static int machine_saving_receive(struct machine_saving *saving, struct error *e
         return 0;
     const int r = machine_saving_check_images(saving, err);
     if (!r && save_incoming(saving, &why))
-        log_warning("the machine can't start again on this host: %s", why.message);
+        log_warning("the machine won't be able to restart on this host: %s", why.message);
     return r;
 }
 

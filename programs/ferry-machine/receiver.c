@@ -25,7 +25,7 @@ static int receiver_make_token(char token[MIGRATE_TOKEN_SIZE], struct error *err
     uint8_t bytes[16];
     int r = random_bytes(bytes, sizeof(bytes));
     if (r < 0)
-        return error_set_errno(err, -r, "generating a token");
+        return error_set_errno(err, -r, "cannot generate a token");
     hex_format(bytes, sizeof(bytes), token);
     return 0;
 }
@@ -51,16 +51,17 @@ static int receiver_load_tls(struct receiver *receiver, struct error *err)
     if (peer && !tls_subject_text_is_valid(peer))
         return error_set(err, EINVAL, "--tls-peer must be sha256:DIGEST or id:ID, not '%s'", peer);
     if (peer && !tls)
-        return error_set(err, EINVAL, "--tls-peer is for tls://, not for '%s'", receiver->listen);
+        return error_set(err, EINVAL, "--tls-peer requires a tls:// address, not '%s'",
+                         receiver->listen);
     if (!tls)
         return certificate || key || ca
-                   ? error_set(err, EINVAL, "certificates are for tls://, not for '%s'",
+                   ? error_set(err, EINVAL, "TLS options require a tls:// address, not '%s'",
                                receiver->listen)
                    : 0;
     if (!certificate || !key || !ca)
         return error_set(
             err, EINVAL,
-            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
+            "'%s' requires --tls-cert, --tls-key and --tls-ca for mutual authentication",
             receiver->listen);
     receiver->params.tls_peer = peer;
     return receiver_start_key(receiver, err);
@@ -117,8 +118,7 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     const struct machine_lease_params *lease = receiver->request.lease;
     const char *token = receiver->token;
     if (!receiver->listen)
-        return error_set(err, EINVAL,
-                         "the address to listen at is missing: --listen tcp://ADDRESS:PORT");
+        return error_set(err, EINVAL, "missing listen address. Pass --listen tcp://ADDRESS:PORT");
     const struct machine_config *own = &receiver->request.grants->devices;
     if (receiver->needs_variables && !variables_are_locked(own->firmware_vars))
         return error_set(err, EXDEV, "'%s' isn't the same file on both hosts", own->firmware_vars);
@@ -139,13 +139,13 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     if (token && strcmp(token, "auto") == 0)
         return receiver_make_token(params->token, err);
     if (token && (!token[0] || strlen(token) >= sizeof(params->token)))
-        return error_set(err, EINVAL, "--token must have 1 to %zu characters",
+        return error_set(err, EINVAL, "--token must be 1 to %zu characters long",
                          sizeof(params->token) - 1);
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
     if (!params->token[0] && !params->tls && !receiver->insecure)
         return error_set(err, EINVAL,
-                         "anyone could send a machine to '%s': listen at tls://, or add --token "
-                         "auto or --insecure",
+                         "listening on '%s' would let anyone send a machine. Use a tls:// address, "
+                         "or pass --token auto or --insecure",
                          receiver->listen);
     return 0;
 }
@@ -209,8 +209,8 @@ static int receiver_provide_boot_file(struct receiver *receiver, unsigned which,
     if (!is_unshared || access(path, F_OK) != 0 || machine_saving_is_same_image(image, path))
         return 0;
     return error_set(err, EXDEV,
-                     "'%s' on the target differs from the source's file: replace or move the "
-                     "target's file, or restart the machine if you updated both",
+                     "'%s' differs between the source and the destination. Replace or move the "
+                     "destination's copy, or restart the machine if you updated both",
                      path);
 }
 

@@ -22,6 +22,7 @@ static void receive_print_address(const struct receiver *receiver)
     const struct migration_target_params *params = &receiver->params;
     char endpoint[sizeof(params->listen.text)];
     channel_address_format(&params->listen, endpoint, sizeof(endpoint));
+    // vocabulary: allow (scripts match this line)
     printf("listening at %s\n", endpoint);
     if (receiver->token)
         printf("token %s\n", strcmp(receiver->token, "auto") == 0 ? params->token : "(hidden)");
@@ -87,7 +88,7 @@ static int receive_many(struct receiver *receiver)
             _exit(status);
         }
         if (begins && child < 0)
-            fprintf(stderr, "ferry: receive: starting a process: %s\n", strerror(errno));
+            fprintf(stderr, "ferry: receive: cannot start a process: %s\n", strerror(errno));
         if (child > 0) {
             close(ends[1]);
             incoming[count++] = ends[0];

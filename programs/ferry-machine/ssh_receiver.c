@@ -53,7 +53,8 @@ static json_t *ssh_receiver_read_request(struct error *err)
     if (line)
         explicit_bzero(line, length);
     if (!request)
-        error_set(err, EPROTO, "--stdio is for `ferry migrate`, which gives it certificates");
+        error_set(err, EPROTO,
+                  "--stdio is reserved for `ferry migrate`, which supplies the certificates");
     return request;
 }
 
@@ -78,9 +79,9 @@ static int ssh_receiver_take_file(struct ssh_receiver_options *o, unsigned index
     const char *text = json_string_value(json_object_get(request, name));
     int fd = o->fds[index] = text ? memfd_create(name, MFD_CLOEXEC) : -1;
     if (!text)
-        return error_set(err, EPROTO, "the source has sent no \"%s\"", name);
+        return error_set(err, EPROTO, "the source didn't send \"%s\"", name);
     if (fd < 0 || write(fd, text, strlen(text)) != (ssize_t)strlen(text))
-        return error_set_errno(err, errno, "preparing TLS");
+        return error_set_errno(err, errno, "cannot set up TLS");
     snprintf(o->paths[index], sizeof(o->paths[index]), "/proc/self/fd/%d", fd);
     return 0;
 }
@@ -116,9 +117,9 @@ static int ssh_receiver_trust_request(struct receiver *receiver, struct ssh_rece
         receiver->new_disks = o->new_disks;
     if ((config_json && machine_config_read(&o->configs.requested, config_json, ORIGIN_SSH, err)) ||
         (next_start && machine_config_read(&o->configs.next_start, next_start, ORIGIN_SSH, err)))
-        return error_prefix(err, "the description that `ferry migrate` has sent");
+        return error_prefix(err, "invalid configuration from `ferry migrate`");
     if (devices && machine_config_from_json(granted, devices, ORIGIN_SSH, err) != 0)
-        return error_prefix(err, "the devices that `ferry migrate` has sent");
+        return error_prefix(err, "invalid device list from `ferry migrate`");
     // The offer names files in the same words, so these configurations keep their text.
     int r = host_path_record_machine(&o->configs.requested, NULL, err);
     if (!r)
@@ -187,8 +188,9 @@ static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
     if (*o->configs.dropped)
         json_array_append_new(
             json_object_get(plan, "notes"),
-            json_sprintf("these settings stay behind, because the source can't choose them: %s",
-                         o->configs.dropped));
+            json_sprintf(
+                "these settings aren't migrated because the source isn't allowed to set them: %s",
+                o->configs.dropped));
     char address[sizeof(receiver->params.listen.text)];
     channel_address_format(&receiver->params.listen, address, sizeof(address));
     json_auto_t *answer =
@@ -210,7 +212,7 @@ static int ssh_receiver_serve_login(struct receiver *receiver, const json_t *req
     if (!r)
         r = stream_tunnel_connect(STDIN_FILENO, STDOUT_FILENO,
                                   (const struct sockaddr *)&own->address, own->length);
-    return r ? error_set_errno(err, -r, "communicating with `ferry migrate`") : 0;
+    return r ? error_set_errno(err, -r, "cannot communicate with `ferry migrate`") : 0;
 }
 
 int receive_by_ssh(struct receiver *receiver, struct error *err)
@@ -223,7 +225,7 @@ int receive_by_ssh(struct receiver *receiver, struct error *err)
     if (status != STATUS_OK)
         return status;
     if (pipe2(waits, O_CLOEXEC) != 0) {
-        error_set_errno(err, errno, "creating a pipe");
+        error_set_errno(err, errno, "cannot create a pipe");
         return STATUS_FAILED;
     }
     pid_t child = program_fork_detached();

@@ -31,7 +31,8 @@ static int api_read_params(const struct api_method_entry *method, char **words, 
     for (; *words && !r; words++) {
         char *separator = strpbrk(*words, "=@");
         if (!separator)
-            return error_set(err, EINVAL, "'%s': write NAME=VALUE or NAME@FILE", *words);
+            return error_set(err, EINVAL,
+                             "invalid parameter '%s': expected NAME=VALUE or NAME@FILE", *words);
         const char *value = separator + 1;
         if (*separator == '@' && options_read_secret(&value, value, err) != 0)
             return -err->code;
@@ -54,7 +55,7 @@ static int api(const struct subcommand *command, void *values, struct error *err
     const struct api_method_entry *method = api_find_method(*words);
     if (!method || !api_method_is_served(method))
         return options_usage_error(
-            command, "there is no method '%s': `ferry cluster api` lists them", *words);
+            command, "unknown method '%s'. To list methods, run: ferry cluster api", *words);
     json_auto_t *params = json_object();
     json_t *result = NULL;
     if (api_read_params(method, words + 1, params, err))
@@ -70,11 +71,13 @@ const struct subcommand command_api = {
     .arguments = "[METHOD [PARAMETER=VALUE]...]",
     .first_secret = 2, // some methods take tokens or passwords
     .summary = "Call a cluster API method, or list the methods",
-    .details =
-        "docs/reference/methods.md describes the methods. Objects and lists of objects are "
-        "written as JSON. For a list of\n"
-        "strings, repeat the parameter. PARAMETER@FILE reads a secret from a file. Example:\n"
-        "  ferry cluster api vm.log name=web tail=20",
+    .details = "The methods are documented in docs/reference/methods.md. Pass objects and lists of "
+               "objects as JSON, and lists of strings by repeating the parameter. To read a secret "
+               "from a file, use PARAMETER@FILE.",
+    .examples = "# List the methods\n"
+                "ferry cluster api\n"
+                "# Show the end of a machine's log\n"
+                "ferry cluster api vm.log name=web tail=20\n",
     .options = options_common,
     .act = api,
 };

@@ -22,13 +22,13 @@ static void balloon_print_status(const struct balloon_options *o, const char *na
         output_json(status);
         return;
     }
-    printf("%s: %s of %s (wanted: %s)%s\n", name,
+    printf("%s: %s of %s (target: %s)%s\n", name,
            units_format_size(output_number_of(status, "current_bytes"), current, sizeof(current)),
            units_format_size(output_number_of(status, "size_bytes"), size, sizeof(size)),
            units_format_size(output_number_of(status, "target_bytes"), target, sizeof(target)),
            json_is_true(json_object_get(status, "driver"))
                ? ""
-               : "; the guest has no balloon driver yet");
+               : "; the guest hasn't loaded a balloon driver yet");
     const char *key;
     json_t *value;
     json_object_foreach (json_object_get(status, "statistics"), key, value)
@@ -51,7 +51,7 @@ static int await_size(struct control_client *client, uint64_t wait_ns, json_t **
         uint64_t now = clock_monotonic_ns();
         if (now >= limit) {
             char current[32];
-            return error_set(err, ETIMEDOUT, "the guest is still at %s",
+            return error_set(err, ETIMEDOUT, "timed out waiting for the guest (current size: %s)",
                              units_format_size(output_number_of(*status, "current_bytes"), current,
                                                sizeof(current)));
         }
@@ -93,13 +93,13 @@ static int balloon_run(const struct subcommand *command, void *values, struct er
     const char *size = o->common.arguments[1];
     o->has_size = size != NULL;
     return size && units_parse_memory(size, &o->size) != 0
-               ? options_usage_error(command, "'%s' is not a size", size)
+               ? options_usage_error(command, "invalid size '%s'", size)
                : command_run_on_machines(command, &o->common);
 }
 
 static const struct option_spec options[] = {
     DURATION_OPTION("wait", "TIME", struct balloon_options, wait_ns,
-                    "wait until the guest has shrunk to SIZE, at most this long", .letter = 'w'),
+                    "Wait up to TIME for the guest to shrink to SIZE", .letter = 'w'),
     OPTIONS_COMMON,
     {0},
 };
@@ -107,11 +107,12 @@ const struct subcommand command_balloon = {
     .name = "balloon",
     .arguments = "NAME [SIZE]",
     .summary = "Temporarily reclaim memory from a running guest",
-    .details = "The machine must have been started with --balloon, and its guest needs a driver. "
-               "Memory that the\n"
-               "guest gives up returns to the host at once. A larger SIZE gives it back to the "
-               "guest. Without SIZE,\n"
-               "the command prints the present size and the guest's own statistics.",
+    .details = "Requires a machine started with --balloon and a balloon driver in the guest. "
+               "Memory that the guest releases is immediately available to the host; to return it "
+               "to the guest, specify a larger SIZE. Omit SIZE to show the current size and the "
+               "guest's memory statistics.",
+    .examples = "# Shrink the guest's memory to 1G\n"
+                "ferry balloon web 1G\n",
     .options = options,
     OPTION_VALUES(struct balloon_options),
     .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = balloon_one},

@@ -55,7 +55,7 @@ static int bench_add_text(void *request, const char *key, const char *text, stru
 static int bench_refuse_form(void *values, const char *text, struct error *err)
 {
     return error_set(err, EINVAL,
-                     "write the option in full, and each of its values as a separate argument");
+                     "use the full option name and pass each value as a separate argument");
 }
 
 #define BENCH_OPTION(option, value, ...)                                                           \
@@ -63,80 +63,70 @@ static int bench_refuse_form(void *values, const char *text, struct error *err)
 
 static const struct option_spec bench_options[] = {
     NUMBER_OPTION("runs", "N", struct bench_options, runs,
-                  "runs for each combination of parameters (10)", .letter = 'r', .min = 1,
+                  "Runs per parameter combination (default: 10)", .letter = 'r', .min = 1,
                   .max = 1000),
     BENCH_OPTION("setup", "SCRIPT",
-                 "run this shell script once; all machines boot from the disk that it leaves",
+                 "Shell script to run once; all machines boot from the resulting disk",
                  .letter = 's'),
     NUMBER_OPTION("warmup", "N", struct bench_options, warmup,
-                  "run the command N times before the template is made (0)", .letter = 'w',
+                  "Number of warmup runs before creating the template (default: 0)", .letter = 'w',
                   .max = 1000),
-    BENCH_OPTION("prepare", "SCRIPT",
-                 "run this shell script in the guest before each run, without measuring it. "
-                 "Several commands can have one each",
-                 .letter = 'p'),
-    CALL_OPTION(
-        "parameter-list", "NAME VALUES", bench_refuse_form,
-        "measure with each of the comma-separated values. NAME is an option of `ferry run` (on or "
-        "off for a flag), or replaces {NAME} in the other arguments; can be repeated",
-        .letter = 'L'),
+    BENCH_OPTION(
+        "prepare", "SCRIPT",
+        "Untimed shell script to run in the guest before each run (repeatable, once per command)",
+        .letter = 'p'),
+    CALL_OPTION("parameter-list", "NAME VALUES", bench_refuse_form,
+                "Benchmark each of a parameter's comma-separated values (repeatable)",
+                .letter = 'L'),
     CALL_OPTION("parameter-scan", "NAME MIN MAX", bench_refuse_form,
-                "the same for the numbers from MIN to MAX", .letter = 'P'),
-    BENCH_OPTION("parameter-step-size", "N", "the step of --parameter-scan (1)", .letter = 'D'),
-    BENCH_OPTION("command-name", "NAME", "the name of a command in the tables; can be repeated",
+                "Benchmark each value from MIN to MAX", .letter = 'P'),
+    BENCH_OPTION("parameter-step-size", "N", "Step size for --parameter-scan (default: 1)",
+                 .letter = 'D'),
+    BENCH_OPTION("command-name", "NAME", "Label for a command in the tables (repeatable)",
                  .letter = 'n'),
-    BENCH_OPTION(
-        "baseline", "NAME[=VALUE]",
-        "compare each row with the one that differs only in having this value of this parameter "
-        "(the first value of the last parameter; one with names before one with numbers)"),
-    BENCH_OPTION(
-        "keep", "PATH",
-        "copy this file or directory of the guest into each run's folder; can be repeated"),
+    BENCH_OPTION("baseline", "NAME[=VALUE]", "Parameter value to compare against (see below)"),
+    BENCH_OPTION("keep", "PATH",
+                 "Copy a guest file or directory into each run's results directory (repeatable)"),
     BENCH_OPTION("metrics", "TOOL",
-                 "Read the ready-made metrics for fio, sysbench, iperf3, wrk, pgbench or hyperfine "
-                 "from the command's output (repeatable)"),
-    BENCH_OPTION("metric", "NAME=FILTER",
-                 "read a number from the command's output, with a filter of jq or a /regular "
-                 "(expression)/. NAME:lower or NAME:higher says what is better; without that, it "
-                 "gets no verdict; can be repeated"),
-    BENCH_OPTION(
-        "series", "NAME=FILTER",
-        "read pairs of seconds and a value in the same way, and plot them; can be repeated"),
+                 "Extract predefined metrics from fio, sysbench, iperf3, wrk, pgbench or hyperfine "
+                 "output (repeatable)"),
+    BENCH_OPTION("metric", "NAME=FILTER", "Extract a number from the output (repeatable)"),
+    BENCH_OPTION("series", "NAME=FILTER",
+                 "Extract (seconds, value) pairs from the output and plot them (repeatable)"),
     CALL_OPTION("at", "TIME ACTION", bench_refuse_form,
-                "so long after the command's start, run a ferry command on the machine, such as "
-                "'migrate host2'; can be repeated"),
+                "Run a ferry command, such as 'migrate host2', on the machine at TIME into each "
+                "run (repeatable)"),
     FLAG_OPTION("ignore-failure", struct bench_options, ignore_failure,
-                "also count runs whose command exits with another status than 0", .letter = 'i'),
-    FLAG_OPTION("fail-on-kernel-event", struct bench_options, fail_on_kernel_event,
-                "a run fails if the guest's kernel reports a warning, an oops or a lack of memory"),
+                "Include runs that exit with a non-zero status", .letter = 'i'),
     FLAG_OPTION(
-        "show-output", struct bench_options, show_output,
-        "keep the command's output, and print it after each run (kept only for --metrics, --metric "
-        "and --series)"),
+        "fail-on-kernel-event", struct bench_options, fail_on_kernel_event,
+        "Fail a run if the guest kernel reports a warning, an oops or an out-of-memory error"),
+    FLAG_OPTION("show-output", struct bench_options, show_output,
+                "Save the command's output and print it after each run (default: saved only with "
+                "--metrics, --metric or --series)"),
     BENCH_OPTION(
         "out", "DIR",
-        "the directory for the results; an interrupted benchmark continues there (bench-DATE-TIME)",
+        "Results directory; reuse it to resume an interrupted benchmark (default: bench-DATE-TIME)",
         .letter = 'o'),
-    FLAG_OPTION("overwrite", struct bench_options, overwrite,
-                "discard the results that the directory has", .needs = "out"),
-    BENCH_OPTION("export-json", "FILE", "also write results.json to this file"),
-    BENCH_OPTION("export-csv", "FILE", "also write summary.csv to this file"),
-    BENCH_OPTION("export-markdown", "FILE", "write the table to this file"),
+    FLAG_OPTION("overwrite", struct bench_options, overwrite, "Discard any existing results",
+                .needs = "out"),
+    BENCH_OPTION("export-json", "FILE", "Write a copy of results.json to FILE"),
+    BENCH_OPTION("export-csv", "FILE", "Write a copy of summary.csv to FILE"),
+    BENCH_OPTION("export-markdown", "FILE", "Write the results table to FILE"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
 };
 
 static const struct option_spec compare_options[] = {
-    BENCH_OPTION("fail-if-worse", "PERCENT",
-                 "exit with 0 only if the runs rule out that a metric is worse by more than this"),
-    BENCH_OPTION("metric", "NAME",
-                 "compare only this metric, which may be user_time or system_time. NAME:lower or "
-                 "NAME:higher says what is better; can be repeated (all)"),
+    BENCH_OPTION(
+        "fail-if-worse", "PERCENT",
+        "Fail unless the results rule out a regression of more than PERCENT in any metric"),
+    BENCH_OPTION("metric", "NAME", "Metric to compare (repeatable; default: all)"),
     BENCH_OPTION("alpha", "PERCENT",
-                 "the accepted chance of reporting any difference that doesn't exist (5%)"),
-    BENCH_OPTION("export-html", "FILE", "write the comparison with plots to this file"),
-    BENCH_OPTION("export-markdown", "FILE", "write the table to this file"),
+                 "Significance level: the acceptable risk of any false positive (default: 5%)"),
+    BENCH_OPTION("export-html", "FILE", "Write the comparison and its plots to FILE"),
+    BENCH_OPTION("export-markdown", "FILE", "Write the results table to FILE"),
     OPTIONS_FORMAT,
     {0},
 };
@@ -170,7 +160,7 @@ static int bench_take_values(json_t *request, const struct option_spec *option, 
     for (const char *name = option->argument; name; name = strchr(name + 1, ' '), count++)
         if (!words[count] || strcmp(words[count], "--") == 0 ||
             json_array_append_new(values, json_string(words[count])))
-            return error_set(err, EINVAL, "%s needs %s", words[0], option->argument);
+            return error_set(err, EINVAL, "%s requires %s", words[0], option->argument);
     if (strcmp(option->name, "at") == 0) {
         if (options_set(&ns, &(struct option_spec){.kind = OPTION_TIMEOUT}, words[1], err))
             return error_prefix(err, "--at");
@@ -192,11 +182,11 @@ static int bench_take_option(json_t *request, char **words, struct error *err)
     if (!option)
         return 0;
     if (text_list_has(BENCH_REFUSED_OPTIONS, ' ', option->name))
-        return error_set(err, EINVAL, "--%s doesn't apply to the clones in which a benchmark runs",
+        return error_set(err, EINVAL, "--%s isn't supported for benchmarks, which run in clones",
                          option->name);
     const bool takes_next = option->argument && !value;
     if (takes_next && (!words[1] || strcmp(words[1], "--") == 0))
-        return error_set(err, EINVAL, "option %s needs a value", words[0]);
+        return error_set(err, EINVAL, "option %s requires a value", words[0]);
     json_t *pair = json_pack("[s, s]", option->name, takes_next ? words[1] : value ?: "on");
     return bench_append(request, "options", pair, err) ?: 1 + takes_next;
 }
@@ -253,7 +243,8 @@ static int bench_resolve_outputs(json_t *request, struct error *err)
             return error_prefix(err, "--%s", options[i]);
         snprintf(key, sizeof(key), "resolved-%s", options[i]);
         if (json_object_set_new(request, key, json_string(resolved)) != 0)
-            return error_set(err, EILSEQ, "--%s: the path '%s' isn't UTF-8", options[i], resolved);
+            return error_set(err, EILSEQ, "--%s: path '%s' isn't valid UTF-8", options[i],
+                             resolved);
     }
     return 0;
 }
@@ -295,12 +286,12 @@ static int bench_execute(const struct subcommand *command, const struct bench_op
     // Not as an argument, because all users could read the values of --env there.
     auto_close int request = memfd_create("request", 0);
     if (request < 0 || json_dumpfd(o->request, request, JSON_COMPACT) != 0)
-        return error_set_errno(err, errno, "passing the options on");
+        return error_set_errno(err, errno, "cannot pass options to ferry-bench");
     char number[16];
     snprintf(number, sizeof(number), "%d", request);
     execlp(python, python, "-IB", "-Xutf8", program, number, NULL);
-    return error_set_errno(err, errno,
-                           "starting %s (Debian: apt-get install python3 gnuplot-nox jq)", python);
+    return error_set_errno(
+        err, errno, "cannot run %s (Debian: apt-get install python3 gnuplot-nox jq)", python);
 }
 
 static const struct subcommand bench_compare;
@@ -326,8 +317,8 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
                has_command = json_object_get(request, "command");
     if (!compares && has_scripts == has_command)
         return options_usage_error(
-            command, "write one command after two dashes, or each of several in quotes: ferry "
-                     "bench IMAGE -- COMMAND, or ferry bench IMAGE 'COMMAND' 'COMMAND'");
+            command, "expected one command after '--', or several quoted commands: ferry bench "
+                     "IMAGE -- COMMAND, or ferry bench IMAGE 'COMMAND' 'COMMAND'");
     bench_execute(command, &o, &err);
     command_fail(command, &err);
     return BENCH_STATUS_UNABLE;
@@ -336,24 +327,27 @@ static int bench_main(const struct subcommand *command, int argc, char **argv)
 static const struct subcommand bench_compare = {
     .name = "bench compare",
     .arguments = "BEFORE-DIR AFTER-DIR",
-    .summary = "tests whether the results of two benchmarks differ",
-    .details =
-        "The test is the Mann-Whitney U test, with Holm's correction for several metrics and "
-        "combinations.\n\n"
-        "Exit status with --fail-if-worse: 0: no metric is worse by more than the limit. 1: one "
-        "is. 125: the runs can't tell, "
-        "which `git bisect run` skips. 255: wrong usage, which stops `git bisect run`.",
-    .examples = "ferry bench compare before/ after/ --fail-if-worse 3%\n",
+    .summary = "Compare the results of two benchmarks",
+    .details = "Uses the Mann-Whitney U test, with Holm's correction for multiple metrics and "
+               "combinations. --metric also accepts user_time and system_time, and NAME:lower or "
+               "NAME:higher specifies which direction is better.\n\n"
+               "Exit status with --fail-if-worse:\n"
+               "  0    No metric regressed beyond the limit\n"
+               "  1    A metric regressed beyond the limit\n"
+               "  125  Inconclusive (`git bisect run` skips the commit)\n"
+               "  255  Usage error (`git bisect run` aborts)",
+    .examples = "# Check for regressions of more than 3%\n"
+                "ferry bench compare before/ after/ --fail-if-worse 3%\n",
     .options = compare_options,
     .run = bench_main,
 };
 
 static const struct option_hint bench_hints[] = {
-    {"--cleanup", "each run has a clone of its own, which is removed afterwards"},
+    {"--cleanup", "each run uses a fresh clone, which is removed automatically"},
     {"--min-runs", "use --runs"},
     {"--max-runs", "use --runs"},
-    {"-N", "a command after -- runs without a shell"},
-    {"--shell", "a command in quotes runs with sh, and one after -- without a shell"},
+    {"-N", "to run a command without a shell, put it after --"},
+    {"--shell", "quoted commands run in sh, and commands after -- run without a shell"},
     {0},
 };
 
@@ -361,17 +355,29 @@ const struct subcommand command_bench = {
     .name = "bench",
     .arguments = "IMAGE [-- COMMAND...] | IMAGE 'SCRIPT'... | compare DIR DIR",
     .summary = "Benchmark a command in fresh clones of a machine",
-    .details = "Options of `ferry run` work here too, such as --cpus --memory --kernel --initrd "
-               "--append --disk-cache --hugepages --in --env and --timeout.\n"
-               "Each run starts from the same memory and disk. The directory gets report.html, "
-               "results.json, summary.csv, runs.csv, "
-               "and the report of each run. `ferry bench compare --help` explains "
-               "how to compare two directories.\n\n"
-               "Exit status: 1: a run has failed. 2: wrong usage. 125: the benchmark couldn't be "
-               "carried out.",
-    .examples = "ferry bench debian -L cpus 1,2,4 --out results/ -- openssl speed sha256\n"
+    .details =
+        "Every run starts from the same memory and disk state. You can also pass `ferry run` "
+        "options, such as --cpus, --memory, --kernel, --initrd, --append, --disk-cache, "
+        "--hugepages, --in, --env and --timeout.\n\n"
+        "A parameter either sets the `ferry run` option of the same name (use on and off for "
+        "flags) or replaces {NAME} in the other arguments. Each row is compared against the "
+        "baseline with all other parameters held constant. The default baseline is the first value "
+        "of the last non-numeric parameter, or of the last parameter if all are numeric.\n\n"
+        "FILTER is a jq filter or a /regular (expression)/. A --metric only receives a verdict if "
+        "you specify which direction is better, with NAME:lower or NAME:higher.\n\n"
+        "The results directory contains report.html, results.json, summary.csv, runs.csv and a "
+        "report for each run. To compare two directories, see `ferry bench compare --help`.\n\n"
+        "Exit status:\n"
+        "  1    A run failed\n"
+        "  2    Usage error\n"
+        "  125  The benchmark couldn't be run",
+    .examples = "# Compare two commands\n"
                 "ferry bench debian --in data 'gzip -c data' 'xz -c data'\n"
+                "# Benchmark with 1, 2 and 4 vCPUs\n"
+                "ferry bench debian -L cpus 1,2,4 --out results/ -- openssl speed sha256\n"
+                "# Migrate 10 seconds into each run\n"
                 "ferry bench debian --in load.sh --at 10s 'migrate host2' -- ./load.sh\n"
+                "# Check for regressions of more than 3%\n"
                 "ferry bench compare before/ after/ --fail-if-worse 3%\n",
     .options = bench_options,
     .hints = bench_hints,

@@ -32,20 +32,21 @@ struct clone_options {
 };
 
 static const struct option_spec options[] = {
-    NUMBER_OPTION("count", "N", struct clone_options, count, "make N clones (1)", .letter = 'n',
-                  .min = 1, .max = CLONES_LIMIT),
+    NUMBER_OPTION("count", "N", struct clone_options, count,
+                  "Number of clones to create (default: 1)", .letter = 'n', .min = 1,
+                  .max = CLONES_LIMIT),
     TEXT_OPTION("name", "NAME", struct clone_options, name,
-                "the clone's name; with --count, the names are NAME-1, NAME-2 and so on"),
+                "Clone name; with --count, clones are named NAME-1, NAME-2 and so on"),
     OPTION_USE_SPARE(struct clone_options, use_spare_capacity),
     FLAG_OPTION("disks-only", struct clone_options, disks_only,
-                "don't use the memory: the clones boot from their disks", .excludes = "preload"),
+                "Boot from the cloned disks, ignoring memory state", .excludes = "preload"),
     FLAG_OPTION("no-start", struct clone_options, no_start,
-                "leave the clones stopped, for `ferry set` and `ferry start`",
+                "Leave the clones stopped, so you can use `ferry set` before `ferry start`",
                 .implies = "disks-only", .excludes = "preload"),
-    FLAG_OPTION("preload", struct clone_options, preload,
-                "give each clone its own copy of the memory, and of disks with cache=none, before "
-                "it runs; for measurements"),
-    FLAG_OPTION("rm", struct clone_options, temporary, "remove each clone when it has ended",
+    FLAG_OPTION(
+        "preload", struct clone_options, preload,
+        "Copy memory and cache=none disks for each clone before it starts (useful for benchmarks)"),
+    FLAG_OPTION("rm", struct clone_options, temporary, "Remove each clone when it stops",
                 .excludes = "no-start", .scope = OPTION_HERE),
     OPTION_MEMORY_MARGIN(.needs = "preload", .scope = OPTION_HERE),
     OPTIONS_COMMON,
@@ -148,7 +149,7 @@ static int clone_fork(const struct clone_options *o, struct clone_job *job, stru
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "creating a pipe");
+        return error_set_errno(err, errno, "cannot create a pipe");
     job->process = fork();
     if (job->process == 0) {
         sigset_t none;
@@ -158,7 +159,7 @@ static int clone_fork(const struct clone_options *o, struct clone_job *job, stru
         const struct clone_outcome outcome = clone_carry_out(o, c);
         _exit(write(ends[1], &outcome, sizeof(outcome)) != sizeof(outcome));
     }
-    int r = job->process < 0 ? error_set_errno(err, errno, "starting a process") : 0;
+    int r = job->process < 0 ? error_set_errno(err, errno, "cannot start a process") : 0;
     job->pipe = ends[0];
     close(ends[1]);
     if (r)
@@ -188,7 +189,7 @@ static int clone_end_job(struct clone_batch *b, struct error *err)
     struct clone_outcome *outcome = &job->outcome;
     if (read(job->pipe, outcome, sizeof(*outcome)) != sizeof(*outcome)) {
         outcome->owns_name = true;
-        error_set(&outcome->err, EIO, "the process that made the clone was killed");
+        error_set(&outcome->err, EIO, "the cloning process was killed");
     }
     close(job->pipe);
     program_wait(job->process, NULL);
@@ -206,7 +207,7 @@ static void clone_undo(const struct clone_batch *b, const char *name)
         kill_machine(&b->dir, name, &err);
     int r = saved_machine_remove_whole(&b->dir, b->from.runtime_dir, name, &err);
     if (r && r != -ENOENT)
-        message_print("warning: the clone '%s' remains: %s\n", name, err.message);
+        message_print("warning: failed to remove clone '%s': %s\n", name, err.message);
 }
 
 static int clone_make_all(struct clone_batch *b, unsigned count, struct error *err)
@@ -221,7 +222,7 @@ static int clone_make_all(struct clone_batch *b, unsigned count, struct error *e
         r = b->begun < count && b->begun - b->finished < CLONES_AT_ONCE ? clone_begin_job(b, err)
                                                                         : clone_end_job(b, err);
         if (!r && sigtimedwait(&interruptions, NULL, &(struct timespec){0}) > 0)
-            r = error_set(err, EINTR, "the command was interrupted");
+            r = error_set(err, EINTR, "interrupted");
     }
     sigprocmask(SIG_UNBLOCK, &interruptions, NULL);
     while (b->finished < b->begun)
@@ -229,7 +230,7 @@ static int clone_make_all(struct clone_batch *b, unsigned count, struct error *e
     for (unsigned i = 0; r && i < b->begun; i++)
         if (b->jobs[i].outcome.owns_name)
             clone_undo(b, b->jobs[i].name);
-    return r ? error_prefix(err, "no clone was made") : 0;
+    return r ? error_prefix(err, "no clones were created") : 0;
 }
 
 static void clone_report(const struct clone_batch *b)
@@ -243,9 +244,10 @@ static void clone_report(const struct clone_batch *b)
     for (size_t i = 0; i < json_array_size(b->notes); i++)
         fprintf(stderr, "note: %s\n", output_text(json_array_get(b->notes, i)));
     if (lacks_identity)
-        fprintf(stderr, "warning: the guest doesn't run ferry's program, so each clone's guest "
-                        "still has the original's addresses, host name, keys and random state. "
-                        "Restart the clones, or use --disks-only\n");
+        fprintf(
+            stderr,
+            "warning: ferry-guest isn't running, so the clones have the same addresses, hostname, "
+            "keys and RNG state as the original. Restart the clones, or use --disks-only\n");
 }
 
 static int clone_from_template(struct clone_batch *b, struct error *err)
@@ -258,9 +260,8 @@ static int clone_from_template(struct clone_batch *b, struct error *err)
     if (!jobs || !notes)
         return error_set(err, ENOMEM, "out of memory");
     if (o->preload && !b->from.has_memory)
-        return error_set(
-            err, EINVAL,
-            "--preload needs memory: clone a running machine, or a snapshot that has memory");
+        return error_set(err, EINVAL,
+                         "--preload requires a running machine or a snapshot that includes memory");
     // Once for all clones.
     if (!o->no_start && machine_scope_check_logout(o->common.runtime_dir, &why) != 0)
         fprintf(stderr, "warning: %s\n", why.message);
@@ -292,7 +293,7 @@ static int clone_here(const struct clone_options *o, const char *machine, const 
                                              .freeze = &freeze};
     struct clone_batch b = {.options = o, .stem = o->name ? o->name : machine};
     if (!name_is_free(machine) || (snapshot && !saved_machine_exists(request.runtime_dir, machine)))
-        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",
+        return error_set(err, ENOENT, "machine '%s' not found. To list machines, run: ferry ps -a",
                          machine);
     if (o->name && !o->count && saved_machine_has_directory(request.runtime_dir, o->name))
         return saved_machine_refuse_name(o->common.runtime_dir, o->name, err);
@@ -338,9 +339,9 @@ static int clone_run(const struct subcommand *command, void *values, struct erro
     if (snapshot)
         *snapshot++ = 0;
     if (snapshot && !snapshot_name_is_valid(snapshot))
-        return options_usage_error(command, "'%s' is not a name for a snapshot", snapshot);
+        return options_usage_error(command, "invalid snapshot name '%s'", snapshot);
     if (o->name && !name_is_free(o->name))
-        return options_usage_error(command, "'%s' is not a machine name: a name has " NAME_RULE,
+        return options_usage_error(command, "invalid machine name '%s': expected " NAME_RULE,
                                    o->name);
     if (machine_access_find(command, &o->common, machine, snapshot ? NEED_NOTHING : NEED_CHANGE,
                             err))
@@ -359,14 +360,15 @@ const struct subcommand command_clone = {
     .name = "clone",
     .arguments = "MACHINE[/SNAPSHOT]",
     .summary = "Create copies of a machine or a snapshot",
-    .details = "Each clone has its own name, addresses, keys and disks. Clones share the memory "
-               "and the disk blocks that they haven't changed.\n"
-               "The clones of a stopped machine boot. Without --name, clones get the next free "
-               "names MACHINE-1, MACHINE-2 and so on.\n"
-               "The command first copies the machine to a template. A snapshot keeps its template, "
-               "so its later clones start at once.\n"
-               "If one clone fails, none is made.",
-    .examples = "ferry clone web -n 20\n"
+    .details = "Each clone has its own name, addresses, keys and disks, but shares unmodified "
+               "memory and disk blocks with the others. By default, clones take the next available "
+               "names (MACHINE-1, MACHINE-2 and so on). Clones of a stopped machine boot from "
+               "disk. If any clone fails, none are created.\n\n"
+               "The machine is first copied to a template. Snapshots keep their template, so "
+               "subsequent clones of a snapshot start immediately.",
+    .examples = "# Create 20 clones\n"
+                "ferry clone web -n 20\n"
+                "# Clone the snapshot 'ready'\n"
                 "ferry clone web/ready --name t1\n",
     .options = options,
     .hints = hints,

@@ -95,7 +95,7 @@ int command_group_report_unknown(const char *group, const struct subcommand *con
     if (hint)
         fprintf(stderr, ": %s\n", hint->replacement);
     else if (similar)
-        fprintf(stderr, ": did you mean `ferry %s%s%s`?\n", group, space, similar);
+        fprintf(stderr, "; did you mean `ferry %s%s%s`?\n", group, space, similar);
     else
         fprintf(stderr, " (see `ferry %s%s--help`)\n", group, space);
     return STATUS_USAGE;
@@ -152,7 +152,7 @@ int command_group_run(const struct subcommand *group, int argc, char **argv)
         return STATUS_USAGE;
     }
     if (argv[1][0] == '-')
-        return options_usage_error(group, "unknown option %s", argv[1]);
+        return options_usage_error(group, "unknown option '%s'", argv[1]);
     const struct subcommand *found = command_group_find(group->group, argv[1]);
     if (!found)
         return command_group_report_unknown(group->name, group->group, argv + 1);

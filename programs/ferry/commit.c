@@ -23,11 +23,11 @@ static int commit_check_disk(const struct disk_config *disk, struct error *err)
 {
     auto_close int fd = path_open(disk->path, O_RDONLY | O_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening '%s'", disk->path);
+        return error_set_errno(err, errno, "cannot open '%s'", disk->path);
     if (image_format_of(fd) == IMAGE_FORMAT_RAW)
         return 0;
     return error_set(err, EINVAL,
-                     "disk%u doesn't begin like a system's disk: `ferry disk export` copies it",
+                     "disk%u doesn't look like a system disk. To copy it, use `ferry disk export`",
                      disk->number);
 }
 
@@ -38,7 +38,7 @@ static int commit_import(const struct commit_options *o, const struct image_stor
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         if (!disk->read_only && system)
-            fprintf(stderr, "note: disk%u is not part of the image\n", disk->number);
+            fprintf(stderr, "note: disk%u isn't included in the image\n", disk->number);
         else if (!disk->read_only)
             system = disk;
     }
@@ -50,7 +50,7 @@ static int commit_import(const struct commit_options *o, const struct image_stor
     char resolved[PATH_MAX];
     r = path_links_follow(system->path, resolved);
     if (r)
-        return error_set_errno(err, -r, "opening '%s'", system->path);
+        return error_set_errno(err, -r, "cannot open '%s'", system->path);
     struct image_progress_display display;
     const struct image_pull_options transfer = {.resolved = resolved,
                                                 .progress = image_progress_show,
@@ -78,7 +78,8 @@ static int commit_check_name(const char *name, struct error *err)
     if (r)
         return r;
     if (catalogue_find(&catalogue, name, &published, NULL) == 0)
-        r = error_set(err, EEXIST, "'%s' is a distribution's image: choose another name", name);
+        r = error_set(err, EEXIST,
+                      "'%s' is reserved for a distribution image. Use a different name", name);
     return r;
 }
 
@@ -111,13 +112,13 @@ static int commit_here(const struct runtime_dir *dir, const char *name, void *op
 static int commit_in_cluster(const char *name, void *opaque, struct error *err)
 {
     return error_set(err, ENOTSUP,
-                     "'%s' is a machine of a cluster: use `ferry disk export %s/disk0 FILE`, and "
+                     "cannot commit cluster machine '%s'. Run `ferry disk export %s/disk0 FILE`, "
                      "then `ferry image import FILE`",
                      name, name);
 }
 
 static const struct option_spec commit_options[] = {
-    FLAG_OPTION("quiet", struct commit_options, quiet, "show no progress", .letter = 'q'),
+    FLAG_OPTION("quiet", struct commit_options, quiet, "Suppress progress output", .letter = 'q'),
     OPTIONS_COMMON,
     {0},
 };
@@ -126,10 +127,11 @@ const struct subcommand command_commit = {
     .name = "commit",
     .arguments = "NAME IMAGE",
     .summary = "Create an image from a machine's disk",
-    .details = "The machine may be running: its file systems are frozen for a moment. The image "
-               "has all files of the machine, also its users and secrets. New machines from it get "
-               "their own identity.",
-    .examples = "ferry run --name base debian sh -c 'apt-get update; apt-get install -y gcc'\n"
+    .details = "If the machine is running, its file systems are frozen briefly. The image contains "
+               "all of the machine's files, including user accounts and secrets, but each machine "
+               "created from it has its own identity.",
+    .examples = "# Build an image with gcc installed\n"
+                "ferry run --name base debian sh -c 'apt-get update; apt-get install -y gcc'\n"
                 "ferry commit base builder\n",
     .options = commit_options,
     OPTION_VALUES(struct commit_options),

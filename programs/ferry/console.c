@@ -30,7 +30,8 @@ static int console_say(const char *text)
 
 static void console_open_menu(void *opaque)
 {
-    console_say("\r\n[ferry] q leaves the console, Ctrl-] sends Ctrl-], any other key goes back: ");
+    console_say("\r\n"
+                "[ferry] Press q to detach, Ctrl-] to send Ctrl-], or any other key to continue: ");
 }
 
 static void console_choose(void *opaque, uint8_t key)
@@ -87,7 +88,7 @@ static int converse(struct console *c, struct error *err)
             {.fd = c->socket_fd,
              .events = typed_input_peek(&c->typed, &waiting) ? POLLIN | POLLOUT : POLLIN}};
         if (poll(states, 2, -1) < 0 && errno != EINTR)
-            return error_set_errno(err, errno, "waiting");
+            return error_set_errno(err, errno, "cannot wait for console I/O");
         if (states[1].revents & ~POLLOUT && !console_print_output(c))
             return 0;
         if (states[0].revents)
@@ -105,7 +106,7 @@ int console_on(int fd, struct error *err)
         .typed = {.open_menu = console_open_menu, .choose = console_choose, .opaque = &c},
         .has_input = !isatty(STDIN_FILENO) || terminal_is_ours(STDIN_FILENO)};
     if (terminal_is_ours(STDIN_FILENO) && isatty(STDOUT_FILENO)) {
-        console_say("[ferry] Ctrl-] opens a menu for leaving the console\n");
+        console_say("[ferry] To detach from the console, press Ctrl-] then q\n");
         terminal_restore_on_end_signals();
         c.typed.has_menu = terminal_make_raw(STDIN_FILENO) == 0;
     }
@@ -127,7 +128,7 @@ int console_connect(const struct runtime_dir *dir, const char *name, struct erro
     if (json_object_get(summary, "touches"))
         machine_client_call(dir, name, "touch", NULL, &(struct error){0});
     if (runtime_dir_path(dir, name, "console.sock", path) != 0)
-        return error_set(err, ENAMETOOLONG, "the path of '%s' is too long", name);
+        return error_set(err, ENAMETOOLONG, "the console socket path for '%s' is too long", name);
     return local_socket_connect(path, ACCESS_TIMEOUT_MS, err);
 }
 
@@ -163,10 +164,9 @@ const struct subcommand command_console = {
     .name = "console",
     .arguments = "NAME",
     .summary = "Attach to a machine's serial console",
-    .details = "On a terminal Ctrl-] opens a menu. Otherwise standard input is sent to the guest, "
-               "and the console\n"
-               "output is printed until the machine ends.",
-    .examples = "ferry console web\n",
+    .details = "In a terminal, press Ctrl-] to open the menu. Without a terminal, ferry sends "
+               "standard input to the guest and prints the console output until the machine stops.",
+    .examples = "# Attach to web's console\nferry console web\n",
     .options = options,
     .machines = &(const struct machine_command){.need = NEED_GUEST,
                                                 .here = console_here,

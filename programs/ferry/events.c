@@ -35,8 +35,9 @@ static int set_since(void *values, const char *text, struct error *err)
     if (units_parse_number(text, UINT64_MAX - 1, &o->since) == 0)
         return 0;
     if (units_parse_duration(text, &ago) != 0)
-        return error_set(err, EINVAL, "'%s' is neither a time (examples: 1h, 10m) nor a revision",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "invalid value '%s': expected a duration (such as 1h or 10m) or a revision", text);
     o->since_ms = ago < now ? (now - ago) / NSEC_PER_MSEC : 1;
     return 0;
 }
@@ -170,11 +171,11 @@ static int events(const struct subcommand *command, void *values, struct error *
 
 static const struct option_spec options[] = {
     CALL_OPTION("since", "TIME|REVISION", set_since,
-                "include past events from this period, such as 1h, or after this store revision "
-                "(from now on)",
+                "Show events since a relative time, such as 1h, or after a store revision "
+                "(default: new events only)",
                 .scope = OPTION_IN_CLUSTER),
-    FLAG_OPTION("once", struct events_options, once, "print the events so far and exit",
-                .needs = "since", .scope = OPTION_IN_CLUSTER),
+    FLAG_OPTION("once", struct events_options, once, "Print past events and exit", .needs = "since",
+                .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };
@@ -183,11 +184,14 @@ const struct subcommand command_events = {
     .name = "events",
     .arguments = "[NAME]",
     .summary = "Stream events from a machine or a cluster",
-    .details = "Without NAME, the command prints the events of all machines and hosts of the "
-               "cluster. With --format json these\n"
-               "include each step of a start or a migration. Each event has a store revision. Pass "
-               "that revision to\n"
-               "--since, on any host, to continue without losing events.",
+    .details =
+        "Omit NAME to stream events from every machine and host in the cluster. With --format "
+        "json, the stream also includes the individual steps of starts and migrations. To resume "
+        "on any host without missing events, pass the last event's store revision to --since.",
+    .examples = "# Follow a machine's events\n"
+                "ferry events web\n"
+                "# Print the cluster's events from the last hour\n"
+                "ferry events --since 1h --once\n",
     .options = options,
     OPTION_VALUES(struct events_options, .since = UINT64_MAX),
     .machines = &(const struct machine_command){.need = NEED_NOTHING,

@@ -50,13 +50,13 @@ static int exec_read_input(json_t **input, struct error *err)
     while (r == 0 && n != 0 && length <= INPUT_LIMIT) {
         n = read(STDIN_FILENO, bytes + length, INPUT_LIMIT + 1 - length);
         if (n < 0 && errno != EINTR)
-            r = error_set_errno(err, errno, "reading standard input");
+            r = error_set_errno(err, errno, "cannot read standard input");
         length += n > 0 ? (size_t)n : 0;
     }
     if (r == 0 && length > INPUT_LIMIT)
-        r = error_set(err, EFBIG,
-                      "standard input has more than 16 MiB, which the agent can't take: copy it "
-                      "with `ferry cp`");
+        r = error_set(
+            err, EFBIG,
+            "standard input exceeds the guest agent's 16 MiB limit. Use `ferry cp` instead");
     if (r)
         return r;
     *input = base64_to_json(bytes, length);
@@ -70,7 +70,7 @@ static int exec_start_command(const struct common_options *common, char **argume
     int r = interactive ? exec_read_input(&input, err) : 0;
     for (char **argument = arguments + 2; *argument && r == 0; argument++)
         if (json_array_append_new(list, json_string(*argument)) != 0)
-            r = error_set(err, EINVAL, "the argument '%s' is not valid UTF-8", *argument);
+            r = error_set(err, EINVAL, "argument '%s' is not valid UTF-8", *argument);
     if (r)
         return r;
     json_t *command = json_pack("{s:s, s:O, s:b, s:O*}", "path", arguments[1], "arg", list,
@@ -81,7 +81,7 @@ static int exec_start_command(const struct common_options *common, char **argume
                 : error_set(err, EINVAL, "the command is not valid UTF-8");
     *pid = json_integer_value(json_object_get(result, "pid"));
     if (r == 0 && *pid <= 0)
-        r = error_set(err, EPROTO, "the guest agent's answer is invalid");
+        r = error_set(err, EPROTO, "invalid response from the guest agent");
     return r;
 }
 
@@ -106,7 +106,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
                                 AGENT_OUTPUT_MS, status, err);
         bool patient = common->in_cluster && clock_monotonic_ns() - answered < MIGRATION_NS;
         if (r && !patient && !is_paused(common, name))
-            return error_prefix(err, "the command has started, but its result is unknown");
+            return error_prefix(err, "the command started, but its result is unknown");
         if (r == 0 && json_field_flag(*status, "exited"))
             return 0;
         if (r == 0)
@@ -126,7 +126,7 @@ static void kill_command(const struct common_options *common, const char *name, 
     snprintf(number, sizeof(number), "%lld", (long long)pid);
     json_t *command = json_pack("{s:s, s:[s, s]}", "path", "kill", "arg", "-TERM", number);
     if (agent_link_call(common, name, "guest-exec", command, AGENT_ANSWER_MS, NULL, &err) != 0)
-        message_print("warning: the command keeps running in the guest: %s\n", err.message);
+        message_print("warning: the command is still running in the guest: %s\n", err.message);
 }
 
 // Prints one output stream of the command.
@@ -138,7 +138,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
     if (!bytes)
         return;
     if (base64_decode(bytes, &length) != 0) {
-        fprintf(stderr, "ferry: exec: the agent's answer has no valid %s\n", key);
+        fprintf(stderr, "ferry: exec: missing or invalid %s in the guest agent's response\n", key);
         length = 0;
     }
     struct guest_text text = {0};
@@ -146,7 +146,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
     guest_text_end(&text, stream);
     fflush(stream);
     if (json_field_flag(status, truncated))
-        fprintf(stderr, "warning: the agent keeps only the first 16 MiB of the output\n");
+        fprintf(stderr, "warning: the guest agent truncated the output to 16 MiB\n");
 }
 
 static int exec_finish(const json_t *status)
@@ -165,7 +165,7 @@ static void hint_at_ssh(const char *runtime_dir, const char *name)
     char path[PATH_MAX];
     if (saved_machine_path(runtime_dir, name, "ssh_config", path, NULL) == 0 &&
         access(path, R_OK) == 0)
-        fprintf(stderr, " (`ferry ssh %s` needs no agent)", name);
+        fprintf(stderr, " (`ferry ssh %s` works without an agent)", name);
 }
 
 // The guest agent has one code for all its errors (GenericError). Only its message, which ends with
@@ -255,17 +255,18 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     if (!r)
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
-        error_prefix(&err, "QEMU's agent has only --interactive and --timeout: use `ferry ssh`");
+        error_prefix(
+            &err,
+            "the QEMU guest agent only supports --interactive and --timeout (try `ferry ssh`)");
     if (!r)
         r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
     if (!r) {
         r = guest_client_await_program(access.client, PROGRAM_START_MS, &err);
         if (r == -ETIMEDOUT)
-            error_set(
-                &err, ENOTCONN,
-                "ferry-guest doesn't run in '%s': the guest is still booting (ferry wait --ready "
-                "%s), or has no cloud-init",
-                name, name);
+            error_set(&err, ENOTCONN,
+                      "ferry-guest isn't running in '%s': the guest is still booting or doesn't "
+                      "have cloud-init. To wait for it, run: ferry wait --ready %s",
+                      name, name);
     }
     const bool kills = !r && o->kill;
     if (kills)
@@ -288,7 +289,7 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
         run_files_copy_outputs(&o->files, access.client, &o->command, command);
     }
     if (kills && !guest_client_kill_machine(access.client, false, KILL_MS))
-        fprintf(stderr, "warning: '%s' may still run: `ferry kill` ends it\n", name);
+        fprintf(stderr, "warning: '%s' may still be running. Use `ferry kill` to stop it\n", name);
     guest_access_close(&access);
     return command_report_end(&report, command, status);
 }
@@ -306,7 +307,8 @@ static int exec_run_command(const struct subcommand *command, struct exec_option
         return exec_by_agent(command, o, arguments);
     if (strcmp(json_field_text(summary, "state"), "paused") != 0)
         return exec_by_program(command, o, arguments);
-    error_set(err, EBUSY, "'%s' is paused (ferry resume %s)", arguments[0], arguments[0]);
+    error_set(err, EBUSY, "'%s' is paused. To resume it, run: ferry resume %s", arguments[0],
+              arguments[0]);
     return command_session_fail(command, NULL, err);
 }
 
@@ -317,8 +319,9 @@ static int exec(const struct subcommand *command, void *values, struct error *er
     o->command.is_in_background = o->command.is_detached;
     if (o->command.is_detached &&
         (o->files.outputs.count || o->command.report || o->kill || o->command.timeout_ns))
-        return options_usage_error(command, "--out, --report, --timeout and --kill wait for the "
-                                            "command's end, so leave out --detach");
+        return options_usage_error(command,
+                                   "--detach cannot be used with --out, --report, --timeout or "
+                                   "--kill, which wait for the command to exit");
     if (command_options_check(&o->command, err) != 0)
         return options_usage_error(command, "%s", err->message);
     if (machine_access_find(command, &o->common, arguments[0], NEED_GUEST, err) != 0)
@@ -328,8 +331,9 @@ static int exec(const struct subcommand *command, void *values, struct error *er
         arguments[1] = arguments[0];
         arguments++;
     } else if (*arguments[1] == '-') {
-        return options_usage_error(command, "'%s' is no command: options come before the name",
-                                   arguments[1]);
+        return options_usage_error(
+            command, "invalid command '%s': options must come before the machine name",
+            arguments[1]);
     }
     const int status = exec_run_command(command, o, arguments, err);
     run_files_close(&o->files);
@@ -343,18 +347,17 @@ static const char *const measure_names[] = {[MEASURE_OFF] = "off",
 
 static const struct option_spec options[] = {
     FLAG_OPTION("detach", struct exec_options, command.is_detached,
-                "return when the command runs, and drop its output", .letter = 'd'),
+                "Run the command in the background and discard its output", .letter = 'd'),
     OPTIONS_COMMAND(struct exec_options, command),
-    TEXT_OPTION(
-        "user", "USER[:GROUP]", struct exec_options, command.user,
-        "run the command as this user, by name or number, in that user's home directory (root)",
-        .letter = 'u'),
+    TEXT_OPTION("user", "USER[:GROUP]", struct exec_options, command.user,
+                "User name or ID to run as, starting in that user's home directory (default: root)",
+                .letter = 'u'),
     TIMEOUT_OPTION("timeout", "TIME", struct exec_options, command.timeout_ns,
-                   "end the command after this time, with the exit status 124"),
+                   "Stop the command after TIME (exit status 124)"),
     OPTIONS_RUN_FILES(struct exec_options, files),
     OPTION_REPORT(struct exec_options, command.report, .scope = OPTION_HERE),
     FLAG_OPTION("kill", struct exec_options, kill,
-                "kill the machine when the command has ended, also on the target of a migration",
+                "Kill the machine when the command exits, even if it has migrated to another host",
                 .scope = OPTION_HERE),
     NUMBER_OPTION("started-fd", "N", struct exec_options, started_fd, NULL, .min = 3,
                   .max = INT_MAX),
@@ -368,17 +371,22 @@ const struct subcommand command_exec = {
     .name = "exec",
     .arguments = "NAME [--] COMMAND [ARGUMENT]...",
     .summary = "Run a command in a running machine",
-    .details = "The command runs without a shell: use `sh -c '...'` for pipes. Ctrl-C ends it.\n"
-               "In a machine from an image, ferry-guest runs the command, which continues through "
-               "migrations.\n"
-               "Other guests need QEMU's agent. It has only -i, -d and --timeout, takes all input "
-               "first, and returns\n"
-               "the output at the end, up to 16 MiB each.\n\n"
-               "Exit status: the command's own, or 128 + N after signal N. 123: the guest crashed "
-               "or was reset.\n"
-               "124: the timeout. 125: ferry failed. 126: the command can't be executed. 127: it "
-               "was not found.",
-    .examples = "ferry exec web -- uname -a\n"
+    .details = "The command doesn't run in a shell, so wrap pipelines in `sh -c '...'`. Press "
+               "Ctrl-C to interrupt it.\n\n"
+               "Image-based machines use ferry's guest agent (ferry-guest), which keeps the "
+               "command running across migrations. Other machines need the QEMU guest agent, which "
+               "supports only -i, -d and --timeout. It reads all input up front and returns the "
+               "output when the command exits, with a limit of 16 MiB each.\n\n"
+               "ferry exits with the command's status, or one of the following:\n"
+               "  123    The guest crashed or was reset\n"
+               "  124    Timed out\n"
+               "  125    ferry itself failed\n"
+               "  126    Command can't be executed\n"
+               "  127    Command not found\n"
+               "  128+N  Killed by signal N",
+    .examples = "# Run a single command\n"
+                "ferry exec web -- uname -a\n"
+                "# Open an interactive shell\n"
                 "ferry exec -it web bash\n",
     .options = options,
     .options_first = true,

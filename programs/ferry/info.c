@@ -255,7 +255,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     info_print_line("Memory:", units_format_size(now->memory, text, sizeof(text)));
     const uint64_t target = json_field_number(json_object_get(machine, "balloon"), "target_bytes");
     if (target && target < now->memory)
-        printf("%-10s limits the guest to %s\n",
+        printf("%-10s guest limited to %s\n",
                "Balloon:", units_format_size(target, text, sizeof(text)));
     info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');
@@ -349,7 +349,7 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
     }
     if (text_list_has("running paused", ' ', json_field_text(machine, "state")) &&
         daemon_call(common, "vm.device.list", json_incref(params), &live, &why) != 0)
-        message_print("warning: cannot reach '%s', so its saved devices are shown: %s\n", name,
+        message_print("warning: showing saved devices because '%s' is unreachable: %s\n", name,
                       why.message);
     if (live && daemon_call(common, "vm.addresses", json_incref(params), &addresses, &why) == 0)
         json_object_update(machine, addresses);

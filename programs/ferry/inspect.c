@@ -17,7 +17,7 @@ struct inspect_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("next", struct inspect_options, next,
-                "show the description that a running machine will have from its next start on"),
+                "Show the configuration that a running machine will use the next time it starts"),
     OPTIONS_COMMON,
     {0},
 };
@@ -46,7 +46,9 @@ static void note_changes(const struct common_options *common, const char *name,
     next_start_forget_details(&next);
     if (*config_members_format(machine_config_differences(present, &next) & ~chosen, text,
                                sizeof(text)))
-        fprintf(stderr, "note: '%s' changes with its next start: %s (`ferry inspect --next %s`)\n",
+        fprintf(stderr,
+                "note: '%s' has changes pending until its next start: %s (see `ferry inspect "
+                "--next %s`)\n",
                 name, text, name);
 }
 
@@ -60,7 +62,7 @@ static int inspect_running(const struct common_options *common, struct control_c
     struct unknown_devices unknown;
     int r = running_machine_describe(client, common->runtime_dir, name, &config, &unknown, err);
     if (r == -ENODATA) {
-        message_print("note: %s, so this is only the guest's hardware\n", err->message);
+        message_print("note: %s, so only the guest's hardware is shown\n", err->message);
         *err = (struct error){0};
         snprintf(config.name, sizeof(config.name), "%s", name);
         r = running_machine_ask(client, &offer, err);
@@ -122,10 +124,11 @@ const struct subcommand command_inspect = {
     .hints = hints,
     .arguments = "NAME",
     .summary = "Print a machine's configuration as JSON",
-    .details = "The description is JSON in either format. For a machine of a cluster, it is in the "
-               "member \"description\",\n"
-               "and the other members give the machine's host and state.",
-    .examples = "ferry inspect web >web.json\n"
+    .details = "The output is JSON regardless of --format. For cluster machines, the configuration "
+               "is in the \"description\" field, alongside the machine's host and state.",
+    .examples = "# Save the configuration to a file\n"
+                "ferry inspect web >web.json\n"
+                "# Include pending changes\n"
                 "ferry inspect web --next\n",
     .options = options,
     OPTION_VALUES(struct inspect_options),

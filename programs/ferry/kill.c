@@ -22,11 +22,11 @@ int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct
         r = kill_machine(dir, name, err);
     }
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
-        fprintf(
-            stderr,
-            "warning: %s: the data of %s is lost, because a file of '%s' was deleted or replaced\n",
-            name, output_text_of(json_array_get(deleted, i), "id"),
-            output_text_of(json_array_get(deleted, i), "path"));
+        fprintf(stderr,
+                "warning: %s: the data on %s was lost because a file backing '%s' was deleted or "
+                "replaced\n",
+                name, output_text_of(json_array_get(deleted, i), "id"),
+                output_text_of(json_array_get(deleted, i), "path"));
     return r;
 }
 
@@ -51,7 +51,7 @@ static int kill_in_cluster(const char *name, void *opaque, struct error *err)
     json_auto_t *deleted = vm_list_deleted_disks(&o->common, name);
     int r = stop_by_cluster(o, name, "vm.stop", &how, err);
     for (size_t i = 0; i < json_array_size(deleted) && !r; i++)
-        fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
+        fprintf(stderr, "warning: %s: killing the machine caused data loss. %s\n", name,
                 json_string_value(json_array_get(deleted, i)) ?: "");
     if (!r)
         output_stopped(name, how, o->common.format);
@@ -71,9 +71,10 @@ const struct subcommand command_kill = {
     .name = "kill",
     .arguments = "NAME...",
     .summary = "Power off machines without shutting them down",
-    .details = "A machine whose process doesn't answer within 5 seconds gets SIGKILL.\n"
-               "The data of a disk whose file was deleted is lost: `ferry stop` saves it.",
-    .examples = "ferry kill web\n",
+    .details = "If a machine's process doesn't respond within 5 seconds, ferry sends it SIGKILL. "
+               "Killing a machine loses the data on any disk whose file was deleted; use `ferry "
+               "stop` instead to rescue it.",
+    .examples = "# Power off web immediately\nferry kill web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = 0),
     .hints = hints,

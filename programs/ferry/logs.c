@@ -25,16 +25,16 @@ struct logs_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("vmm", struct logs_options, vmm, "print ferry's own log about the machine instead"),
+    FLAG_OPTION("vmm", struct logs_options, vmm, "Show ferry's own log for the machine instead"),
     FLAG_OPTION("console", struct logs_options, console,
-                "print the console's output also if the machine has a command", .excludes = "vmm"),
-    FLAG_OPTION("follow", struct logs_options, follow, "keep printing until the machine ends",
+                "Show console output instead of command output", .excludes = "vmm"),
+    FLAG_OPTION("follow", struct logs_options, follow, "Follow the log until the machine stops",
                 .letter = 'f'),
     FLAG_OPTION("previous", struct logs_options, previous,
-                "print the log of the run before the machine's last start", .letter = 'p',
+                "Show the log from the machine's previous run", .letter = 'p',
                 .excludes = "follow"),
-    NUMBER_OPTION("tail", "N", struct logs_options, tail,
-                  "print only the last N lines, and then what --follow adds", .letter = 'n'),
+    NUMBER_OPTION("tail", "N", struct logs_options, tail, "Start with the last N lines of the log",
+                  .letter = 'n'),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},
@@ -58,7 +58,7 @@ static void logs_warn_of_gap(const struct logs_options *o, int command, int log)
         (o->follow && fstat(log, &st) == 0 && o->printed_bytes >= dropped + (uint64_t)st.st_size))
         return;
     fprintf(stderr,
-            "warning: some output is missing, because the log keeps only the newest 2 to 4 MiB\n");
+            "warning: some output is missing because the log only keeps the last 2 to 4 MiB\n");
 }
 
 static int logs_here(const struct runtime_dir *dir, const char *name, void *opaque,
@@ -81,8 +81,8 @@ static int logs_here(const struct runtime_dir *dir, const char *name, void *opaq
                                                 .print = logs_print,
                                                 .opaque = o};
     if (!has_command && command_record_is_busy(command))
-        fprintf(stderr, "note: the command is still starting or moving here, so this is the "
-                        "console. After a restart, --previous prints the earlier output\n");
+        fprintf(stderr, "note: showing the console because the command is still starting or "
+                        "migrating here. To see output from before a restart, use --previous\n");
     struct error note;
     char path[PATH_MAX];
     auto_close int log = has_command && runtime_dir_path(dir, name, RUNTIME_COMMAND_LOG, path) == 0
@@ -109,14 +109,14 @@ static int logs_elsewhere(int fd, void *opaque, struct error *err)
     int r = 0;
     while (!r && (n = read(fd, bytes, sizeof(bytes))) != 0) {
         if (n < 0 && errno != EINTR)
-            r = error_set_errno(err, errno, "reading the log");
+            r = error_set_errno(err, errno, "cannot read the log");
         else if (n > 0 && logs_print(o, bytes, (size_t)n))
-            r = error_set_errno(err, errno, "printing the log");
+            r = error_set_errno(err, errno, "cannot print the log");
     }
     guest_text_end(&o->text, stdout);
     close(fd);
     if (!r && o->previous && o->tail && !o->printed_bytes)
-        fprintf(stderr, "note: the machine's host has no output of a previous run\n");
+        fprintf(stderr, "note: no output from a previous run was found on the machine's host\n");
     return r;
 }
 
@@ -134,8 +134,11 @@ const struct subcommand command_logs = {
     .name = "logs",
     .arguments = "NAME",
     .summary = "Show a machine's console or command output",
-    .details = "A machine keeps the newest 2 to 4 MiB of each, also for its previous run.",
-    .examples = "ferry logs web --follow --tail 20\n"
+    .details =
+        "ferry keeps the last 2 to 4 MiB of each log, for both the current and the previous run.",
+    .examples = "# Show the last 20 lines, then follow new output\n"
+                "ferry logs web --follow --tail 20\n"
+                "# Show ferry's log from the previous run\n"
                 "ferry logs web --previous --vmm\n",
     .options = options,
     OPTION_VALUES(struct logs_options, .tail = UINT64_MAX),

@@ -57,7 +57,9 @@ static int migrate_option_throttle(void *value, const char *text, struct error *
     if (strcmp(text, "99.9") == 0)
         *percent = MIGRATION_DEFAULT;
     else if (units_parse_number(text, THROTTLE_MOST, percent) < 0)
-        return error_set(err, EINVAL, "'%s' is not a whole number from 0 to 99, or 99.9", text);
+        return error_set(err, EINVAL,
+                         "invalid percentage '%s': expected an integer from 0 to 99, or 99.9",
+                         text);
     return 0;
 }
 
@@ -66,78 +68,80 @@ static const char *const on_timeout_names[] = {"cancel", "force", NULL};
 
 static const struct option_spec options[] = {
     DURATION_OPTION("downtime", "TIME", struct migrate_options, downtime_ns,
-                    "longest pause of the guest at the switch (1s); ferry aims at 10ms",
+                    "Maximum guest pause at switchover; ferry aims for 10ms (default: 1s)",
                     .excludes = "offline"),
     SIZE_OPTION("bandwidth", "SIZE", struct migrate_options, bandwidth,
-                "maximum bytes per second (no limit)"),
+                "Maximum bytes per second (default: unlimited)"),
     NUMBER_OPTION("streams", "N", struct migrate_options, streams,
-                  "data connections, 1 to 16 (as many as raise the rate)", .min = 1,
+                  "Number of data connections, 1 to 16 (default: tuned for throughput)", .min = 1,
                   .max = MIGRATE_STREAMS_LIMIT, .scope = OPTION_HERE),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,
-                   "time limit for the migration (no limit). In a cluster, only limits how long "
-                   "the command waits (60s, or while the machine is copied)",
+                   "Migration time limit (default: none). In a cluster, only limits how long the "
+                   "command waits (default: 60s, extended while copying)",
                    .excludes = "no-wait"),
-    CHOICE_OPTION("on-timeout", "cancel|force", on_timeout_names, struct migrate_options,
-                  on_timeout,
-                  "after --timeout: cancel, or switch over with a pause of any length (cancel)",
-                  .needs = "timeout", .scope = OPTION_HERE),
+    CHOICE_OPTION(
+        "on-timeout", "cancel|force", on_timeout_names, struct migrate_options, on_timeout,
+        "On timeout, cancel or force a switchover with unlimited downtime (default: cancel)",
+        .needs = "timeout", .scope = OPTION_HERE),
     CHOICE_OPTION("disks", "auto|shared|copy", migrate_disks_names, struct migrate_options, disks,
-                  "which disks to copy: those that the target can't reach, none, or all (auto)",
+                  "Disks to copy: those the destination can't access (auto), none (shared) or all "
+                  "(copy) (default: auto)",
                   .scope = OPTION_HERE),
     MEMBER_CALL_OPTION("throttle", "PERCENT", migrate_option_throttle, struct migrate_options,
                        throttle,
-                       "slow the guest down by up to this much if it writes faster than the link "
-                       "carries (99.9)",
+                       "Maximum slowdown for a guest that writes too fast for the network to keep "
+                       "up (default: 99.9)",
                        .excludes = "offline"),
     FLAG_OPTION("dry-run", struct migrate_options, dry_run,
-                "by SSH: only check both hosts, and print the plan", .excludes = "detach",
-                .scope = OPTION_HERE),
+                "Check both hosts and print the plan without migrating (SSH only)",
+                .excludes = "detach", .scope = OPTION_HERE),
     MEMBER_CALL_OPTION("net", "ID=KIND[,...]", grants_add_net, struct migrate_options, changes,
-                       "by SSH: another network or other ports for a card, such as net0=lan or "
-                       "net0=user,tcp=8081:80; can be repeated",
+                       "Change a NIC's network or ports, as in net0=lan or net0=user,tcp=8081:80 "
+                       "(SSH only, repeatable)",
                        .letter = 'n', .scope = OPTION_HERE),
     MEMBER_CALL_OPTION("disk", "ID=FILE", grants_add_disk, struct migrate_options, changes,
-                       "by SSH: the target's path of a disk that both hosts reach; can be repeated",
+                       "Path to a shared disk on the destination (SSH only, repeatable)",
                        .scope = OPTION_HERE),
     MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", grants_set_vsock, struct migrate_options,
-                       changes, "by SSH: another socket for the vsock device",
-                       .scope = OPTION_HERE),
-    TEXT_OPTION("new-disks", "DIR", struct migrate_options, new_disks,
-                "by SSH: the target's directory for copied disks (the machine's data directory)",
-                .scope = OPTION_HERE),
+                       changes, "New socket for the vsock device (SSH only)", .scope = OPTION_HERE),
+    TEXT_OPTION(
+        "new-disks", "DIR", struct migrate_options, new_disks,
+        "Destination directory for copied disks (SSH only; default: the machine's data directory)",
+        .scope = OPTION_HERE),
     TEXT_OPTION("name", "NAME", struct migrate_options, new_name,
-                "by SSH: another name for the machine on the target", .scope = OPTION_HERE),
+                "Machine name on the destination (SSH only)", .scope = OPTION_HERE),
     TEXT_OPTION("ferry-path", "COMMAND", struct migrate_options, ferry_path,
-                "by SSH: how the target's shell starts ferry, such as /opt/bin/ferry (ferry)",
+                "Shell command that runs ferry on the destination, such as /opt/bin/ferry (SSH "
+                "only; default: ferry)",
                 .scope = OPTION_HERE),
-    TEXT_OPTION("token", "TEXT", struct migrate_options, token,
-                "the token that `ferry receive` printed", .scope = OPTION_HERE, .is_secret = true),
+    TEXT_OPTION("token", "TEXT", struct migrate_options, token, "Token printed by `ferry receive`",
+                .scope = OPTION_HERE, .is_secret = true),
     MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct migrate_options, token,
                        "Read the token from this file", .scope = OPTION_HERE, .excludes = "token"),
     TEXT_OPTION("tls-cert", "FILE", struct migrate_options, tls_certificate,
-                "for tls://: this host's certificate (PEM)", .scope = OPTION_HERE),
-    TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "the certificate's private key",
+                "This host's certificate for tls:// (PEM)", .scope = OPTION_HERE),
+    TEXT_OPTION("tls-key", "FILE", struct migrate_options, tls_key, "Private key for --tls-cert",
                 .scope = OPTION_HERE),
     TEXT_OPTION("tls-ca", "FILE", struct migrate_options, tls_ca,
-                "the CA that must have signed the target's certificate", .scope = OPTION_HERE),
+                "CA used to verify the destination's certificate", .scope = OPTION_HERE),
     TEXT_OPTION("tls-name", "NAME", struct migrate_options, tls_name,
-                "the host name that the target's certificate must have (any)",
+                "Hostname to require in the destination's certificate (default: any)",
                 .scope = OPTION_HERE),
     FLAG_OPTION("offline", struct vm_options, offline,
-                "migrate a stopped machine; it stays stopped on the target"),
+                "Migrate a stopped machine without starting it"),
     FLAG_OPTION("no-snapshots", struct migrate_options, no_snapshots,
-                "leave the machine's snapshots on its present host"),
+                "Leave the machine's snapshots on the source host"),
     FLAG_OPTION("detach", struct migrate_options, detach,
-                "return at once; --status shows the progress", .excludes = "wait",
+                "Migrate in the background; check progress with --status", .excludes = "wait",
                 .scope = OPTION_HERE),
     FLAG_OPTION("cancel", struct vm_options, cancel,
-                "cancel the running migration, unless the machine has switched already"),
+                "Cancel a migration that hasn't switched over yet"),
     FLAG_OPTION("force", struct vm_options, force,
-                "take back a machine that waits for the decision of another cluster. The machine "
-                "must not be running there",
+                "Reclaim a machine that is awaiting another cluster's decision. Make sure it isn't "
+                "running there first",
                 .needs = "cancel", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("status", struct migrate_options, status,
-                "print the progress, or the result of the last migration"),
+                "Show progress, or the last migration's result"),
     FLAG_OPTION("stop-forwarding", struct migrate_options, stop_forwarding,
                 "Free the ports that this host still forwards to migrated machines, and close the "
                 "forwarded connections",
@@ -145,7 +149,7 @@ static const struct option_spec options[] = {
     FLAG_OPTION("all", struct migrate_options, all, "Stop forwarding to all machines",
                 .letter = 'a', .needs = "stop-forwarding", .scope = OPTION_HERE),
     TEXT_OPTION("to", "HOST", struct vm_options, host,
-                "another way to write HOST, or CLUSTER:", .scope = OPTION_IN_CLUSTER),
+                "Alternative to the HOST or CLUSTER: argument", .scope = OPTION_IN_CLUSTER),
     VM_OPTIONS_NO_WAIT,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -215,10 +219,10 @@ static void warn_of_networks(const char *name, const json_t *status)
     size_t i;
     json_t *id;
     json_array_foreach (json_object_get(status, "breaks_connections_of"), i, id)
-        fprintf(stderr,
-                "warning: %s: connections through %s have broken: `ferry logs --vmm %s` "
-                "says why\n",
-                name, output_text(id), name);
+        fprintf(
+            stderr,
+            "warning: %s: connections on %s were dropped. For details, run: ferry logs --vmm %s\n",
+            name, output_text(id), name);
 }
 
 static void warn_of_snapshots(const struct migrate_options *o, const char *name)
@@ -226,10 +230,9 @@ static void warn_of_snapshots(const struct migrate_options *o, const char *name)
     struct error ignored = {0};
     json_auto_t *snapshots = snapshot_list(SNAPSHOTS_OF(o->vm.common.runtime_dir, name), &ignored);
     if (json_array_size(snapshots))
-        fprintf(stderr,
-                "note: %s: its snapshots stay on this host, and `ferry rm %s` deletes "
-                "them%s\n",
-                name, name, o->no_snapshots ? "" : ": the target accepts no new disks");
+        fprintf(
+            stderr, "note: %s: snapshots remain on this host%s. To delete them, run: ferry rm %s\n",
+            name, o->no_snapshots ? "" : " because the destination doesn't accept new disks", name);
 }
 
 // Where the target is, and how the machine gets there.
@@ -304,10 +307,9 @@ static int migrate_find_address(const struct migrate_options *o, struct migrate_
     if (address.tls && !whole)
         return error_set(
             err, EINVAL,
-            "'%s' needs --tls-cert, --tls-key and --tls-ca: both sides must present a certificate",
-            o->to);
+            "'%s' requires --tls-cert, --tls-key and --tls-ca for mutual authentication", o->to);
     if (!address.tls && (o->tls_certificate || o->tls_key || o->tls_ca || o->tls_name))
-        return error_set(err, EINVAL, "certificates are for tls://, not for '%s'", o->to);
+        return error_set(err, EINVAL, "TLS options require a tls:// address, not '%s'", o->to);
     return 0;
 }
 
@@ -325,20 +327,21 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
     migration_request_describe(&request, &ignored);
     if (machine_offer_list_dropped(&request.config, settings))
         fprintf(stderr,
-                "note: %s: the target chooses these settings itself (ferry receive "
-                "--config, ferry set): %s\n",
+                "note: %s: these settings must be configured on the destination (ferry receive "
+                "--config, or ferry set): %s\n",
                 name, settings);
     if (saved_machine_path(request.runtime_dir, name, "ssh_key", key, NULL) == 0 &&
         access(key, F_OK) == 0)
         fprintf(stderr,
-                "note: %s: `ferry ssh` won't work on a new host, because the login key is only "
-                "sent over SSH (ferry migrate NAME HOST). Use `ferry exec` or your own key there\n",
+                "note: %s: `ferry ssh` won't work on a new host unless you migrate over SSH (ferry "
+                "migrate NAME HOST), which transfers the login key. Use `ferry exec` or your own "
+                "key instead\n",
                 name);
     if (*request.pending)
-        fprintf(stderr,
-                "note: %s: without SSH, these changes for the next start stay "
-                "behind: %s\n",
-                name, request.pending);
+        fprintf(
+            stderr,
+            "note: %s: these pending changes are only transferred when migrating over SSH: %s\n",
+            name, request.pending);
     request.notes = json_array();
     migration_request_note_remains(&request);
     for (size_t i = 0; i < json_array_size(request.notes); i++)
@@ -362,8 +365,8 @@ static const char *migrate_results_note(int command)
 {
     json_auto_t *record = command_record_read(command);
     return *output_text_of(record, "moves")
-               ? "if its command moves, --out and --report write to results/NAME.* in the "
-                 "target's data directory (`ferry wait` there prints the path)"
+               ? "if the command migrates too, --out and --report will write to results/NAME.* in "
+                 "the destination's data directory (run `ferry wait` there for the path)"
                : NULL;
 }
 
@@ -433,9 +436,7 @@ static int migrate_find_host(const struct migrate_options *o, const char *name,
     way->tls = true;
     way->files = migration_keys_files(&target->keys);
     if (!target->is_direct)
-        fprintf(stderr,
-                "note: this host doesn't reach %s directly, so the data goes "
-                "through SSH\n",
+        fprintf(stderr, "note: %s isn't directly reachable, so the data is tunneled over SSH\n",
                 way->to);
     return 0;
 }
@@ -446,7 +447,7 @@ static int migrate_report_death(const char *name, int record, const struct commo
 {
     if (migration_record_read_state(record) != SAVED_MIGRATED)
         return machine_location_require(common->runtime_dir, name, NEED_GUEST, err)
-                   ?: error_prefix(err, "the machine ended during its migration");
+                   ?: error_prefix(err, "the machine stopped during migration");
     output_stopped(name, "migrated", common->format);
     return 0;
 }
@@ -455,11 +456,12 @@ static void migrate_await_handover(int record, const char *name, json_t *end)
 {
     const bool moves = json_is_true(json_object_get(end, "moves_command"));
     if (moves && command_record_await_change(record, COMMAND_MOVES, COMMAND_NOTE_MS, &interrupted))
-        fprintf(stderr, "%s: handing over the command and its log: keep this host running\n", name);
+        fprintf(stderr, "%s: transferring the command and its log. Keep this host running\n", name);
     if (moves && command_record_await_change(record, COMMAND_MOVES, COMMAND_MOVE_MS, &interrupted))
-        json_object_update_new(end, json_pack("{s:s, s:s}", "phase", "handover", "error",
-                                              "the machine migrated, but " COMMAND_MOVING_TEXT
-                                              ". If this persists, check the target's system log"));
+        json_object_update_new(end,
+                               json_pack("{s:s, s:s}", "phase", "handover", "error",
+                                         "the machine migrated, but " COMMAND_MOVING_TEXT
+                                         ". If this persists, check the destination's system log"));
     else if (!moves && command_record_is_busy(record)) // `ferry receive` 0.4.0
         fprintf(stderr, "warning: %s: " COMMAND_STAYS_TEXT "\n", name);
 }
@@ -522,9 +524,8 @@ static int migrate_cancel(const struct runtime_dir *dir, const char *name,
         if (r || json_object_get(status, "error"))
             break;
         if (!retry_pause(&retry))
-            return error_set(
-                err, ETIMEDOUT,
-                "the migration is cancelled, but hasn't ended yet: --status shows its phase");
+            return error_set(err, ETIMEDOUT,
+                             "the migration is still being canceled. Use --status to check on it");
     }
     return r;
 }
@@ -588,8 +589,8 @@ static int migrate_start(const struct runtime_dir *dir, const char *name,
     json_auto_t *command = saved_command_export(o->vm.common.runtime_dir, name);
     if (r == 0 && !command && saved_command_exists(o->vm.common.runtime_dir, name))
         fprintf(stderr,
-                "note: %s: a start on the target boots without the machine's command, which is too "
-                "long\n",
+                "note: %s: the command is too long to transfer, so future starts on the "
+                "destination won't run it\n",
                 name);
     if (r == 0 && !*client)
         r = migrate_open_stopped(dir, name, o, client, err);
@@ -676,17 +677,15 @@ static int migrate_open(const struct runtime_dir *dir, const char *name,
     bool runs = name_is_valid(name) && runtime_dir_may_run(dir, name);
     if (o->vm.offline && runs)
         return error_set(err, EBUSY,
-                         "'%s' is running: migrate it without --offline, or stop it first (ferry "
-                         "stop %s)",
-                         name, name);
+                         "'%s' is running. Omit --offline, or stop it first: ferry stop %s", name,
+                         name);
     if (o->vm.offline)
         return saved_machine_exists(runtime_dir, name)
                    ? 0
                    : machine_client_refuse_absent(dir, name, err);
     if (!runs && !o->vm.cancel && saved_machine_exists(runtime_dir, name))
         return error_set(err, ESRCH,
-                         "'%s' is not running: start it first (ferry start %s), or migrate it as "
-                         "it is (--offline)",
+                         "'%s' isn't running. Use --offline, or start it first: ferry start %s",
                          name, name);
     return machine_client_connect(dir, name, ACCESS_TIMEOUT_MS, client, err);
 }
@@ -707,8 +706,8 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
         r = migrate_cancel(dir, name, client, err);
     else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
         r = error_set(err, EINVAL,
-                      "'%s' means another cluster, but '%s' is a machine of this host: name a host "
-                      "that SSH reaches, without the colon",
+                      "'%s' refers to another cluster, but '%s' isn't a cluster machine. Specify "
+                      "an SSH host, without the colon",
                       o->to, name);
     else if (o->dry_run)
         r = migrate_dry_run(o, name, client, err);
@@ -753,22 +752,21 @@ static int migrate_check_options(const struct subcommand *command, const struct 
 {
     const bool *given = o->vm.common.given;
     if (o->to && (o->vm.cancel || o->status))
-        return options_usage_error(command, "--cancel and --status take only the NAME");
+        return options_usage_error(command, "--cancel and --status don't take a destination");
     if (o->status)
         return options_check_form(command, given, "with --status", ANY_FORM "status");
     if (o->vm.cancel)
         return options_check_form(command, given, "with --cancel", ANY_FORM "cancel force");
     if (o->to && o->vm.host)
-        return options_usage_error(command, "give HOST or --to, not both");
+        return options_usage_error(command, "HOST and --to cannot be used together");
     if (o->new_disks && o->disks == MIGRATE_DISKS_SHARED)
         return options_usage_error(command, "--new-disks has no effect with --disks shared");
     if (o->new_name && !(name_is_valid(o->new_name) && name_is_free(o->new_name)))
-        return options_usage_error(command, "'%s' is not a name for a machine", o->new_name);
+        return options_usage_error(command, "invalid machine name '%s'", o->new_name);
     if (o->to && !ssh_target_is_meant(o->to))
-        return options_check_form(command, given,
-                                  "with an address: it needs a HOST that SSH reaches",
+        return options_check_form(command, given, "unless the destination is an SSH host",
                                   ANY_TARGET "token token-file tls-cert tls-key tls-ca tls-name");
-    return options_check_form(command, given, "without a target at tcp:// or tls://",
+    return options_check_form(command, given, "without a tcp:// or tls:// destination",
                               ANY_TARGET
                               "to offline dry-run net disk vsock new-disks name ferry-path");
 }
@@ -782,7 +780,7 @@ static int migrate_stop_forwarding(const struct subcommand *command,
         return STATUS_USAGE;
     if (o->all == (*names != NULL))
         return options_usage_error(command,
-                                   "--stop-forwarding needs either machine names or --all");
+                                   "--stop-forwarding requires either machine names or --all");
     return stop_forwarding(&o->vm.common, names, &err) ? command_fail(command, &err) : STATUS_OK;
 }
 
@@ -793,7 +791,7 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
     if (o->stop_forwarding)
         return migrate_stop_forwarding(command, o, arguments);
     if (!arguments[0])
-        return options_usage_error(command, "an argument is missing: ferry migrate NAME HOST");
+        return options_usage_error(command, "missing argument. Usage: ferry migrate NAME HOST");
     if (arguments[1] && arguments[2])
         return options_usage_error(command, "unexpected argument '%s'", arguments[2]);
     o->to = arguments[1];
@@ -804,7 +802,7 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
         if (machine_access_find(command, &o->vm.common, arguments[0], NEED_NOTHING, &err))
             return command_fail(command, &err);
         if (!o->vm.common.in_cluster)
-            return options_usage_error(command, "the target is missing: ferry migrate %s HOST",
+            return options_usage_error(command, "missing destination. Usage: ferry migrate %s HOST",
                                        arguments[0]);
     }
     return machine_access_each(command, &o->vm.common, (char *[]){arguments[0], NULL},
@@ -829,16 +827,19 @@ const struct subcommand command_migrate = {
     .name = "migrate",
     .arguments = "NAME [[USER@]HOST|tcp://HOST:PORT|tls://HOST:PORT] | --stop-forwarding [NAME]...",
     .summary = "Move a machine to another host",
-    .details =
-        "HOST needs only ferry and an SSH login. With tcp:// or tls://, `ferry receive` must wait "
-        "there.\n"
-        "In a cluster, HOST is the name of a host; without HOST the cluster chooses the best host. "
-        "A name with a colon at its end,\n"
-        "such as paris:, is another cluster that accepts machines from this one.\n\n"
-        "This command shows the progress until the migration ends. Ctrl-C or SIGTERM cancels it.\n"
-        "If anything fails before the switch, the machine continues to run here.",
-    .examples = "ferry migrate web host2\n"
+    .details = "The destination only needs ferry and SSH access. To use tcp:// or tls:// instead, "
+               "run `ferry receive` there first.\n\n"
+               "In a cluster, specify a host by name, or omit HOST to let the cluster pick the "
+               "best one. To migrate to another cluster that accepts machines from this one, add a "
+               "colon to its name, as in 'paris:'.\n\n"
+               "ferry shows progress until the migration finishes; press Ctrl-C or send SIGTERM to "
+               "cancel. If anything fails before the switchover, the machine keeps running on the "
+               "source host.",
+    .examples = "# Migrate over SSH\n"
+                "ferry migrate web host2\n"
+                "# Log in as another user and limit bandwidth\n"
                 "ferry migrate web anna@host2 --bandwidth 100M\n"
+                "# Check progress\n"
                 "ferry migrate web --status\n",
     .options = options,
     .run = migrate,
@@ -848,9 +849,14 @@ const struct subcommand vm_migrate_command = {
     .name = "vm migrate",
     .arguments = "NAME [HOST|CLUSTER:]",
     .summary = "Move a machine to another host or cluster",
-    .details = "Without HOST the cluster chooses the best host. A name with a colon at its end, "
-               "such as paris:, is another cluster that accepts machines from this one. If "
-               "anything fails before the switch, the machine continues where it is.",
+    .details =
+        "Omit HOST to let the cluster pick the best host. To migrate to another cluster that "
+        "accepts machines from this one, add a colon to its name, as in 'paris:'. If anything "
+        "fails before the switchover, the machine keeps running on the source host.",
+    .examples = "# Move a machine to host2\n"
+                "ferry vm migrate web host2\n"
+                "# Cancel a migration\n"
+                "ferry vm migrate web --cancel\n",
     .options = options,
     .run = migrate,
 };

@@ -17,8 +17,8 @@ static int change_state(struct machine_link *link, void *opaque, struct error *e
     json_auto_t *result = NULL;
     if (o->force && link->is_proxied)
         return error_set(err, EINVAL,
-                         "the cluster itself decides which host resumes a machine after a "
-                         "migration, without --force");
+                         "--force isn't supported for cluster machines: the cluster decides where "
+                         "they resume after a migration");
     int r = machine_link_call(link, o->method, o->force ? json_pack("{s:b}", "force", true) : NULL,
                               &result, err);
     if (!r && o->common.format == OUTPUT_JSON) {
@@ -34,10 +34,10 @@ const struct subcommand command_pause = {
     .name = "pause",
     .arguments = "NAME...",
     .summary = "Pause running machines",
-    .details = "A machine of a cluster keeps its host and its memory. It stays paused when it "
-               "migrates. If its host\n"
-               "fails, the machine restarts on another host, and is no longer paused.",
-    .examples = "ferry pause web\n",
+    .details =
+        "In a cluster, a paused machine remains in memory on its host, and migrating it doesn't "
+        "resume it. If the host fails, the machine restarts unpaused on another host.",
+    .examples = "# Pause a machine\nferry pause web\n",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "pause"),
     .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = change_state},
@@ -47,6 +47,8 @@ const struct subcommand command_reset = {
     .name = "reset",
     .arguments = "NAME...",
     .summary = "Reset machines without shutting them down",
+    .examples = "# Reset an unresponsive machine\n"
+                "ferry reset web\n",
     .options = options_common,
     OPTION_VALUES(struct state_options, .method = "reset"),
     .machines = &(const struct machine_command){.on_link = change_state},
@@ -61,8 +63,8 @@ static int resume_machines(const struct subcommand *command, void *values, struc
 
 static const struct option_spec resume_options[] = {
     FLAG_OPTION("force", struct state_options, force,
-                "resume after a migration whose outcome is unknown. Check first that the machine "
-                "doesn't run on the target"),
+                "Resume after a migration with an unknown outcome. Make sure the machine isn't "
+                "running on the destination first"),
     OPTIONS_COMMON,
     {0},
 };
@@ -70,7 +72,7 @@ const struct subcommand command_resume = {
     .name = "resume",
     .arguments = "NAME...",
     .summary = "Resume paused machines, or wake suspended guests",
-    .examples = "ferry resume web\n",
+    .examples = "# Resume a paused machine\nferry resume web\n",
     .options = resume_options,
     OPTION_VALUES(struct state_options, .method = "resume"),
     .act = resume_machines,

@@ -82,15 +82,17 @@ static int port_print(const struct common_options *common, const json_t *machine
     for (size_t i = 0; i < json_array_size(ports); i++)
         port_select(common, json_array_get(ports, i), found);
     if (common->arguments[1] && !json_array_size(found))
-        return error_set(err, ENXIO,
-                         "cannot look up port '%s': '%s' doesn't publish this guest port. To list "
-                         "its ports, run: ferry port %s",
-                         common->arguments[1], name, name);
+        return error_set(
+            err, ENXIO,
+            "guest port '%s' isn't published by '%s'. To list published ports, run: ferry port %s",
+            common->arguments[1], name, name);
     if (common->format == OUTPUT_JSON)
         output_json(found);
     if (json_object_get(machine, "forwarding") &&
         strcmp(json_field_text(machine, "location"), "here") != 0)
-        fprintf(stderr, "note: '%s' migrated away, and this host forwards its traffic\n", name);
+        fprintf(stderr,
+                "note: '%s' migrated to another host, and its traffic is forwarded from here\n",
+                name);
     else if (strcmp(json_field_text(machine, "state"), "running") != 0)
         fprintf(stderr, "note: '%s' is %s\n", name, ps_format_state(machine, state));
     else if (json_is_false(json_object_get(machine, "here")))

@@ -47,13 +47,13 @@ struct ps_options {
 static const struct option_spec options[] = {
     FLAG_OPTION("all", struct ps_options, all, "Include stopped machines", .letter = 'a'),
     FLAG_OPTION("quiet", struct ps_options, quiet,
-                "print only names, for `ferry stop $(ferry ps -q)`; without machines of a cluster",
+                "Print only names, as in `ferry stop $(ferry ps -q)`; omits cluster machines",
                 .letter = 'q', .excludes = "wide"),
     OPTIONS_WIDE,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     TEXT_OPTION("cluster", "none", struct common_options, cluster,
-                "don't mention that other hosts of the cluster run machines",
+                "Hide the note about machines on other cluster hosts",
                 .environment = "FERRY_CLUSTER", .scope = OPTION_CHOOSES_CLUSTER),
     {0},
 };
@@ -199,7 +199,8 @@ static int ps_visit(const char *name, bool alive, void *opaque)
         location = machine_location_read(o->dir, o->common.runtime_dir, name);
     auto_close int command = command_record_open(o->dir, name);
     if (location.state == LOCATION_MIGRATED && command_record_is_busy(command))
-        fprintf(stderr, "warning: '%s' migrated, but its command still needs this host\n", name);
+        fprintf(stderr, "warning: '%s' migrated, but its command still depends on this host\n",
+                name);
     if (!summary && supervisor_is_restarting(o->dir, o->common.runtime_dir, name))
         summary = json_pack("{s:s, s:s}", "name", name, "state", "restarting");
     if (!summary && o->all)
@@ -430,19 +431,19 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     const json_t *lost = json_array_get(json_object_get(machine, "lost"), 0);
     const json_t *deleted = json_array_get(json_object_get(machine, "deleted_disks"), 0);
     if (deleted) {
-        snprintf(out, size, "%s%.24s is deleted",
-                 json_object_get(machine, "guest_has_ended") ? "guest ended, " : "",
+        snprintf(out, size, "%s%.24s deleted",
+                 json_object_get(machine, "guest_has_ended") ? "guest stopped, " : "",
                  output_text_of(deleted, "id"));
         return out;
     }
     if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
         output_text_of(machine, "waits_for")[0])
-        return "no space for a disk";
+        return "out of disk space";
     if (!lost && json_object_get(machine, "disk_problem"))
         return output_text_of(machine, "disk_problem");
     if (!lost)
         return output_reason_of(machine, out);
-    snprintf(out, size, "%.24s is lost", output_text(lost));
+    snprintf(out, size, "%.24s lost", output_text(lost));
     return out;
 }
 
@@ -525,7 +526,7 @@ static void ps_print_start_errors(const json_t *list)
     size_t i;
     json_array_foreach (list, i, machine) {
         if (json_object_get(machine, "start_error"))
-            printf("\n%s hasn't started: %s\n", ps_name_of(machine),
+            printf("\n%s failed to start: %s\n", ps_name_of(machine),
                    output_text_of(machine, "start_error"));
     }
 }
@@ -544,7 +545,7 @@ static void mention_cluster(struct common_options *common, const json_t *list)
                   !json_list_find(list, "uuid", output_text_of(machine, "uuid"));
     }
     if (others)
-        printf("\nOther hosts of the cluster run %zu more: `ferry vm ls` lists them.\n", others);
+        printf("\n%zu more running on other cluster hosts (see `ferry vm ls`).\n", others);
 }
 
 // A cluster restarts its machines, so leave them out of the names for `ferry stop`.
@@ -566,8 +567,8 @@ static void ps_mention_other_host(void)
     char top[PATH_MAX];
     if (data_dir_is_of_another_host(top))
         fprintf(stderr,
-                "note: the machines in '%s' belong to another host with this home directory. "
-                "If this host replaces that host, see FERRY_DATA_DIR in `man ferry`\n",
+                "note: the machines in '%s' belong to another host that shares this home "
+                "directory. If this host replaces it, see FERRY_DATA_DIR in `man ferry`\n",
                 top);
 }
 
@@ -578,7 +579,7 @@ static int ps(const struct subcommand *command, void *values, struct error *err)
     if (cluster_access_is_chosen(&o->common))
         return options_usage_error(
             command,
-            "this command lists only the machines of this host: use `ferry vm ls --cluster %s`",
+            "this command only lists local machines. For a cluster, run: ferry vm ls --cluster %s",
             o->common.cluster);
     if (o->quiet && o->common.format == OUTPUT_JSON)
         return options_usage_error(command, "--quiet has no effect with --format json");
@@ -626,7 +627,9 @@ const struct subcommand command_ps = {
     .name = "ps",
     .arguments = "",
     .summary = "List machines",
-    .examples = "ferry ps --all\n"
+    .examples = "# Include stopped machines\n"
+                "ferry ps --all\n"
+                "# Print the list as JSON\n"
                 "ferry ps --format json\n",
     .options = options,
     .hints = hints,

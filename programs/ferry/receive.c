@@ -31,53 +31,53 @@ static int receive_set_new_disks(void *values, const char *text, struct error *e
     if (strncmp(comma, ",size=", 6) != 0 ||
         units_parse_size(comma + 6, &receiver->new_disks_size) || !receiver->new_disks_size ||
         comma == text || strncmp(text, "off,", 4) == 0)
-        return error_set(err, EINVAL, "'%s' is not DIR,size=SIZE, such as /srv/machines,size=100G",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "invalid value '%s': expected DIR,size=SIZE, such as /srv/machines,size=100G", text);
     receiver->new_disks = strndup(text, (size_t)(comma - text)); // needed until the process ends
     return receiver->new_disks ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 
 static const struct option_spec options[] = {
     TEXT_OPTION("listen", "tcp://ADDRESS:PORT|tls://...", struct receive_options, receiver.listen,
-                "the address to listen at; port 0 or a range such as 7100-7163 chooses a free port "
-                "and prints it",
+                "Address to listen on; use port 0 or a range such as 7100-7163 to pick a free port "
+                "and print it",
                 .letter = 'l'),
     TEXT_OPTION("tls-cert", "FILE", struct receive_options, receiver.tls_certificate,
-                "for tls://: this host's certificate (PEM)"),
+                "This host's certificate for tls:// (PEM)"),
     TEXT_OPTION("tls-key", "FILE", struct receive_options, receiver.tls_key,
-                "the certificate's private key"),
+                "Private key for --tls-cert"),
     TEXT_OPTION("tls-ca", "FILE", struct receive_options, receiver.tls_ca,
-                "the CA that must have signed the source's certificate"),
+                "CA used to verify the source's certificate"),
     TEXT_OPTION("tls-peer", "sha256:DIGEST|id:ID", struct receive_options, receiver.tls_peer,
-                "for tls://: accept only this certificate, or this host of a cluster"),
+                "Accept only this certificate or cluster host over tls://"),
     TEXT_OPTION("token", "TEXT|auto", struct receive_options, receiver.token,
-                "a secret that the source must give; it admits one machine. auto generates a token "
-                "and prints it",
+                "Secret the source must present, valid for one machine; use 'auto' to generate and "
+                "print one",
                 .excludes = "insecure", .is_secret = true),
     MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct receive_options,
                        receiver.token, "Read the token from this file", .excludes = "token"),
     FLAG_OPTION("insecure", struct receive_options, receiver.insecure,
-                "listen without token or TLS: everyone who reaches the address can send a machine",
+                "Accept machines from anyone who can reach the address, without a token or TLS",
                 .excludes = "tls-cert"),
     CALL_OPTION(
         "new-disks", "DIR[,size=SIZE]|off", receive_set_new_disks,
-        "where to create the disks that are copied from the source, and their maximum total size "
-        "per machine, which also limits its kernel and initrd (the machine's data directory, no "
-        "limit; off with --insecure)",
+        "Directory for copied disks, and total size limit per machine, which also applies to its "
+        "kernel and initrd (default: the machine's data directory, unlimited; off with --insecure)",
         .excludes = "config"),
     FLAG_OPTION("allow-images", struct receive_options, receiver.allow_images,
-                "build new disks from this host's images and from old copies of the machine's "
-                "disks, so that less data is sent. The source can then read both",
+                "Transfer less data by reusing local images and old copies of the machine's disks. "
+                "This allows the source to read them",
                 .excludes = "config"),
     FLAG_OPTION("keep", struct receive_options, receiver.keep,
-                "receive any number of machines; each runs in the background"),
+                "Keep accepting machines, and run each one in the background"),
     FLAG_OPTION("detach", struct receive_options, receiver.detach,
-                "run in the background: return once the receiver listens"),
+                "Run in the background once listening"),
     FLAG_OPTION("stdio", struct receive_options, receiver.stdio,
-                "for `ferry migrate NAME HOST`, which starts this by SSH: read certificates from "
-                "standard input, and print the address"),
+                "Read certificates from standard input and print the address (used by `ferry "
+                "migrate` over SSH)"),
     FLAG_OPTION("offline", struct receive_options, offline,
-                "for `ferry migrate --offline`: the machine isn't started here", .needs = "stdio"),
+                "Don't start the machine (used by `ferry migrate --offline`)", .needs = "stdio"),
     OPTION_LEASE(struct receive_options, lease),
     OPTIONS_GRANTS,
     OPTION_MEMORY_MARGIN(),
@@ -98,8 +98,7 @@ static int receive_check_options(const struct subcommand *command, const struct 
     if (receiver->token && receiver->insecure)
         return options_usage_error(command, "--token-file has no effect with --insecure");
     if (receiver->allow_images && takes_no_disks)
-        return options_usage_error(
-            command, "--allow-images has no effect without new disks: add --new-disks DIR");
+        return options_usage_error(command, "--allow-images requires --new-disks DIR");
     return OPTIONS_GO;
 }
 
@@ -142,15 +141,16 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
                                                .sandbox_off = o.sandbox == SANDBOX_OFF};
     status = STATUS_USAGE;
     if (name && !name_is_valid(name))
-        error_set(&err, EINVAL, "'%s' is not a name for a machine", name);
+        error_set(&err, EINVAL, "invalid machine name '%s'", name);
     else if (o.lease.epoch && receiver->keep)
-        error_set(&err, EINVAL, "--keep receives many machines, but a lease applies to only one");
+        error_set(&err, EINVAL,
+                  "--keep cannot be used with a lease, which covers a single machine");
     else if (name && receiver->keep)
-        error_set(&err, EINVAL, "--keep receives many machines, so it can't be used with a NAME");
+        error_set(&err, EINVAL, "--keep and NAME cannot be used together");
     else if (receiver->token && receiver->keep)
         error_set(&err, EINVAL,
-                  "a token is valid for only one machine; with --keep listen at tls://, or use "
-                  "--insecure");
+                  "--keep cannot be used with a single-use token. Listen on a tls:// address, or "
+                  "use --insecure");
     else if (receive_resolve_paths(&o, &err) == 0)
         status = machine_spawn_receiver(receiver, &err);
     fprintf(stderr, "ferry: receive: %s\n", err.message);
@@ -161,11 +161,12 @@ const struct subcommand command_receive = {
     .name = "receive",
     .arguments = "[NAME]",
     .summary = "Receive a machine that is migrating from another host",
-    .details = "The machine keeps its name, or gets NAME. It can use only the files and networks "
-               "of this host that\n"
-               "an option names or allows. If some are missing, the error message lists the "
-               "options to add. Without\n"
-               "--detach, the terminal becomes the machine's console.",
+    .details = "The machine keeps its name unless you specify a new one. It can only use the host "
+               "files and networks that you allow with the options above; if it needs others, the "
+               "error message lists the options to add. Your terminal is attached to the machine's "
+               "console unless you pass --detach.",
+    .examples = "# Receive a machine, using a generated token\n"
+                "ferry receive --listen tcp://10.0.0.2:7000 --token auto --detach\n",
     .options = options,
     .run = cli_receive,
 };

@@ -8,7 +8,7 @@
 
 static int rename_in_cluster(const char *name, void *opaque, struct error *err)
 {
-    return error_set(err, ENOTSUP, "cannot rename '%s': cluster machines can't be renamed", name);
+    return error_set(err, ENOTSUP, "cannot rename '%s': not supported for cluster machines", name);
 }
 
 // A cluster machine may refer to one of the machine's disks by its path.
@@ -32,13 +32,12 @@ static int rename_here(const struct runtime_dir *dir, const char *name, void *op
     if (uuid_parse(name, &(struct uuid){0}) == 0)
         return rename_in_cluster(name, opaque, err);
     if (!name_is_free(to))
-        return error_set(err, EINVAL, "cannot rename '%s' to '%s': a name has " NAME_RULE, name,
-                         to);
+        return error_set(err, EINVAL, "cannot rename '%s' to '%s': expected " NAME_RULE, name, to);
     if (runtime_dir_is_alive(dir, name) >= 0 &&
         !saved_machine_has_directory(common->runtime_dir, name))
         return error_set(err, ENOENT,
-                         "cannot rename '%s': it has no saved configuration. To keep a machine, "
-                         "run it with --name",
+                         "cannot rename '%s': it has no saved configuration because it was started "
+                         "without --name",
                          name);
     int r = rename_check_disks(common, name, err);
     if (!r)

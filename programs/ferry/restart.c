@@ -29,17 +29,17 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     struct machine_trial trial = {
         .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
     if (is_known && running_disks_check_same_files(dir, name, &running, err) != 0)
-        return error_prefix(err, "'%s' runs on", name);
+        return error_prefix(err, "cannot restart '%s' (left running)", name);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
         return error_set(err, ESTALE,
-                         "'%s' runs on, because it has the only copy of a deleted disk: `ferry "
-                         "stop` saves that disk",
+                         "cannot restart '%s' (left running): it holds the only copy of a deleted "
+                         "disk. Use `ferry stop` to save the disk",
                          name);
     if (machine_trial_run(&trial, err) != 0)
-        return error_prefix(err, "'%s' runs on, because it couldn't start again", name);
+        return error_prefix(err, "'%s' was left running because its trial start failed", name);
     if (*trial.untried)
-        fprintf(stderr, "note: not tried before '%s' is stopped: %s\n", name, trial.untried);
+        fprintf(stderr, "note: skipped in the trial start of '%s': %s\n", name, trial.untried);
     return 0;
 }
 
@@ -50,18 +50,22 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
 {
     auto_config struct machine_config config = {0};
     if (!saved_machine_exists(runtime_dir, name) && runtime_dir_is_alive(dir, name) == -ENOENT)
-        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)", name);
+        return error_set(err, ENOENT, "machine '%s' not found. To list machines, run: ferry ps -a",
+                         name);
     if (!saved_machine_exists(runtime_dir, name))
         return error_set(err, ENOENT,
-                         "ferry keeps no description of '%s', so it can't start it again: only "
-                         "machines with a --name have one (see `ferry ps -a`)",
+                         "cannot restart '%s': it has no saved configuration. Only machines "
+                         "started with --name are saved (see `ferry ps -a`)",
                          name);
     int r = saved_machine_read(runtime_dir, name, &config, err);
     if (!r && config.temporary)
-        r = error_set(err, EINVAL, "'%s' is temporary (--rm): stopping it removes it", name);
+        r = error_set(err, EINVAL,
+                      "cannot restart '%s': temporary machines (--rm) are removed when they stop",
+                      name);
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
-        r = error_set(err, EINVAL, "'%s' is a transient domain: stopping it removes it", name);
+        r = error_set(err, EINVAL,
+                      "cannot restart '%s': transient domains are removed when they stop", name);
     if (!r && !no_command) {
         struct saved_command command;
         r = saved_command_read_for(runtime_dir, &config, &command, err);
@@ -82,15 +86,14 @@ static int restart_fail_after_stop(const struct runtime_dir *dir, const char *na
 {
     if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
         return -err->code;
-    return error_prefix(err, "'%s' is stopped now (start it with `ferry start %s`)", name, name);
+    return error_prefix(err, "'%s' stopped but didn't restart (retry with `ferry start %s`)", name,
+                        name);
 }
 
 static void restart_warn_of_kill(const char *name, const char *how)
 {
     if (strcmp(how, "killed") == 0)
-        fprintf(stderr,
-                "warning: '%s' was killed, because its guest didn't shut down in time (see "
-                "--timeout)\n",
+        fprintf(stderr, "warning: '%s' didn't shut down in time and was killed (see --timeout)\n",
                 name);
 }
 
@@ -103,8 +106,8 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     const bool is_alive = runtime_dir_may_run(dir, name);
     if (is_alive && o->timeout == VM_TIMEOUT_UNSET && stop_waits_for_space(dir, name))
         return error_set(err, ENOSPC,
-                         "cannot restart '%s': it's waiting for disk space, and resumes once you "
-                         "free some. To discard its pending writes instead, pass --timeout 0",
+                         "cannot restart '%s': it's waiting for disk space and will resume once "
+                         "you free some. To discard its pending writes instead, pass --timeout 0",
                          name);
     auto_held_devices struct held_devices held = {0};
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
@@ -151,7 +154,7 @@ static const struct option_spec options[] = {
     OPTION_NO_COMMAND(struct vm_options, no_command),
     OPTION_USE_SPARE(struct vm_options, use_spare_capacity),
     FLAG_OPTION("no-trial", struct vm_options, no_trial,
-                "go on if the host for the next start can't be asked for a trial start",
+                "Restart even if the machine's next host is unavailable for a trial start",
                 .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0}};
@@ -159,10 +162,12 @@ const struct subcommand command_restart = {
     .name = "restart",
     .arguments = "NAME...",
     .summary = "Restart machines and apply their pending changes",
-    .details = "A trial start comes first. If it fails, the machine runs on.\n"
-               "A cluster finishes the restart even if you interrupt the command. A single host's "
-               "machine may stay stopped then, but not if only the terminal closes.",
-    .examples = "ferry restart web\n",
+    .details =
+        "ferry performs a trial start first, and leaves the machine running if the trial fails.\n\n"
+        "In a cluster, the restart completes even if you interrupt the command. On a standalone "
+        "host, interrupting it may leave the machine stopped, although closing the terminal is "
+        "safe.",
+    .examples = "# Restart a machine\nferry restart web\n",
     .options = options,
     OPTION_VALUES(struct vm_options, .timeout = VM_TIMEOUT_UNSET),
     .machines =

@@ -36,19 +36,18 @@ struct rm_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("all", struct rm_options, all,
-                "remove every machine that isn't running and has no disk of its own, except those "
-                "of a cluster",
+                "Remove all stopped machines that own no disks, except cluster machines",
                 .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("yes", struct rm_options, yes,
-                "don't ask before deleting snapshots, or disks that may be the only copy",
+                "Don't prompt before deleting snapshots or what may be the only copy of a disk",
                 .letter = 'y'),
     FLAG_OPTION("force", struct rm_options, force,
-                "kill a machine that runs, and ignore one that doesn't exist", .letter = 'f'),
+                "Kill running machines and ignore nonexistent ones", .letter = 'f'),
     FLAG_OPTION("keep-disks", struct vm_options, keep_disks,
-                "keep the disks that ferry has made, too", .scope = OPTION_IN_CLUSTER),
+                "Keep all disks, even those created by ferry", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION(
         "all-disks", struct vm_options, all_disks,
-        "also delete the machine's detached disks and diverged copies, if ferry has made them",
+        "Also delete the machine's detached disks and diverged copies, if ferry created them",
         .scope = OPTION_IN_CLUSTER, .excludes = "keep-disks"),
     VM_OPTIONS_NO_WAIT,
     VM_OPTION_TIMEOUT,
@@ -86,7 +85,7 @@ static int rm_ask(struct error *err)
 static void rm_print_snapshots(const char *machine, const json_t *names)
 {
     for (size_t i = 0; i < json_array_size(names); i++)
-        fprintf(stderr, "%s: deleting the snapshot %s\n", machine,
+        fprintf(stderr, "%s: deleting snapshot %s\n", machine,
                 output_text(json_array_get(names, i)));
 }
 
@@ -98,11 +97,11 @@ static void rm_print_plan(const struct inventory_machine *machine)
         json_auto_t *path = json_string(disk->path);
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
-        const char *kept = disk->made_by_ferry ? "keeping the shared disk" : "keeping your file";
+        const char *kept = disk->made_by_ferry ? "keeping shared disk" : "keeping your file";
         // A user's file is only mentioned if it may lack the guest's latest data.
         if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
             fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
-                    inventory_deletes_with(machine, disk) ? "deleting the disk" : kept,
+                    inventory_deletes_with(machine, disk) ? "deleting disk" : kept,
                     output_text(path),
                     units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
                     disk_state_names[disk->state]);
@@ -113,19 +112,18 @@ static void rm_print_plan(const struct inventory_machine *machine)
 static int rm_refuse(const char *name, const struct inventory_disk *disk, struct error *err)
 {
     if (!disk->made_by_ferry)
-        return error_set(
-            err, EPERM,
-            "'%s' no longer uses '%s', and may have its latest data in a file that would "
-            "be deleted (see `ferry disk ls`): say --yes if you are sure",
-            name, disk->path);
+        return error_set(err, EPERM,
+                         "cannot remove '%s': it no longer uses '%s', so a file with newer data "
+                         "may be deleted (see `ferry disk ls`). Pass --yes to continue",
+                         name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
         return error_set(err, EPERM,
-                         "'%s' has the latest data of a disk that you have named or moved: export "
-                         "it (ferry disk export), or say --yes to delete it with '%s'",
+                         "'%s' holds the latest data for a disk you supplied or moved. Save it "
+                         "with `ferry disk export`, or pass --yes to delete it along with '%s'",
                          disk->path, name);
     return error_set(err, EPERM,
-                     "'%s' may be the only copy of its data, because its state is '%s' (see `ferry "
-                     "disk ls`): say --yes to delete it with '%s'",
+                     "disk '%s' is in state '%s' and may be the only copy (see `ferry disk ls`). "
+                     "Pass --yes to delete it along with '%s'",
                      disk->path, disk_state_names[disk->state], name);
 }
 
@@ -145,8 +143,8 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
         const struct inventory_disk *disk = &machine->disks[i];
         if (!o->yes && rm_is_out_of_reach(disk))
             return error_set(err, ENODEV,
-                             "the storage '%s' isn't mounted: mount it, or say --yes to remove "
-                             "'%s' and leave its disk '%s' behind",
+                             "storage '%s' isn't mounted. Mount it, or pass --yes to remove '%s' "
+                             "without deleting disk '%s'",
                              disk->mount, name, disk->path);
         if (disk->is_forgotten || disk->is_missing)
             continue;
@@ -175,7 +173,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
     for (size_t i = 0; i < machine->disk_count; i++) {
         json_auto_t *path = json_string(machine->disks[i].path);
         if (rm_is_out_of_reach(&machine->disks[i]))
-            fprintf(stderr, "warning: %s: the disk %s stays, because its storage isn't mounted\n",
+            fprintf(stderr, "warning: %s: not deleting disk %s because its storage isn't mounted\n",
                     name, output_text(path));
     }
     if (o->vm.common.format == OUTPUT_TEXT || can_ask)
@@ -205,8 +203,8 @@ static int rm_end_forwarding(const char *directory, const char *name, struct err
                 forwarding_text_format(nics, text));
     if (!r && has_others)
         fprintf(stderr,
-                "note: %s: traffic from its former hosts still passes through this host. To stop "
-                "it, run: ferry migrate --stop-forwarding %s\n",
+                "note: %s: this host is still forwarding traffic from the machine's previous "
+                "hosts. To stop, run: ferry migrate --stop-forwarding %s\n",
                 name, name);
     return r;
 }
@@ -234,7 +232,7 @@ static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o,
         return error_set(err, why.code, "%s", why.message);
     if (is_running && !o->force) // `ferry stop` is only good advice if it would be accepted
         return machine_location_require(o->vm.common.runtime_dir, name, NEED_CHANGE, err)
-                   ?: error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name,
+                   ?: error_set(err, EBUSY, "'%s' is running. Stop it first: ferry stop %s", name,
                                 name);
     auto_close int command = command_record_open(dir, name);
     // This host may be relaying an earlier host's command.
@@ -261,14 +259,15 @@ static int rm_here(const struct runtime_dir *dir, const char *name, void *opaque
     // The user's files stay, so an interrupted restore must not leave them half done.
     struct error why = {0};
     if (!r && snapshot_restore_recover(SNAPSHOTS_OF(common->runtime_dir, name), &why) != 0)
-        message_print("warning: a restore of '%s' stays incomplete: %s\n", name, why.message);
+        message_print("warning: failed to finish an interrupted restore of '%s': %s\n", name,
+                      why.message);
     // A machine with --rm has removed itself.
     if (!r && !(o->force && rm_is_gone(dir, common->runtime_dir, name)))
         r = saved_machine_remove_whole(dir, common->runtime_dir, name, err);
     if (!r)
         r = rm_end_forwarding(dir->path, name, err);
     if (!r && backups_drop_schedules(common->runtime_dir, name, &why) != 0)
-        message_print("warning: '%s' may still have a schedule: %s\n", name, why.message);
+        message_print("warning: '%s' may still have a backup schedule: %s\n", name, why.message);
     if (r == 0 && common->format == OUTPUT_JSON)
         output_name(name, "removed", common->format);
     return r;
@@ -303,17 +302,17 @@ static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
         const bool is_deleted = json_list_has_value(volumes, shown);
         if (!is_deleted && (config->disks[i].read_only || lost))
             continue;
-        fprintf(stderr, "%s: %s the disk %s", name, is_deleted ? "deleting" : "keeping",
+        fprintf(stderr, "%s: %s disk %s", name, is_deleted ? "deleting" : "keeping",
                 output_text(shown));
         if (!is_deleted && json_string_length(host))
             fprintf(stderr, ", last used on host '%s'", output_text(host));
         fputc('\n', stderr);
     }
     for (size_t i = 0; i < json_array_size(lost); i++)
-        fprintf(stderr, "warning: %s: data is lost with the machine. %s\n", name,
+        fprintf(stderr, "warning: %s: removing the machine causes data loss. %s\n", name,
                 output_text(json_array_get(lost, i)));
     if (o->vm.all_disks)
-        fprintf(stderr, "%s: deleting all detached disks and diverged copies that ferry has made\n",
+        fprintf(stderr, "%s: deleting all detached disks and diverged copies created by ferry\n",
                 name);
 }
 
@@ -340,9 +339,10 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
         json_is_true(json_object_get(machine, "has_run"))) {
         if (!o->yes)
             return error_set(err, ENODEV,
-                             "%s. Or say --yes to remove '%s' and leave its disks behind",
+                             "%s. To remove '%s' without deleting its disks, pass --yes",
                              why.message, name);
-        message_print("warning: %s: the disks in missing storage stay: %s\n", name, why.message);
+        message_print("warning: %s: not deleting disks on unavailable storage: %s\n", name,
+                      why.message);
         return 0;
     }
     *awaited = list ? json_incref(volumes) : NULL;
@@ -383,9 +383,9 @@ static void rm_report_kept_volumes(const struct rm_options *o, const char *name,
         if (!json_list_has_value(volumes, json_object_get(disk, "path")) ||
             json_is_true(json_object_get(disk, "missing")))
             continue;
-        fprintf(stderr, "warning: %s: the disk %s stays", name, output_text_of(disk, "path"));
+        fprintf(stderr, "warning: %s: disk %s was kept", name, output_text_of(disk, "path"));
         if (user)
-            fprintf(stderr, ", because '%s' needs it", output_text(user));
+            fprintf(stderr, " because '%s' depends on it", output_text(user));
         fprintf(stderr, " (see `ferry disk ls --cluster`)\n");
     }
 }
@@ -396,7 +396,7 @@ static int rm_in_cluster(const char *name, void *opaque, struct error *err)
     json_auto_t *machine = NULL, *volumes = NULL;
     int r = daemon_call(&o->vm.common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
     if (!r && !o->stops && strcmp(output_text_of(machine, "desired"), "running") == 0)
-        r = error_set(err, EBUSY, "'%s' is running: stop it first (ferry stop %s)", name, name);
+        r = error_set(err, EBUSY, "'%s' is running. Stop it first: ferry stop %s", name, name);
     if (!r)
         r = rm_confirm_in_cluster(o, name, machine, &volumes, err);
     if (r)
@@ -439,7 +439,7 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     const bool has_disk = saved_machine_has_files(runtime_dir, name);
     if (has_disk || json_array_size(forwarded)) {
         fprintf(stderr, "note: skipped '%s' because %s. To remove it, run: ferry rm %s\n", name,
-                has_disk ? "it has a disk" : "this host still forwards to it", name);
+                has_disk ? "it has a disk" : "this host still forwards its traffic", name);
         return 0;
     }
     // It is not an error if the machine has just been started again, or was removed by another
@@ -479,11 +479,11 @@ static int rm_run(const struct subcommand *command, void *values, struct error *
     struct common_options *common = &o->vm.common;
     o->stops |= o->force;
     if (o->all == (*common->arguments != NULL))
-        return options_usage_error(command, "give names, or --all");
+        return options_usage_error(command, "specify either machine names or --all");
     // `ferry rm --all --cluster DIR` must not remove the machines of this host.
-    if (o->all && options_check_form(command, common->given,
-                                     "with --all, which removes machines of this host",
-                                     "all yes wait format runtime-dir") != OPTIONS_GO)
+    if (o->all &&
+        options_check_form(command, common->given, "with --all, which only removes local machines",
+                           "all yes wait format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
     return o->all ? rm_all(common, err) : command_run_on_machines(command, common);
 }
@@ -494,9 +494,11 @@ const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",
     .summary = "Remove stopped machines and the disks they own",
-    .details = "The command lists the disks and snapshots that it deletes. Files that you have "
-               "named with --disk are kept.",
-    .examples = "ferry rm web\n"
+    .details = "ferry lists the disks and snapshots it deletes. Files that you attached with "
+               "--disk are kept.",
+    .examples = "# Remove a stopped machine\n"
+                "ferry rm web\n"
+                "# Remove all stopped machines that own no disks\n"
                 "ferry rm --all\n",
     .options = options,
     OPTION_VALUES(struct rm_options),
@@ -508,10 +510,11 @@ const struct subcommand vm_delete = {
     .name = "vm delete",
     .arguments = "NAME...",
     .summary = "Stop and remove machines, like `ferry rm --force`",
-    .details = "A machine's own disks are those from --image and --disk POOL:SIZE. Its snapshots "
-               "are deleted, too. The command lists both.\n"
-               "Disks that you have named, detached disks and diverged copies stay (ferry disk ls "
-               "--cluster).",
+    .details = "ferry deletes the machine's snapshots and any disks created with --image or --disk "
+               "POOL:SIZE, and lists what it deletes. Disks that you attached by name, detached "
+               "disks and diverged copies are kept; see `ferry disk ls --cluster`.",
+    .examples = "# Remove a machine but keep its disks\n"
+                "ferry vm delete web --keep-disks\n",
     .options = options,
     OPTION_VALUES(struct rm_options, .stops = true),
     .machines = &rm_machines,

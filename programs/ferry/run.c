@@ -84,7 +84,7 @@ static int run_check_overridden(const struct machine_config *before,
         return 0;
     config_members_format(undone, key, sizeof(key));
     return error_set(err, EINVAL,
-                     "the file's \"%.*s\" would override an earlier option: put --config first",
+                     "\"%.*s\" in the file would override an earlier option. Put --config first",
                      (int)strcspn(key, ","), key);
 }
 
@@ -115,21 +115,20 @@ static int run_set_restart(void *values, const char *text, struct error *err)
 
 // The options that `ferry run` and `ferry create` share.
 #define OPTIONS_RUN_AND_CREATE                                                                     \
-    TEXT_OPTION("name", "NAME", struct run_options, name, "the machine's name (generated)"),       \
+    TEXT_OPTION("name", "NAME", struct run_options, name, "Machine name (default: generated)"),    \
         OPTIONS_CONFIG(struct run_options, config, new_machine.options, cpu_time,                  \
                        machine_option_add_disk, machine_option_add_net),                           \
         OPTIONS_MACHINE_SPECIAL(struct run_options, config),                                       \
         OPTIONS_FIRST_BOOT(struct run_options, new_machine.options),                               \
-        CALL_OPTION(                                                                               \
-            "restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart,         \
-            "restart the machine when it ends, except after `ferry stop`; with N: at most N "      \
-            "times in a row (no)",                                                                 \
-            .choices = machine_restart_names),                                                     \
+        CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", run_set_restart, \
+                    "Restart policy to apply when the machine stops, except after `ferry stop`; "  \
+                    "N limits consecutive restarts (default: no)",                                 \
+                    .choices = machine_restart_names),                                             \
         FLAG_OPTION(                                                                               \
             "rm", struct run_options, config.temporary,                                            \
-            "remove the machine with its disk, its logs and its description when it has ended"),   \
+            "Remove the machine, including its disk, logs and configuration, when it stops"),      \
         CALL_OPTION("config", "FILE", read_config,                                                 \
-                    "a description that `ferry inspect` printed; later options override it")
+                    "Load a configuration saved from `ferry inspect`; later options override it")
 
 static const struct option_spec create_options[] = {
     OPTIONS_RUN_AND_CREATE,
@@ -143,13 +142,13 @@ static const struct option_spec run_options[] = {
     OPTIONS_RUN_AND_CREATE,
     OPTION_REPORT(struct run_options, command.options.report),
     FLAG_OPTION("detach", struct run_options, detach,
-                "run in the background: return when the machine runs, or, with an image, when "
-                "users can log in or the command starts",
+                "Run in the background once the machine starts (for images, once it accepts logins "
+                "or the command starts)",
                 .letter = 'd'),
     FLAG_OPTION("no-wait", struct run_options, no_wait,
-                "with an image: return when the machine runs"),
+                "Return as soon as an image-based machine starts"),
     TIMEOUT_OPTION("timeout", "TIME", struct run_options, command.options.timeout_ns,
-                   "kill the machine this long after its start, with the exit status 124",
+                   "Kill the machine after it has run for TIME (exit status 124)",
                    .max = INT64_MAX),
     OPTIONS_RUN_COMMAND(struct run_options, command),
     OPTION_LEASE(struct run_options, lease),
@@ -176,19 +175,19 @@ static const struct short_help run_short_help[] = {
     {"publish", "PORT[:GUESTPORT]", "Forward a host port to the guest (repeatable)"},
     {"share", NULL, "Share a host directory with the guest (repeatable)"},
     {"ssh-key", NULL, "Authorize a public key in addition to ~/.ssh/*.pub"},
-    {"user-data", NULL, "Apply a cloud-init file at the first boot"},
+    {"user-data", NULL, "Apply a cloud-init file on first boot"},
     {"restart", "POLICY",
      "Restart policy: no, on-failure[:N], always, unless-stopped or on-boot (default: no)"},
     {0},
 };
 
 static const struct option_group run_groups[] = {
-    {"Most used", "name detach rm interactive tty memory cpus publish share"},
-    {"A command", "env env-file workdir setup in out timeout no-cache report"},
-    {"A machine from an image", "user ssh-key user-data disk-size disk-cache no-wait"},
+    {"Common options", "name detach rm interactive tty memory cpus publish share"},
+    {"Running a command", "env env-file workdir setup in out timeout no-cache report"},
+    {"Image-based machines", "user ssh-key user-data disk-size disk-cache no-wait"},
     {"Devices", "disk net screen no-screen balloon vsock agent"},
-    {"The boot", "kernel initrd append firmware firmware-vars boot"},
-    {"The end", "restart on-reboot on-panic on-triple-fault"},
+    {"Boot options", "kernel initrd append firmware firmware-vars boot"},
+    {"Restarts and crashes", "restart on-reboot on-panic on-triple-fault"},
     {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
                         "io-affinity numa-node prealloc hugepages ram-margin"},
     {0},
@@ -217,7 +216,7 @@ static int run_set_name(struct run_options *o, struct error *err)
         return 0;
     // ferryd names its machines by their UUIDs.
     if (!(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
-        return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, o->name);
+        return error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE, o->name);
     snprintf(config->name, sizeof(config->name), "%s", o->name);
     // A configuration without a UUID was written by hand, so its addresses are the user's choice.
     for (unsigned i = 0; i < o->file_nics && !uuid_equal(&config->uuid, &none); i++)
@@ -251,15 +250,15 @@ static int check_restart(const struct run_options *o, struct error *err)
     if (o->config.restart == RESTART_NO)
         return 0;
     if (o->command.options.timeout_ns)
-        return error_set(err, EINVAL, "--timeout ends the machine, so leave out --restart");
+        return error_set(err, EINVAL, "--timeout and --restart cannot be used together");
     if (o->command.arguments && !o->detach)
-        return error_set(err, EINVAL, "with a command, --restart needs --detach");
+        return error_set(err, EINVAL, "--restart requires --detach when running a command");
     if (o->config.temporary)
-        return error_set(err, EINVAL,
-                         "--rm removes the machine, so --restart can't start it again");
+        return error_set(err, EINVAL, "--rm and --restart cannot be used together");
     return lease_option_params(&o->lease)
-               ? error_set(err, EINVAL,
-                           "the cluster restarts its machines itself: leave out --restart")
+               ? error_set(
+                     err, EINVAL,
+                     "--restart doesn't apply to cluster machines, which restart automatically")
                : 0;
 }
 
@@ -299,17 +298,18 @@ static int run_check_form(const struct subcommand *command, struct run_options *
     o->command.options.is_in_background = o->detach;
     for (const char *const *name = only_with; *name && !o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name) && (!*what || !run_wants_shell(o)))
-            return options_usage_error(command, "--%s needs a command: ferry %s IMAGE COMMAND",
+            return options_usage_error(command, "--%s requires a command: ferry %s IMAGE COMMAND",
                                        *name, command->name);
     for (const char *const *name = only_without; *name && o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name))
-            return options_usage_error(command,
-                                       "--%s can't be used with a command: start the machine "
-                                       "first, and use `ferry exec`",
-                                       *name);
+            return options_usage_error(
+                command,
+                "--%s cannot be used with a command. Start the machine, then use `ferry exec`",
+                *name);
     for (const char *const *name = only_detached; *name && o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name) && !o->detach)
-            return options_usage_error(command, "with a command, --%s needs --detach", *name);
+            return options_usage_error(command, "--%s requires --detach when running a command",
+                                       *name);
     return OPTIONS_GO;
 }
 
@@ -322,20 +322,21 @@ static int run_check_command(struct run_options *o, struct error *err)
         o->command.arguments = (char **)shell;
     else if (run_wants_shell(o))
         return error_set(err, EINVAL,
-                         "-i and -t are for a command in an image. The console is this terminal "
-                         "anyway, and an initial RAM disk needs --initrd");
+                         "-i and -t only apply to commands run in an image; the console is "
+                         "attached by default. For an initial RAM disk, use --initrd");
     if (!o->command.arguments)
         return 0;
     if (!o->new_machine.from_image)
         return error_set(err, EINVAL,
-                         "the command '%s' needs an image with cloud-init, which starts ferry's "
-                         "program in the guest: `ferry image import` makes an image from a disk%s",
+                         "cannot run '%s': commands require an image with cloud-init to start the "
+                         "guest agent. To create an image from a disk, use `ferry image import`%s",
                          o->command.arguments[0],
-                         o->command.options.interactive ? ". -i doesn't mean --initrd" : "");
+                         o->command.options.interactive ? ". Note that -i isn't short for --initrd"
+                                                        : "");
     if (!o->config.guest_program)
         return error_set(err, EINVAL,
-                         "a command needs the port of ferry-guest, which --agent off or the "
-                         "imported machine leaves out");
+                         "cannot run a command: ferry-guest is disabled by --agent off or by the "
+                         "imported configuration");
     const int r = command_options_check(&o->command.options, err);
     if (r)
         return r;
@@ -368,7 +369,7 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
                               o->command.arguments[0]);
     if (o->only_creates && o->command.files.inputs.count) {
         error_set(err, EINVAL,
-                  "cannot copy '%s' into a machine that isn't running: use `ferry run`",
+                  "cannot copy '%s' into a machine that isn't running. Use `ferry run` instead",
                   o->command.files.inputs.texts[0]);
         return STATUS_USAGE;
     }
@@ -388,7 +389,8 @@ static int run_prepare(struct run_options *o, const char *what, struct error *er
         r = run_check_command(o, err);
     if (!r && o->no_wait && !o->detach && !o->new_machine.from_image)
         r = error_set(err, EINVAL,
-                      "--no-wait is for images: --detach runs other machines in the background");
+                      "--no-wait only applies to image-based machines. To run in the background, "
+                      "use --detach");
     if (r)
         return r == -EINVAL ? STATUS_USAGE : failure;
     return OPTIONS_GO;
@@ -427,7 +429,7 @@ static int run_complete_config(struct run_options *o, struct error *err)
     if (r)
         return r;
     if (uuid_equal(&config->uuid, &none) && uuid_generate_random(&config->uuid) != 0)
-        return error_set(err, EIO, "can't get random bytes for a UUID");
+        return error_set(err, EIO, "cannot generate a random UUID");
     if (o->new_machine.imported) { // new_machine_create() adds the disks that --boot names
         struct machine_config without_disks = *config;
         without_disks.boot_count = 0;
@@ -450,10 +452,11 @@ static int check_end(const struct run_options *o, struct error *err)
     if (config->restart == RESTART_NO)
         return 0;
     if (!*config->name)
-        return error_set(err, EINVAL, "--restart needs a machine with a name: add --name NAME");
+        return error_set(err, EINVAL, "--restart requires --name");
     if (!o->detach && !o->new_machine.from_image)
-        return error_set(err, EINVAL,
-                         "--restart needs --detach: without it, the machine ends with the command");
+        return error_set(
+            err, EINVAL,
+            "--restart requires --detach, because a foreground machine stops when ferry exits");
     return 0;
 }
 
@@ -508,15 +511,16 @@ static int run_attach(const struct runtime_dir *dir, const char *name, struct er
     // The guest has printed its prompt before anybody saw it. An empty line makes it print a new
     // prompt.
     if (write(fd, "\r", 1) < 0)
-        return error_set_errno(err, errno, "the console of '%s'", name);
+        return error_set_errno(err, errno, "cannot write to the console of '%s'", name);
     return console_on(fd, err);
 }
 
 // Ctrl-C only ends the wait. Without a message, it would look as if Ctrl-C had ended the machine.
 static void run_on_interrupt(int number)
 {
-    static const char text[] = "\nThe machine runs on in the background: `ferry ps` shows it, and "
-                               "`ferry stop` ends it.\n";
+    static const char text[] = "\n"
+                               "The machine is still running in the background (see `ferry ps`). "
+                               "Use `ferry stop` to stop it.\n";
     signal(number, SIG_DFL);
     if (write(STDERR_FILENO, text, sizeof(text) - 1) < 0)
         _exit(STATUS_FAILED);
@@ -612,7 +616,7 @@ static int run_machine(struct run_options *o)
     // A machine with a disk of its own outlives the command: it may have more to do than one login.
     bool detach = o->detach || o->new_machine.from_image;
     if (o->new_machine.from_iso && o->config.screen)
-        fprintf(stderr, "note: the machine has a screen: `ferry screen %s` shows it\n",
+        fprintf(stderr, "note: to view the machine's screen, run: ferry screen %s\n",
                 *o->config.name ? o->config.name : "NAME");
     const uint64_t begin = clock_monotonic_ns(), timeout = o->command.options.timeout_ns;
     int status = run_start(o, detach);
@@ -623,7 +627,7 @@ static int run_machine(struct run_options *o)
         !o->no_wait) {
         status = run_log_in(o);
         if (timeout && clock_monotonic_ns() - begin >= timeout) {
-            fprintf(stderr, "ferry: run: the timeout has expired\n");
+            fprintf(stderr, "ferry: run: timed out\n");
             status = STATUS_TIMEOUT;
         }
     }
@@ -680,7 +684,7 @@ static int run_prepare_archive(struct run_options *o, const char *file, struct e
         error_set_errno(err, errno, "'%s'", file);
     else if (boot_source_recognise(path, &o->config, &source, err) != 0 ||
              source != BOOT_SOURCE_FORMAT)
-        error_set(err, EINVAL, "'%s' is not an archive of `ferry snapshot export`", file);
+        error_set(err, EINVAL, "'%s' is not an archive created by `ferry snapshot export`", file);
     else
         return run_prepare(o, path, err);
     return start_failure_status(&o->config);
@@ -738,31 +742,32 @@ const struct subcommand command_run = {
     .name = "run",
     .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
     .summary = "Start a new machine, or run a command in one",
-    .details = "Without --detach the terminal is the guest's console, and the machine ends with "
-               "the command.\n"
-               "Ctrl-] opens a menu. SIGINT and SIGTERM press the power button, and kill the "
-               "machine the second\n"
-               "time; SIGTERM also after 30 s. SIGQUIT and SIGHUP kill it at once.\n"
-               "With --detach the command prints the machine's name and returns. Without "
-               "--name, ferry\n"
-               "chooses one.\n"
-               "A machine from an image always runs in the background, until `ferry stop`. When "
-               "users can log in,\n"
-               "the terminal becomes its console.\n"
-               "\n"
-               "Exit status: 0: the guest has powered off. 1: an error, or the machine was killed. "
-               "2: wrong usage.\n"
-               "4: the guest crashed. With --debug-exit, odd values are the guest's, (value << 1) "
-               "| 1, and all errors\n"
-               "of ferry are 2.\n\n"
-               "A COMMAND runs as root or --user when cloud-init has finished, and the machine "
-               "ends with it. Options may follow IMAGE, but all words after the command's first "
-               "are its own. Output and exit status are the command's; with --detach, `ferry logs` "
-               "and `ferry wait` have them, and each start runs the command again. -it without a "
-               "command starts a shell, and ./PROGRAM is "
-               "copied into the guest. 123: the guest crashed or was reset. 124: the timeout. "
-               "125: ferry failed. 126, 127: the command can't be executed, or was not found. 128 "
-               "+ N: signal N.",
+    .details =
+        "By default, your terminal is attached to the guest's console (press Ctrl-] for a menu), "
+        "and the machine stops when ferry exits. SIGINT or SIGTERM presses the power button, and "
+        "the machine is killed on a second signal or 30 seconds after SIGTERM. SIGQUIT and SIGHUP "
+        "kill it immediately. With --detach, ferry prints the machine's name and returns.\n\n"
+        "Image-based machines always run in the background until you use `ferry stop`. The console "
+        "is attached as soon as the guest accepts logins.\n\n"
+        "Exit status:\n"
+        "  0  The guest powered off\n"
+        "  1  An error occurred, or the machine was killed\n"
+        "  2  Usage error\n"
+        "  4  The guest crashed\n"
+        "With --debug-exit, odd statuses come from the guest, as (value << 1) | 1, and ferry uses "
+        "2 for all of its own errors.\n\n"
+        "If you specify a COMMAND, it runs as root (or --user) after cloud-init finishes, and the "
+        "machine stops when it exits. Options can follow IMAGE, but everything after the command "
+        "name is passed to the command. A local ./PROGRAM is copied into the guest first, and -it "
+        "without a command opens a shell. With --detach, the command runs every time the machine "
+        "starts; use `ferry logs` for its output and `ferry wait` for its exit status. Otherwise, "
+        "ferry prints the output and exits with the command's status, or one of the following:\n"
+        "  123    The guest crashed or was reset\n"
+        "  124    Timed out\n"
+        "  125    ferry itself failed\n"
+        "  126    Command can't be executed\n"
+        "  127    Command not found\n"
+        "  128+N  Killed by signal N" DEVICE_SYNTAX_HELP,
     .examples = "# Start Debian and attach to its console\n"
                 "ferry run debian\n"
                 "# Open a shell in a temporary machine\n"
@@ -790,8 +795,9 @@ const struct subcommand command_create = {
     .name = "create",
     .arguments = "[IMAGE|DISK|ISO|KERNEL] [COMMAND...]",
     .summary = "Create a machine without starting it",
-    .details = "Creates the machine and its disks as `ferry run` does, and prints its name. Use "
-               "`ferry start` to boot it. A COMMAND is saved and runs at every start.",
+    .details =
+        "Creates the machine and its disks as `ferry run` does, and prints its name. Use "
+        "`ferry start` to boot it. A COMMAND is saved and runs at every start." DEVICE_SYNTAX_HELP,
     .examples = "# Create a Debian machine, then start it\n"
                 "ferry create debian --name web -p 8080:80\n"
                 "ferry start web\n"
@@ -808,8 +814,11 @@ const struct subcommand command_create = {
 const struct subcommand snapshot_import = {
     .name = "snapshot import",
     .arguments = "FILE",
-    .summary = "starts the machine that `ferry snapshot export` has written to FILE",
-    .details = "The options are those of `ferry run`, and override the settings in FILE.",
+    .summary = "Start a machine from an exported snapshot",
+    .details = "Reads a file created by `ferry snapshot export`. Use any `ferry run` option to "
+               "override the saved settings." DEVICE_SYNTAX_HELP,
+    .examples = "# Import a machine under a new name\n"
+                "ferry snapshot import db.ova --name db2\n",
     .options = run_options,
     .groups = run_groups,
     .run = run_main,

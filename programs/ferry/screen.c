@@ -103,7 +103,7 @@ static void screen_report_login(const struct screen_login *login, const struct e
 {
     char text[sizeof(login->peer.text)];
     channel_address_format(&login->peer, text, sizeof(text));
-    fprintf(stderr, "ferry: screen: the viewer at %s: %s\n", text, err->message);
+    fprintf(stderr, "ferry: screen: viewer %s: %s\n", text, err->message);
 }
 
 static void screen_accept_tcp(struct screen_server *s)
@@ -149,7 +149,7 @@ static int screen_serve(struct screen_server *s, struct error *err)
     sigprocmask(SIG_BLOCK, &signals, NULL);
     auto_close int fd = signalfd(-1, &signals, SFD_CLOEXEC);
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, s->admitted) < 0)
-        return error_set_errno(err, errno, "waiting for viewers");
+        return error_set_errno(err, errno, "cannot wait for viewers");
     struct pollfd states[] = {{.fd = s->listener, .events = POLLIN},
                               {.fd = fd, .events = POLLIN},
                               {.fd = s->tcp_listener, .events = POLLIN},
@@ -159,7 +159,7 @@ static int screen_serve(struct screen_server *s, struct error *err)
             if (child == s->viewer)
                 return 0;
         if (fd < 0 || poll(states, 4, -1) < 0)
-            return error_set_errno(err, errno, "waiting for viewers");
+            return error_set_errno(err, errno, "cannot wait for viewers");
         if (states[1].revents && read(fd, &info, sizeof(info)) > 0 && info.ssi_signo != SIGCHLD)
             return 0;
         if (states[0].revents)
@@ -178,10 +178,10 @@ static void screen_print_tcp(const struct screen_server *s)
     const struct screen_options *o = s->options;
     char text[sizeof(s->address.text)];
     channel_address_format(&s->address, text, sizeof(text));
-    printf("The screen of '%s' is at %s%s, until you press Ctrl-C.\n", o->common.arguments[0],
+    printf("Serving the screen of '%s' on %s%s. Press Ctrl-C to stop.\n", o->common.arguments[0],
            strstr(text, "//") + 2, s->address.tls ? " with TLS" : "");
     if (!o->password_file)
-        printf("Its password is %s\n", o->login.password);
+        printf("Password: %s\n", o->login.password);
 }
 
 static int screen_listen(struct screen_server *s, const char *path, struct error *err)
@@ -198,12 +198,13 @@ static int screen_listen(struct screen_server *s, const char *path, struct error
     else if (o->socket || !getenv("DISPLAY") ||
              program_check_installed(viewer_program, "tigervnc-viewer", &ignored) ||
              program_start(arguments, -1, -1, -1, &s->viewer))
-        printf("The screen of '%s' is at %s, until you press Ctrl-C.\n"
+        printf("Serving the screen of '%s' on %s. Press Ctrl-C to stop.\n"
                "With TigerVNC (tigervnc-viewer):  vncviewer %s\n"
-               "From another computer:            ssh -L 5900:%s HOST, and VNC to localhost there\n"
-               "For a TCP port instead:           --listen 5900\n%s",
+               "From another computer:            ssh -L 5900:%s HOST, then VNC to localhost\n"
+               "To use a TCP port instead:        --listen 5900\n"
+               "%s",
                o->common.arguments[0], path, path, path,
-               o->socket ? "" : "For the same path each time:      --socket PATH\n");
+               o->socket ? "" : "To use a fixed path:              --socket PATH\n");
     fflush(stdout);
     int r = screen_serve(s, err);
     unlink(path);
@@ -228,23 +229,23 @@ static int screen_check_options(struct screen_server *s)
     struct error err = {0};
     char text[2 * sizeof(s->address.text)];
     if (port && *port && !port[strspn(port, "0123456789")] && !strchr(o->socket, '/'))
-        return options_usage_error(s->command, "--socket names a file: for TCP, use --listen %s",
+        return options_usage_error(s->command, "--socket expects a path. For TCP, use --listen %s",
                                    o->socket);
     if (!o->listen && (o->password_file || o->login.certificate || o->login.key))
-        return options_usage_error(s->command, "a password and TLS need --listen");
+        return options_usage_error(s->command, "password and TLS options require --listen");
     if (!o->login.certificate != !o->login.key)
-        return options_usage_error(s->command, "TLS needs both --tls-cert and --tls-key");
+        return options_usage_error(s->command, "--tls-cert and --tls-key must be used together");
     if (!o->listen)
         return 0;
     snprintf(text, sizeof(text), "%s://%s%s", o->login.key ? "tls" : "tcp",
              strchr(o->listen, ':') ? "" : "127.0.0.1:", o->listen);
     if (channel_address_parse(text, true, &s->address, &err) < 0)
-        return options_usage_error(s->command, "--listen '%s': write PORT or ADDRESS:PORT",
-                                   o->listen);
+        return options_usage_error(
+            s->command, "invalid --listen value '%s': expected PORT or ADDRESS:PORT", o->listen);
     if (!s->address.tls && !screen_is_loopback(&s->address))
         return options_usage_error(s->command,
-                                   "others could read the screen and the keystrokes in the traffic "
-                                   "to %s: add --tls-cert and --tls-key",
+                                   "listening on %s without TLS would expose the screen and "
+                                   "keystrokes. Add --tls-cert and --tls-key",
                                    o->listen);
     return 0;
 }
@@ -279,7 +280,7 @@ static int screen_run(const struct subcommand *command, void *values, struct err
     if (o->socket)
         return screen_listen(&server, o->socket, err);
     if (!mkdtemp(directory))
-        return error_set_errno(err, errno, "creating a directory in /tmp");
+        return error_set_errno(err, errno, "cannot create a directory in /tmp");
     snprintf(path, sizeof(path), "%s/vnc", directory);
     r = screen_listen(&server, path, err);
     rmdir(directory);
@@ -289,18 +290,15 @@ static int screen_run(const struct subcommand *command, void *values, struct err
 static const struct option_spec options[] = {
     TEXT_OPTION(
         "socket", "PATH", struct screen_options, socket,
-        "wait for viewers at this Unix socket, and don't start a viewer (a new socket in /tmp)"),
+        "Listen on this Unix socket instead of opening a viewer (default: a new socket in /tmp)"),
     TEXT_OPTION("listen", "[ADDRESS:]PORT", struct screen_options, listen,
-                "wait for viewers at this TCP port, with a password. Addresses other than loopback "
-                "need TLS",
+                "Listen on a password-protected TCP port; non-loopback addresses require TLS",
                 .letter = 'l'),
-    TEXT_OPTION(
-        "password-file", "FILE", struct screen_options, password_file,
-        "the file with the VNC password, which must have 8 characters (a new password is printed)"),
+    TEXT_OPTION("password-file", "FILE", struct screen_options, password_file,
+                "Read the 8-character VNC password from FILE (default: generate and print one)"),
     TEXT_OPTION("tls-cert", "FILE", struct screen_options, login.certificate,
-                "the certificate for TLS (PEM)"),
-    TEXT_OPTION("tls-key", "FILE", struct screen_options, login.key,
-                "the certificate's private key"),
+                "TLS certificate (PEM)"),
+    TEXT_OPTION("tls-key", "FILE", struct screen_options, login.key, "Private key for --tls-cert"),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},
@@ -309,9 +307,13 @@ const struct subcommand command_screen = {
     .name = "screen",
     .arguments = "NAME",
     .summary = "Open a machine's screen in a VNC viewer",
-    .details = "On a desktop with TigerVNC, the command opens its viewer. Otherwise it prints "
-               "where viewers\n"
-               "can connect, and waits for them. Only this user can use the socket.",
+    .details = "On a desktop with TigerVNC installed, the viewer opens automatically. Otherwise, "
+               "ferry prints an address and waits for viewers to connect. The socket is accessible "
+               "only to the current user.",
+    .examples = "# Open a VNC viewer\n"
+                "ferry screen web\n"
+                "# Wait for viewers on a local port\n"
+                "ferry screen web --listen 5900\n",
     .options = options,
     OPTION_VALUES(struct screen_options),
     .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = screen_try},

@@ -33,13 +33,13 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
         LIBRARY_MEMBER(png_image_write_to_stdio)
     } png = {0};
     if (!is_ppm && library_load(LIBRARY_PNG, LIBRARY_NAME(png_image_write_to_stdio), &png, err))
-        return error_prefix(err, "only a file whose name ends with .ppm can be written");
+        return error_prefix(err, "cannot write PNG files (use .ppm instead)");
     if (strcmp(path, "-") != 0 &&
-        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "picture in this format", err))
+        whole_file_check_kind(path, is_ppm ? "P6" : "\x89PNG", "screenshot in this format", err))
         return -err->code;
     FILE *file = strcmp(path, "-") == 0 ? stdout : screenshot_create(path);
     if (!file)
-        return error_set_errno(err, errno, "creating '%s'", path);
+        return error_set_errno(err, errno, "cannot create '%s'", path);
     png_image image = {.version = PNG_IMAGE_VERSION,
                        .width = copy->size.width,
                        .height = copy->size.height,
@@ -47,7 +47,7 @@ static int screenshot_write(const struct screen_copy *copy, const char *path, st
     bool written = is_ppm ? screen_client_write_ppm(copy, file)
                           : png.png_image_write_to_stdio(&image, file, 0, copy->pixels, 0, NULL);
     if ((file == stdout ? fflush(file) : fclose(file)) != 0 || !written)
-        return error_set_errno(err, errno, "writing '%s'", path);
+        return error_set_errno(err, errno, "cannot write '%s'", path);
     return 0;
 }
 
@@ -76,7 +76,7 @@ static int screenshot_run(const struct subcommand *command, void *values, struct
     const char *ending = strrchr(o->arguments[1], '.');
     for (size_t i = 0; ending && i < sizeof(others) / sizeof(others[0]); i++)
         if (strcasecmp(ending, others[i]) == 0)
-            return options_usage_error(command, "ferry can't write %s files: use .png or .ppm",
+            return options_usage_error(command, "unsupported file type '%s': expected .png or .ppm",
                                        ending);
     return command_run_on_machines(command, o);
 }
@@ -86,8 +86,10 @@ const struct subcommand command_screenshot = {
     .name = "screenshot",
     .arguments = "NAME FILE",
     .summary = "Save a screenshot of a machine",
-    .details =
-        "The picture is a PNG, or a PPM if FILE ends with .ppm. Use - as FILE for standard output.",
+    .details = "Screenshots are saved as PNG, or as PPM if FILE ends in .ppm. If FILE is -, the "
+               "image is written to standard output.",
+    .examples = "# Save the screen as a PNG\n"
+                "ferry screenshot web boot.png\n",
     .options = options,
     .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = screenshot_one},
     .act = screenshot_run,

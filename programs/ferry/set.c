@@ -83,30 +83,29 @@ static int cli_set_restart(void *values, const char *text, struct error *err)
 static const struct option_spec options[] = {
     OPTIONS_CONFIG(struct set_options, added, options, cpu_time, set_options_add_disk,
                    set_options_add_net),
-    OPTIONS_MACHINE_SPECIAL_WITH(struct set_options, added,
-                                 ". When removing a disk or NIC: unplug it without asking the "
-                                 "guest instead, which loses unwritten data"),
+    OPTIONS_MACHINE_SPECIAL_WITH(
+        struct set_options, added,
+        ". With --remove, unplug the disk or NIC without asking the guest; unwritten data is lost"),
     CALL_OPTION("disk-size", "[+]SIZE", set_options_grow_root,
-                "Grow the root disk (disk0) to or by this size"),
+                "Grow the root disk (disk0) to SIZE, or by +SIZE"),
     CALL_OPTION("unpublish", "[ADDRESS:]PORT[/udp]", set_options_close_port,
                 "Stop forwarding a host port (repeatable)"),
     CALL_OPTION("remove", "ID", set_options_add_removal,
-                "Remove a disk or NIC by the ID that `ferry info` shows, a shared folder by its "
-                "path, or a setting such as vsock or balloon (repeatable). A disk's file is kept"),
+                "Remove a disk or NIC by ID (see `ferry info`), a shared folder by path, or a "
+                "setting such as vsock or balloon. Disk files are kept (repeatable)"),
     TIMEOUT_OPTION("timeout", "TIME", struct set_options, timeout_ns,
                    "How long to wait for the guest to release a device; at most 60s in a cluster "
                    "(default: 30s)",
                    .needs = "remove"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
-                "Restart policy. 'no' applies immediately, and the others after the next start. A "
-                "cluster supports no, always and on-failure, and applies them immediately",
+                "Restart policy; 'no' takes effect immediately, others at the next start. Clusters "
+                "support no, always and on-failure, and apply them immediately",
                 .choices = machine_restart_names),
     OPTIONS_PLACEMENT(struct set_options, placement),
     FLAG_OPTION("any-host", struct set_options, any_host,
-                "let the machine run on any host: the opposite of --host",
-                .scope = OPTION_IN_CLUSTER),
+                "Allow the machine to run on any host (undoes --host)", .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("no-rules", struct set_options, no_rules,
-                "first remove all of the machine's placement rules", .scope = OPTION_IN_CLUSTER),
+                "Clear the existing placement rules first", .scope = OPTION_IN_CLUSTER),
     OPTION_USE_SPARE(struct set_options, use_spare_capacity),
     OPTIONS_COMMON,
     {0},
@@ -206,7 +205,7 @@ static int set_edit(struct machine_config *config, void *opaque, struct error *e
         config->restart_limit = change->restart_limit;
     }
     if (!r && config->restart != RESTART_NO && config->temporary)
-        r = error_set(err, EINVAL, "the machine is temporary (--rm), so it can't start again");
+        r = error_set(err, EINVAL, "temporary machines (--rm) can't have a restart policy");
     return r || !change->set->cpu_time
                ? r
                : cpu_settings_from_json(&config->cpu_time, change->set->cpu_time, err);
@@ -472,7 +471,7 @@ static int set_apply(struct change *change, struct error *err)
     int r = set_options_have(o, "memory") ? set_change_memory(change, err) : 0;
     if (r)
         error_prefix(err, "cannot change the memory of '%s'%s", change->name,
-                     change->is_unnamed ? "" : " before its next start");
+                     change->is_unnamed ? "" : " until its next start");
     set_options_report_deferred(o, change->report);
     if (change->restart != UNCHANGED)
         set_report_add(change->report,
@@ -495,7 +494,7 @@ static int set_check_files(const struct set_options *o, struct error *err)
     const char *const images[] = {o->added.kernel, o->added.initrd};
     for (size_t i = 0; i < sizeof(images) / sizeof(images[0]); i++)
         if (images[i] && access(images[i], R_OK) != 0)
-            return error_set_errno(err, errno, "reading '%s'", images[i]);
+            return error_set_errno(err, errno, "cannot read '%s'", images[i]);
     int r = machine_files_check_devices(&o->added, err);
     return r ? r : machine_files_check_devices(&o->nics, err);
 }
@@ -510,9 +509,9 @@ static void set_note_mounts(const struct change *change)
             is_new = is_new && strcmp(change->before.shares[k].tag, share->tag) != 0;
         if (is_new)
             fprintf(stderr,
-                    "note: ferry mounts '%s' before the machine's command, and for `ferry wait "
-                    "--ready`. To have it at each boot, add this line to the guest's /etc/fstab: "
-                    "%s %s virtiofs nofail 0 0\n",
+                    "note: '%s' is mounted before the machine's command runs, or by `ferry wait "
+                    "--ready`. To mount it on every boot, add this to the guest's /etc/fstab: %s "
+                    "%s virtiofs nofail 0 0\n",
                     share->path, share->tag, share->mount);
     }
 }
@@ -580,11 +579,10 @@ static int set_refuse_deferred(const struct change *change, struct error *err)
         set_report_add(deferred, SET_AT_NEXT_START, NULL, "restart policy");
     if (!json_array_size(deferred))
         return 0;
-    return error_set(
-        err, ENOTSUP,
-        "this change (%s) needs a restart, but the machine has no saved configuration. "
-        "To keep a machine, run it with --name",
-        output_text_of(json_array_get(deferred, 0), "change"));
+    return error_set(err, ENOTSUP,
+                     "this change (%s) requires a restart, but the machine was started without "
+                     "--name and has no saved configuration",
+                     output_text_of(json_array_get(deferred, 0), "change"));
 }
 
 // A running guest may still have a folder that the configuration no longer lists.
@@ -694,12 +692,12 @@ static int set_change_machine(struct change *change, struct error *err)
     machine_files_undo_disks(&change->set->added, change->new_disks);
     set_undo_growth(change);
     if (!is_undone)
-        fprintf(
-            stderr,
-            "warning: some device changes remain until the machine stops (see `ferry info %s`)\n",
-            change->name);
+        fprintf(stderr,
+                "warning: some device changes remain in effect until the machine stops (see `ferry "
+                "info %s`)\n",
+                change->name);
     if (is_pending)
-        return error_prefix(err, DEVICE_REMOVAL_PENDING ", and nothing else was changed",
+        return error_prefix(err, DEVICE_REMOVAL_PENDING ". No other changes were made",
                             change->unreleased, change->name);
     return error_prefix(err, "cannot change '%s'", change->name);
 }
@@ -716,7 +714,7 @@ static void set_try_next_start(const struct change *change)
                                 ? &running
                                 : &change->config;
     if (machine_trial_run(&trial, &why) != 0)
-        message_print("warning: the change is saved, but '%s' couldn't start now: %s\n",
+        message_print("warning: the change was saved, but a trial start of '%s' failed: %s\n",
                       change->name, why.message);
 }
 
@@ -771,7 +769,7 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     o.forces_removal = o.added.force && o.removal_count;
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
         status = options_usage_error(command,
-                                     "nothing to change: specify an option, such as --memory 2G");
+                                     "nothing to change. Specify an option, such as --memory 2G");
 
     if (status == OPTIONS_GO)
         status = machine_access_each(command, &o.common, names, NEED_CHANGE, set_one, vm_set, &o);
@@ -820,20 +818,19 @@ const struct subcommand command_set = {
     .short_help = set_short_help,
     .arguments = "NAME",
     .summary = "Change a running or stopped machine's configuration",
-    .details =
-        "Only the settings that you specify change; the defaults above are those of `ferry run`.\n"
-        "Changes are always saved. A running machine immediately applies added and removed disks\n"
-        "and NICs, disk sizes, I/O limits, link states, open ports, CPU time and, if it has a\n"
-        "balloon, a lower memory size. Everything else waits for the next start; `ferry info`\n"
-        "lists these pending changes.\n"
-        "\n"
-        "To change a device, specify its ID from `ferry info`, followed by options. Disks accept\n"
-        "size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD export), limits,\n"
-        "cache, serial, backup, backing and reconnect-delay. NICs accept link=up|down,\n"
-        "open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 to remove a limit.\n"
-        "--net net0=NETWORK connects a NIC to a different network and keeps its MAC address.\n"
-        "\n"
-        "A placement rule replaces those of the same option, but doesn't migrate the machine.",
+    .details = "Settings that you don't specify are left unchanged (the defaults above apply to "
+               "`ferry run`), and changes are always saved. While a machine is running, you can "
+               "add or remove disks and NICs, change disk sizes, I/O limits, link states, open "
+               "ports and CPU time, and reduce its memory if it has a balloon. Other changes take "
+               "effect at the next start, and `ferry info` lists them as pending.\n\n"
+               "To change a device, specify its ID from `ferry info`, followed by options. Disks "
+               "accept size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD "
+               "export), limits, cache, serial, backup, backing and reconnect-delay. NICs accept "
+               "link=up|down, open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 "
+               "to remove a limit. To move a NIC to a different network while keeping its MAC "
+               "address, use --net net0=NETWORK.\n\n"
+               "A new placement rule replaces any rules set with the same option, but doesn't "
+               "migrate the machine." DEVICE_SYNTAX_HELP,
     .examples = "# Give the machine more memory and CPUs\n"
                 "ferry set web --memory 4G --cpus 2\n"
                 "# Grow the root disk\n"

@@ -37,21 +37,18 @@ static int ssh_find_login(const struct common_options *common, const char *name,
 {
     int r = name_is_valid(name)
                 ? saved_machine_path(common->runtime_dir, name, NULL, directory, err)
-                : error_set(err, EINVAL, "'%s' is not a machine name", name);
+                : error_set(err, EINVAL, "invalid machine name '%s'", name);
     if (!r)
         r = login_read_user(directory, user, err);
     if (r != -ENOENT)
         return r;
     if (!saved_machine_exists(common->runtime_dir, name))
         return error_set(err, ENOENT,
-                         "there is no machine named '%s' that ferry can log in to (see `ferry ps "
-                         "-a`)",
-                         name);
-    return error_set(
-        err, ENOENT,
-        "cannot log in to '%s': this host has no key for it. Only image-based machines have one, "
-        "and a migration to `ferry receive` leaves it on the source",
-        name);
+                         "cannot log in to '%s': no such saved machine (see `ferry ps -a`)", name);
+    return error_set(err, ENOENT,
+                     "cannot log in to '%s': no SSH key found on this host. Only image-based "
+                     "machines have a key, and migrating with `ferry receive` doesn't transfer it",
+                     name);
 }
 
 // Reads the configuration that is in effect, because pending changes only apply at the next start.
@@ -72,11 +69,12 @@ static int await_server(const struct login_check *check, struct error *err)
 {
     const char *name = check->name;
     if (!runtime_dir_may_run(check->dir, name))
-        return error_set(err, ESRCH, "'%s' isn't running (ferry start %s)", name, name);
+        return error_set(err, ESRCH, "'%s' isn't running. To start it, run: ferry start %s", name,
+                         name);
     if (!ssh_server_is_reachable(check->config))
         return error_set(err, ENETUNREACH,
-                         "'%s' has neither a network of the kind 'user' nor a network with DHCP "
-                         "(ferry net ls). If you just added one, restart the machine",
+                         "'%s' isn't connected to a 'user' network or a network with DHCP (see "
+                         "`ferry net ls`). If you just added one, restart the machine",
                          name);
     int r = login_check_await_server(check, err);
     if (!r && check->config->guest_program) // keeps the machine out of the cache of booted images
@@ -137,7 +135,7 @@ static int ssh_execute(const char **arguments, struct error *err)
                ? error_set(err, ENOENT,
                            "%s isn't installed (Debian: apt-get install openssh-client)",
                            arguments[0])
-               : error_set_errno(err, errno, "starting %s", arguments[0]);
+               : error_set_errno(err, errno, "cannot run %s", arguments[0]);
 }
 
 // ---- ssh ----
@@ -150,8 +148,8 @@ static int ssh(const struct subcommand *command, void *values, struct error *err
     const char *name = take_user(o, *words++);
     o->common.in_cluster = o->stdio;
     if (o->stdio && (o->user || o->identity || passed.count || *words))
-        return options_usage_error(command, "--stdio only forwards a connection: pass the user, "
-                                            "other options and the command to ssh itself");
+        return options_usage_error(command, "--stdio only forwards the connection. Pass the user, "
+                                            "options and command directly to ssh");
     if (o->stdio)
         return vm_ssh_join(&o->common, name, err);
     int r = ssh_find_args(command, o, name, &args, err);
@@ -187,7 +185,7 @@ static int ssh_pass_option(void *args, const char *option, const char *text, str
                  struct ssh_options, passed, __VA_ARGS__, .letter = (character))
 #define OPTION_USER                                                                                \
     TEXT_OPTION("user", "NAME", struct ssh_options, user,                                          \
-                "the user to log in as (the user that the machine was created for)",               \
+                "User to log in as (default: the user set up when the machine was created)",       \
                 .letter = 'u')
 
 static const struct option_spec ssh_options[] = {
@@ -207,7 +205,7 @@ static const struct option_spec ssh_options[] = {
     OPTION_PASSED("verbose", 'v', NULL, "Print ssh's debugging messages"),
     FLAG_OPTION(
         "stdio", struct ssh_options, stdio,
-        "connect standard input and output to the machine's SSH server, as a ProxyCommand of ssh",
+        "Connect standard input and output to the guest's SSH server, for use as a ProxyCommand",
         .scope = OPTION_IN_CLUSTER),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -217,16 +215,16 @@ const struct subcommand command_ssh = {
     .name = "ssh",
     .arguments = "[USER@]NAME [[--] COMMAND [ARGUMENT]...]",
     .summary = "Log in to a machine over SSH",
-    .details = "As with ssh, the guest's shell reads the command. Exit status: the command's, or "
-               "255 if the\n"
-               "connection failed.\n\n"
-               "The connection to a machine of a cluster goes through the cluster's hosts, so the "
-               "machine needs no\n"
-               "address that can be reached from here. ssh uses your own keys, and remembers the "
-               "machine's key at\n"
-               "the first login.",
-    .examples = "ferry ssh web\n"
+    .details = "As with ssh, the command is interpreted by the guest's shell. ferry exits with the "
+               "command's status, or 255 if the connection fails.\n\n"
+               "Connections to cluster machines are tunneled through the cluster's hosts, so the "
+               "machine doesn't have to be directly reachable. ssh uses your own keys, and saves "
+               "the machine's host key on first login.",
+    .examples = "# Open a shell\n"
+                "ferry ssh web\n"
+                "# Run a single command\n"
                 "ferry ssh web -- sudo apt-get install -y nginx\n"
+                "# Run an interactive program\n"
                 "ferry ssh --tty web top\n"
                 "# Reach the guest's port 80 at localhost:8080\n"
                 "ferry ssh -N -L 8080:localhost:80 web\n",
@@ -302,8 +300,8 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
               host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
     return error_set(err, why.code,
-                     "%s. This copy needs scp, which would follow the guest's links there: copy "
-                     "inside the guest, or use another directory",
+                     "%s. This copy requires scp, which would follow symlinks created by the "
+                     "guest. Copy from inside the guest, or use another directory",
                      why.message);
 }
 
@@ -387,7 +385,7 @@ static int cp_several(const struct subcommand *command, struct ssh_options *o, s
     snprintf(target, sizeof(target), "%s%s", sources[count],
              is_home || !*sources[count] ? "" : "/.");
     if (from_machine && access(target, F_OK) != 0)
-        return error_set_errno(err, errno, "cannot copy several sources into '%s'", sources[count]);
+        return error_set_errno(err, errno, "cannot copy multiple sources to '%s'", sources[count]);
     for (size_t i = 0; i < count; i++) {
         int status;
         const pid_t child = fork();
@@ -400,10 +398,9 @@ static int cp_several(const struct subcommand *command, struct ssh_options *o, s
         if (child < 0 || waitpid(child, &status, 0) < 0)
             return error_set_errno(err, errno, "cannot copy '%s'", sources[i]);
         if (status != 0)
-            return error_set(
-                err, EIO,
-                "cannot copy '%s' into the directory '%s': stopped after %zu of %zu sources",
-                sources[i], sources[count], i, count);
+            return error_set(err, EIO,
+                             "cannot copy '%s' to directory '%s': stopped after %zu of %zu sources",
+                             sources[i], sources[count], i, count);
     }
     return 0;
 }
@@ -420,11 +417,10 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     for (size_t i = 0; i < count; i++) {
         if (ssh_split(arguments[i], name, &path) != from_machine)
             return options_usage_error(
-                command,
-                "either every SOURCE or the TARGET must be a machine's file, as in web:/srv");
+                command, "either all sources or the target must be a guest path, such as web:/srv");
         if (strcmp(arguments[from_machine ? count : i], "-") == 0)
             return options_usage_error(
-                command, "cannot stream an archive through '-': use `ferry exec %s`",
+                command, "streaming an archive with '-' isn't supported. Use `ferry exec %s`",
                 from_machine ? "NAME tar -c PATH" : "-i NAME tar -x -C PATH");
         if (count > 1 && cp_check_source(arguments, i, err) != 0)
             return -err->code;
@@ -440,14 +436,17 @@ const struct subcommand command_cp = {
     .arguments = "SOURCE... TARGET",
     .summary = "Copy files to or from a machine",
     .details =
-        "Files of a machine are written [USER@]NAME:PATH. A relative PATH starts in the home\n"
-        "directory. The copy goes through ferry-guest, and needs no network. It uses scp if that\n"
-        "program doesn't run, or for a pattern such as 'web:*.log'. With several sources, TARGET\n"
-        "must be an existing directory.",
-    .examples = "ferry cp site/ web:\n"
+        "Specify guest files as [USER@]NAME:PATH, where PATH is absolute or relative to the home "
+        "directory. If you copy multiple sources, TARGET must be an existing directory.\n\n"
+        "Files are transferred through the guest agent (ferry-guest), so no network is required. "
+        "ferry falls back to scp if the agent isn't running or you use a pattern such as "
+        "'web:*.log'.",
+    .examples = "# Copy a directory into the guest\n"
+                "ferry cp site/ web:\n"
+                "# Copy a file from the guest\n"
                 "ferry cp web:/etc/hosts .\n",
     .options = cp_options,
-    .hints = (const struct option_hint[]){{"-r", "omit it, because copies are recursive"}, {0}},
+    .hints = (const struct option_hint[]){{"-r", "directories are always copied recursively"}, {0}},
     OPTION_VALUES(struct ssh_options),
     .act = cp,
 };
@@ -498,9 +497,12 @@ const struct subcommand command_ssh_config = {
     .name = "ssh-config",
     .arguments = "[NAME]",
     .summary = "Print an SSH configuration for ssh, rsync and editors",
-    .details = "In this configuration, the machine 'web' is called web.ferry:\n"
-               "  ferry ssh-config >~/.ssh/ferry      # and in ~/.ssh/config: Include ferry\n"
+    .details = "Once you include the output in your SSH configuration, you can reach machine 'web' "
+               "as web.ferry:\n"
+               "  ferry ssh-config >~/.ssh/ferry    # then add to ~/.ssh/config: Include ferry\n"
                "  rsync -a site/ web.ferry:/srv/",
+    .examples = "# Print one machine's SSH configuration\n"
+                "ferry ssh-config web\n",
     .options = options,
     .act = ssh_config,
 };

@@ -23,17 +23,16 @@ struct start_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("attach", struct start_options, attach,
-                "run the machine's command in the foreground, as `ferry run` does, or use this "
-                "terminal as the guest's console",
-                .letter = 'a', .scope = OPTION_HERE),
+    FLAG_OPTION(
+        "attach", struct start_options, attach,
+        "Run the machine's command in the foreground, like `ferry run`, or attach to its console",
+        .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("force", struct start_options, force,
-                "start the machine even if it was migrated to another host; make sure that it is "
-                "gone there. Also if its disks may be older than, or different from, those it "
-                "last used"),
+                "Start even if the machine's disks may be stale or replaced, or if it was migrated "
+                "to another host (make sure it no longer exists there)"),
     FLAG_OPTION("at-boot", struct start_options, at_boot,
-                "start all machines whose --restart policy says so, and keep trying for an hour in "
-                "the background: for a service that runs at boot",
+                "Start machines according to their --restart policy, retrying in the background "
+                "for an hour (for use in a boot service)",
                 .scope = OPTION_HERE),
     OPTION_NO_COMMAND(struct start_options, vm.no_command),
     OPTION_USE_SPARE(struct start_options, vm.use_spare_capacity),
@@ -133,7 +132,7 @@ int start_machine(const struct common_options *common, const char *name, bool no
         .vm = {.common = *common, .no_command = no_command}};
     if (start_saved(&options_of_start, name, err) == STATUS_OK)
         return 0;
-    return err->code ? -err->code : error_set(err, EIO, "the machine's process has failed");
+    return err->code ? -err->code : error_set(err, EIO, "the machine process failed");
 }
 
 // ---- at boot ----
@@ -149,11 +148,11 @@ void start_note_boot(enum restart_policy policy)
     if (!restart_policy_follows_boot(policy))
         return;
     if (geteuid() != 0)
-        fprintf(stderr, "note: after a reboot of this host, `ferry start --at-boot` starts your "
-                        "machines again (crontab -e: @reboot ferry start --at-boot)\n");
+        fprintf(stderr, "note: to start your machines when this host boots, add this line with "
+                        "`crontab -e`: @reboot ferry start --at-boot\n");
     else if (access(unit, F_OK) != 0)
-        fprintf(stderr, "note: the machine won't start after a reboot of this host: `systemctl "
-                        "enable ferry-machines` enables that\n");
+        fprintf(stderr, "note: the machine won't start when this host boots unless you run: "
+                        "systemctl enable ferry-machines\n");
 }
 
 static int cli_start(const struct subcommand *command, void *values, struct error *err)
@@ -162,7 +161,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     char **names = o->vm.common.arguments;
     int status = STATUS_OK;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
-        return options_usage_error(command, "give names, or only --at-boot");
+        return options_usage_error(command, "specify either machine names or --at-boot on its own");
     if (o->at_boot &&
         options_check_form(command, o->vm.common.given, "with --at-boot",
                            "at-boot ram-margin sandbox wait format runtime-dir") != OPTIONS_GO)
@@ -173,7 +172,7 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
                                                      .opaque = o},
                              err);
     if (o->attach && names[1])
-        return options_usage_error(command, "--attach works with only one machine");
+        return options_usage_error(command, "cannot attach to multiple machines");
     for (; *names; names++) {
         *err = (struct error){0};
         int r = machine_access_find(command, &o->vm.common, *names,
@@ -188,8 +187,8 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
 }
 
 static const struct option_hint hints[] = {
-    {"-i", "--attach passes input on if the command of `ferry run` had -i"},
-    {"--all", "give the names, which `ferry ps -a` lists"},
+    {"-i", "--attach forwards standard input if you passed -i to `ferry run`"},
+    {"--all", "specify the machines by name, as listed by `ferry ps -a`"},
     {0},
 };
 const struct subcommand command_start = {
@@ -197,10 +196,12 @@ const struct subcommand command_start = {
     .hints = hints,
     .arguments = "NAME... | --at-boot",
     .summary = "Start stopped machines",
-    .details = "A machine that `ferry run --name` started keeps its description until `ferry rm`. "
-               "The command of `ferry run --detach` runs again. With --attach, its output and its "
-               "exit status are those of `ferry start`.",
-    .examples = "ferry start web db\n"
+    .details = "Machines created with `ferry run --name` keep their configuration until you remove "
+               "them with `ferry rm`. If you passed a command to `ferry run --detach`, it runs "
+               "again; add --attach to see its output and exit with its status.",
+    .examples = "# Start two machines\n"
+                "ferry start web db\n"
+                "# Start a machine and attach to it\n"
                 "ferry start web --attach\n",
     .options = options,
     OPTION_VALUES(struct start_options),

@@ -5,7 +5,7 @@
 #include "vmm/config/machine_config.h"
 
 #define OPTION_NO_COMMAND(type, member)                                                            \
-    FLAG_OPTION("no-command", type, member, "boot without the command of `ferry run --detach`",    \
+    FLAG_OPTION("no-command", type, member, "Skip the command saved by `ferry run --detach`",      \
                 .scope = OPTION_HERE)
 
 // Starts the machine in the background, and prints its name. Returns 0 or -errno with a message.

@@ -83,7 +83,7 @@ static _Noreturn void boot_start_machine(const struct start_at_boot *request, co
     const int status = request->start(request->opaque, name, &err);
     if (status != STATUS_OK) {
         command_fail(&command_start, &err);
-        fprintf(stderr, "note: ferry keeps trying to start '%s' for %d minutes\n", name,
+        fprintf(stderr, "note: will keep trying to start '%s' for %d minutes\n", name,
                 RETRY_MINUTES);
         supervisor_announce_restart(request->runtime_dir, name, &err);
     }
@@ -115,7 +115,7 @@ static int boot_begin_start(struct boot *boot, const char *name, struct error *e
     if (child == 0)
         boot_start_machine(boot->request, name);
     if (child < 0)
-        return error_set_errno(err, -child, "starting a process for '%s'", name);
+        return error_set_errno(err, -child, "cannot start a process for '%s'", name);
     // An earlier start that hangs must not cost each machine a whole turn.
     const unsigned earlier = boot->pending;
     boot->pending = 1;
@@ -165,7 +165,7 @@ int start_at_boot(const struct start_at_boot *request, struct error *err)
 {
     struct boot boot = {.request = request, .status = STATUS_OK};
     if (pipe2(boot.reports, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "creating a pipe");
+        return error_set_errno(err, errno, "cannot create a pipe");
     int r = runtime_dir_open(&boot.dir, request->runtime_dir, err);
     if (!r) {
         r = saved_machine_list(request->runtime_dir, boot_visit, &boot, err);
@@ -175,6 +175,6 @@ int start_at_boot(const struct start_at_boot *request, struct error *err)
     boot_await_reports(&boot, LAST_REPORT_MS);
     close(boot.reports[0]);
     if (!r && boot.pending)
-        r = error_set(err, ETIMEDOUT, "not all starts have finished: see `ferry ps -a`");
+        r = error_set(err, ETIMEDOUT, "some machines are still starting (see `ferry ps -a`)");
     return r ? r : boot.status;
 }

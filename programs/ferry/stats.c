@@ -31,9 +31,9 @@ static void print_cpus(const json_t *stats)
 {
     const json_t *vcpus = json_object_get(stats, "vcpus");
     uint64_t waited = sum_of(vcpus, "run_delay_ns") + sum_of(vcpus, "ferry_steal_ns");
-    printf("%-9s %zu, used %.1f s, waited %.1f s for a CPU of the host, %" PRIu64 " exits\n",
-           "CPUs", json_array_size(vcpus), (double)sum_of(vcpus, "cpu_ns") / 1e9,
-           (double)waited / 1e9, sum_of(vcpus, "exits_total"));
+    printf("%-9s %zu, used %.1f s, waited %.1f s for a host CPU, %" PRIu64 " exits\n", "CPUs",
+           json_array_size(vcpus), (double)sum_of(vcpus, "cpu_ns") / 1e9, (double)waited / 1e9,
+           sum_of(vcpus, "exits_total"));
 }
 
 static void print_memory(const json_t *stats)
@@ -42,11 +42,11 @@ static void print_memory(const json_t *stats)
     const json_t *balloon = json_object_get(stats, "balloon");
     char size[32], used[32], current[32];
     printf(
-        "%-9s %s, of which the host holds %s", "memory",
+        "%-9s %s, %s resident on the host", "memory",
         units_format_size(output_number_of(memory, "size_bytes"), size, sizeof(size)),
         units_format_size(output_number_of(memory, "process_resident_bytes"), used, sizeof(used)));
     if (balloon)
-        printf("; the guest may use %s",
+        printf(", %s available to the guest",
                units_format_size(output_number_of(balloon, "current_bytes"), current,
                                  sizeof(current)));
     putchar('\n');
@@ -76,12 +76,12 @@ static void print_device(const json_t *device)
            sum_of(queues, "requests"),
            units_format_size(sum_of(queues, "bytes"), bytes, sizeof(bytes)));
     if (json_object_get(device, "latency"))
-        printf(", %.2f ms each", mean_latency(device));
+        printf(", %.2f ms average", mean_latency(device));
     if (errors || dropped)
         printf(", %s%" PRIu64 " %s%s", style_begin(STYLE_BAD, stdout), errors ? errors : dropped,
                errors ? "failed" : "packets dropped", style_end(STYLE_BAD, stdout));
     if (output_number_of(device, "throttled"))
-        printf(", held back by its limit");
+        printf(", throttled");
     putchar('\n');
 }
 
@@ -165,10 +165,10 @@ static int stats_act(const struct subcommand *command, void *values, struct erro
 }
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("watch", struct stats_options, watch, "print every second until the machine ends",
+    FLAG_OPTION("watch", struct stats_options, watch, "Update every second until the machine stops",
                 .letter = 'w'),
     FLAG_OPTION("all", struct stats_options, all,
-                "print all counters of --format json instead of a summary", .letter = 'a'),
+                "Show all counters, as --format json does, instead of a summary", .letter = 'a'),
     OPTIONS_COMMON,
     {0},
 };
@@ -176,8 +176,8 @@ const struct subcommand command_stats = {
     .name = "stats",
     .arguments = "NAME",
     .summary = "Show a machine's CPU, memory and device statistics",
-    .details = "A machine of this host that has ended keeps its last counters.",
-    .examples = "ferry stats web --watch\n",
+    .details = "A local machine's final counters remain available after it stops.",
+    .examples = "# Show live statistics\nferry stats web --watch\n",
     .options = options,
     OPTION_VALUES(struct stats_options),
     .machines = &(const struct machine_command){.need = NEED_NOTHING, .on_link = stats_one},

@@ -33,8 +33,8 @@ struct stop_options {
 
 static const struct option_spec options[] = {
     FLAG_OPTION("at-shutdown", struct stop_options, at_shutdown,
-                "shut all machines down, except those of a cluster, and let them start again at "
-                "boot: for a service that runs at host shutdown",
+                "Shut down all non-cluster machines, allowing them to restart at boot (for use in "
+                "a host shutdown service)",
                 .scope = OPTION_HERE),
     VM_OPTIONS_NO_WAIT,
     OPTION_STOP_TIMEOUT,
@@ -125,12 +125,11 @@ static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *ru
                                    struct error *err)
 {
     if (timeout_ns && stop_would_lose_disks(dir, name))
-        return error_set(
-            err, ESTALE,
-            "'%s' has the only copy of a deleted disk, and was started by an older "
-            "version, which would lose that disk at the guest's shutdown. Save the disk "
-            "and end the machine without a shutdown: ferry stop %s --timeout 0",
-            name, name);
+        return error_set(err, ESTALE,
+                         "cannot shut down '%s': it holds the only copy of a deleted disk and is "
+                         "running an older ferry version that would lose it. To save the disk and "
+                         "force the machine off, run: ferry stop %s --timeout 0",
+                         name, name);
     *how = stop_press_until_paused(dir, name, timeout_ns) ? "stopped" : "killed";
     return stop_save_and_kill(dir, runtime_dir, name, err);
 }
@@ -158,8 +157,8 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
     *how = "killed"; // the guest didn't react to its power button
     if (stop_waits_for_space(dir, name))
         fprintf(stderr,
-                "warning: '%s' couldn't shut down, because this host has no space for its disk: "
-                "the guest's waiting writes are lost, as at a power failure\n",
+                "warning: '%s' couldn't shut down because the host is out of disk space. Pending "
+                "writes were lost, as in a power failure\n",
                 name);
     // A disk may have been deleted during the wait.
     return stop_save_and_kill(dir, runtime_dir, name, err);
@@ -347,7 +346,7 @@ static int stop_run(const struct subcommand *command, void *values, struct error
 {
     struct stop_options *o = values;
     if (o->at_shutdown == (*o->vm.common.arguments != NULL))
-        return options_usage_error(command, "give names, or only --at-shutdown");
+        return options_usage_error(command, "specify either machine names or --at-shutdown");
     if (o->at_shutdown &&
         options_check_form(command, o->vm.common.given, "with --at-shutdown",
                            "at-shutdown wait timeout format runtime-dir") != OPTIONS_GO)
@@ -367,9 +366,12 @@ const struct subcommand command_stop = {
     .name = "stop",
     .arguments = "NAME... | --at-shutdown",
     .summary = "Shut down running machines",
-    .details = "If a disk's file was deleted or replaced while the machine ran, the command saves "
-               "that disk as FILE.rescued. In a cluster, it refuses to stop such a machine.",
-    .examples = "ferry stop web db\n"
+    .details = "If a disk file was deleted or replaced while the machine was running, ferry saves "
+               "the disk as FILE.rescued. A cluster machine in that state is left running, and the "
+               "command fails.",
+    .examples = "# Shut down two machines\n"
+                "ferry stop web db\n"
+                "# Allow two minutes for the shutdown\n"
                 "ferry stop web --timeout 2m\n",
     .options = options,
     .hints = hints,

@@ -8,7 +8,7 @@
 // For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
 #define OPTION_STOP_TIMEOUT                                                                        \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
-                   "how long the guest may take to shut down before it is killed (30s)",           \
+                   "How long to wait for the guest to shut down before killing it (default: 30s)", \
                    .letter = 't')
 
 // Returns how long the guest may take.

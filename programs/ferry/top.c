@@ -26,11 +26,11 @@ struct top_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("once", struct top_options, once, "print once and exit"),
+    FLAG_OPTION("once", struct top_options, once, "Print one sample and exit"),
     CHOICE_OPTION("sort", "cpu|name|steal|exits", sort_names, struct top_options, sort,
-                  "the column to sort by (cpu)"),
+                  "Column to sort by (default: cpu)"),
     DURATION_OPTION("interval", "TIME", struct top_options, interval_ns,
-                    "time between two samples (1s)"),
+                    "Time between samples (default: 1s)"),
     OPTIONS_WIDE,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -293,7 +293,7 @@ static int run_live(const struct runtime_dir *dir, struct top_options *o, struct
     unsigned turn = 0;
     int r = terminal_make_raw(STDIN_FILENO);
     if (r < 0)
-        return error_set_errno(err, -r, "preparing the terminal");
+        return error_set_errno(err, -r, "cannot set up the terminal");
     terminal_restore_on_end_signals();
     r = take_sample(dir, &samples[1], err);
     for (; !r; turn ^= 1) {
@@ -356,8 +356,9 @@ const struct subcommand command_top = {
     .name = "top",
     .arguments = "",
     .summary = "Show live CPU usage by machine and vCPU",
-    .details = "Keys: q quits; c, n, s, e sort by CPU, name, steal time, exits; v hides vCPUs.",
-    .examples = "ferry top --once\n",
+    .details = "Press c, n, s or e to sort by CPU, name, steal time or exits. Press v to hide "
+               "vCPUs and q to quit.",
+    .examples = "# Print current CPU usage\nferry top --once\n",
     .options = options,
     OPTION_VALUES(struct top_options, .interval_ns = NSEC_PER_SEC),
     .act = top,

@@ -33,16 +33,16 @@ static int type_one(struct machine_link *link, void *opaque, struct error *err)
             o->rest += before - left;
             progress = clock_monotonic_ns();
         } else if (clock_monotonic_ns() - progress >= o->timeout_ns) {
-            return error_set(err, ETIMEDOUT,
-                             "the guest takes no keys, after %zu characters of the text: is it "
-                             "paused, or busy?",
-                             (size_t)(o->rest - o->text));
+            return error_set(
+                err, ETIMEDOUT,
+                "the guest stopped accepting input after %zu characters. It may be paused or busy",
+                (size_t)(o->rest - o->text));
         }
     }
     // A retry on the machine's new host could type keys twice.
     return r == -ECONNRESET
                ? error_set(err, EPIPE,
-                           "the machine has ended or left its host while the text was being typed")
+                           "the machine stopped or migrated before all the text was sent")
                : r;
 }
 
@@ -55,7 +55,7 @@ static int type_run(const struct subcommand *command, void *values, struct error
     if (!o->text) {
         input = calloc(1, SCREEN_TEXT_LIMIT + 2);
         if (!input || (!fread(input, 1, SCREEN_TEXT_LIMIT + 1, stdin) && ferror(stdin)))
-            return error_set_errno(err, errno, "reading the text");
+            return error_set_errno(err, errno, "cannot read standard input");
         o->text = input;
     }
     o->rest = o->text;
@@ -65,7 +65,7 @@ static int type_run(const struct subcommand *command, void *values, struct error
 
 static const struct option_spec options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct type_options, timeout_ns,
-                   "how long the guest may need for one key (60s)", .letter = 't'),
+                   "How long to wait for the guest to read each key (default: 60s)", .letter = 't'),
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
     {0},
@@ -74,19 +74,21 @@ const struct subcommand command_type = {
     .name = "type",
     .arguments = "NAME [TEXT]",
     .summary = "Send keystrokes to a machine that has a screen",
-    .details =
-        "Each key is sent when the guest has read the previous key. Characters are typed as on a "
-        "US\n"
-        "keyboard. Without TEXT, the text is read from standard input, which suits passwords.\n"
-        "A text that begins with a dash needs two dashes before it: ferry type web -- "
-        "'-l{Enter}'\n\n"
-        "Braces name other keys, as in 'root{Enter}' and '{Ctrl+Alt+F2}': Enter, Tab, Esc, Space,\n"
-        "Backspace, Delete, Insert, Home, End, PageUp, PageDown, Up, Down, Left, Right, F1 to "
-        "F12,\n"
-        "Ctrl, Alt, AltGr, Shift, Super, Menu, CapsLock, SysRq. {{ is a brace.",
+    .details = "ferry uses a US keyboard layout and waits for the guest to read each key before "
+               "sending the next. Omit TEXT to read from standard input, which is useful for "
+               "passwords. If the text starts with a dash, put -- before it:\n"
+               "  ferry type web -- '-l{Enter}'\n\n"
+               "Enclose special keys in braces, as in 'root{Enter}' or '{Ctrl+Alt+F2}', and use {{ "
+               "for a literal brace. The key names are Enter, Tab, Esc, Space, Backspace, Delete, "
+               "Insert, Home, End, PageUp, PageDown, Up, Down, Left, Right, F1 to F12, Ctrl, Alt, "
+               "AltGr, Shift, Super, Menu, CapsLock and SysRq.",
+    .examples = "# Type a user name and press Enter\n"
+                "ferry type web 'root{Enter}'\n"
+                "# Switch to the second virtual console\n"
+                "ferry type web '{Ctrl+Alt+F2}'\n",
     .options = options,
     .hints =
-        (const struct option_hint[]){{"*", "if that is the text, write `ferry type NAME -- TEXT`"},
+        (const struct option_hint[]){{"*", "to type it as text, use `ferry type NAME -- TEXT`"},
                                      {0}},
     OPTION_VALUES(struct type_options, .timeout_ns = 60 * NSEC_PER_SEC),
     .machines = &(const struct machine_command){.need = NEED_GUEST, .on_link = type_one},

@@ -34,9 +34,9 @@ struct wait_options {
 
 static const struct option_spec wait_options[] = {
     FLAG_OPTION("ready", struct wait_options, ready,
-                "wait until cloud-init has finished and `ferry exec` works, instead of the end"),
+                "Only wait until cloud-init finishes and `ferry exec` is available"),
     TIMEOUT_OPTION("timeout", "TIME", struct wait_options, timeout_ns,
-                   "give up after this time, with the exit status 124; the machines keep running",
+                   "Stop waiting after TIME (exit status 124), leaving the machines running",
                    .max = INT64_MAX),
     OPTION_REPORT(struct wait_options, report, .scope = OPTION_HERE, .excludes = "ready"),
     OPTIONS_COMMON,
@@ -52,8 +52,8 @@ static uint64_t wait_time_left(const struct wait_options *o)
 static int wait_give_up(struct wait_options *o, const char *name, struct error *err)
 {
     o->has_timed_out = true;
-    return error_set(err, ETIMEDOUT, "the timeout has expired, and '%s' %s", name,
-                     o->ready ? "isn't ready" : "hasn't ended");
+    return error_set(err, ETIMEDOUT, "timed out waiting for '%s' %s", name,
+                     o->ready ? "to become ready" : "to stop");
 }
 
 static enum start_phase wait_first_phase(const struct wait_options *o, const char *name)
@@ -137,7 +137,7 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     if (!has_exit && !has_command_exited) {
         char death[RUNTIME_DEATH_SIZE];
         runtime_dir_read_death(dir, name, death);
-        return error_set(err, ESRCH, "the process of '%s' %s", name, death);
+        return error_set(err, ESRCH, "the process for '%s' %s", name, death);
     }
     const json_t *number = json_object_get(status, "exit_status");
     json_int_t value = json_integer_value(number);
@@ -158,10 +158,11 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     run_files_note_results(o->common.runtime_dir, name, command);
     if (!has_migrated && command < 0 && json_object_get(status, "has_owner")) {
         o->has_lost_command = true;
-        return error_set(err, EREMOTE,
-                         "cannot report the exit status of '%s': its command stayed on an earlier "
-                         "host, where `ferry wait` reports it unless the machine used --rm",
-                         name);
+        return error_set(
+            err, EREMOTE,
+            "cannot get the exit status of '%s': its command didn't migrate with it. Run `ferry "
+            "wait` on the host where the command ran (not possible with --rm)",
+            name);
     }
     return has_migrated ? -err->code : 0;
 }
@@ -241,7 +242,7 @@ static int wait_for_machines(const struct subcommand *command, void *values, str
 {
     struct wait_options *o = values;
     if (o->report && o->common.arguments[1])
-        return options_usage_error(command, "--report is for one machine");
+        return options_usage_error(command, "--report requires a single machine");
     o->deadline_ns = o->timeout_ns ? clock_monotonic_ns() + o->timeout_ns : UINT64_MAX;
     if (o->ready && stop_signals_begin(o->timeout_ns, err) != 0)
         return -err->code;
@@ -257,11 +258,13 @@ const struct subcommand command_wait = {
     .name = "wait",
     .arguments = "NAME...",
     .summary = "Wait for machines to stop or become ready",
-    .details = "Exit status: that of the machine or of its command, or 1 when it isn't known, as "
-               "after a migration (125 if it runs a command). Of several machines, the first that "
-               "has failed counts.\n"
-               "For a machine of a cluster: 1 if it has failed, or was killed.",
-    .examples = "ferry wait job\n"
+    .details = "ferry returns the exit status of the machine or its command. If the status is "
+               "unknown, for example after a migration, it returns 1 (125 if the machine runs a "
+               "command). It also returns 1 for a cluster machine that failed or was killed. With "
+               "multiple machines, the first failure determines the status.",
+    .examples = "# Wait for a machine to stop\n"
+                "ferry wait job\n"
+                "# Wait up to five minutes for a machine to be ready\n"
                 "ferry wait --ready --timeout 5m web\n",
     .options = wait_options,
     OPTION_VALUES(struct wait_options),

@@ -21,7 +21,7 @@ struct why_options {
 
 static const struct option_spec options[] = {
     DURATION_OPTION("interval", "TIME", struct why_options, interval_ns,
-                    "how long to measure (3s)"),
+                    "Sampling period (default: 3s)"),
     OPTIONS_COMMON,
     {0},
 };
@@ -75,7 +75,7 @@ static int why_elsewhere(int fd, void *opaque, struct error *err)
     free(text);
     close(fd);
     if (!json_is_object(answer))
-        return error_set(err, EPROTO, "the machine's host has sent no result");
+        return error_set(err, EPROTO, "no result received from the machine's host");
     return why_finish(opaque, json_incref(answer), err);
 }
 
@@ -100,11 +100,10 @@ const struct subcommand command_why = {
     .arguments = "NAME",
     .summary = "Explain why a machine is slow, and how to fix it",
     .details =
-        "The command compares the machine with the other machines on its host. The most "
-        "important reason comes first. After a restart, the last line says how the previous run "
-        "has ended.\n"
-        "For a cluster's machine whose disks are on a lost host, it names the newest backup.",
-    .examples = "ferry why web\n",
+        "ferry compares the machine with others on the same host and lists the most significant "
+        "cause first. If the machine was restarted, the last line shows why it stopped. If a "
+        "cluster machine's disks are on a lost host, ferry shows its latest backup.",
+    .examples = "# Find out what is slowing web down\nferry why web\n",
     .options = options,
     OPTION_VALUES(struct why_options, .interval_ns = WHY_INTERVAL_NS),
     .machines = &(const struct machine_command){.need = NEED_NOTHING,

@@ -10,10 +10,10 @@ void certificate_watch_check(struct certificate_watch *watch)
     if (!watch->running || !file_watch_changed(&watch->files))
         return;
     if (watch->use(watch->context, &err)) // perhaps only one file has been replaced so far
-        log_warning("the new certificate in '%s' can't be used, so the old one stays: %s",
+        log_warning("cannot load the new certificate from '%s' (keeping the old one): %s",
                     watch->files.paths[0], err.message);
     else
-        log_info("this host uses the new certificate in '%s'", watch->files.paths[0]);
+        log_info("loaded the new certificate from '%s'", watch->files.paths[0]);
 }
 
 static void certificate_watch_on_timer(uv_timer_t *timer)

@@ -127,7 +127,7 @@ const char *client_host_certificate_fault(struct client_host *host,
     if (subject->ends >= 0 && now > (uint64_t)subject->ends)
         return "it has expired";
     if (!host->heard)
-        return "this host hasn't received the list of valid certificates yet: try again";
+        return "this host hasn't received the list of valid certificates yet. Try again";
     return client_host_certificate_fault_later(host, subject);
 }
 
@@ -353,7 +353,7 @@ static void caller_ready(void *owner, struct connection *connection)
     struct caller *caller = owner;
     struct client_host *host = caller->host;
     struct tls_subject subject = {.client = false};
-    const char *fault = "it shows no certificate of this cluster";
+    const char *fault = "no certificate for this cluster was presented";
     if (connection_subject(connection, &subject))
         fault = client_host_certificate_fault(host, &subject);
     if (!fault)
@@ -367,10 +367,10 @@ static void caller_ready(void *owner, struct connection *connection)
     }
     if (!fault && subject_is_client_host(&subject) &&
         connection_speaks(connection, PROTOCOL_CONTROL))
-        fault = "a client host may only access the store";
+        fault = "client hosts can only access the store";
     if (fault)
-        log_info("a client's certificate at %s was turned away: %s",
-                 connection_peer_address(connection), fault);
+        log_info("rejected a client certificate from %s: %s", connection_peer_address(connection),
+                 fault);
     caller_free(caller);
     host->options->remote(host->options->remote_context, connection, &subject, fault);
 }
@@ -469,9 +469,9 @@ static void take_lists(struct client_host *host)
 static void report_contact(struct client_host *host, bool in_contact)
 {
     if (in_contact && !host->in_contact)
-        log_info("in contact with the cluster: %s is the leader", host->file.members[0]);
+        log_info("connected to the cluster (leader: %s)", host->file.members[0]);
     else if (!in_contact && host->in_contact)
-        log_warning("no contact with the cluster: %s", host->poll.err.message);
+        log_warning("lost contact with the cluster: %s", host->poll.err.message);
     host->in_contact = in_contact;
 }
 
@@ -496,11 +496,11 @@ static void poll_done(uv_work_t *work, int status)
         host->avoided[0] = clock_monotonic_ns() + AVOID_NS;
     report_contact(host, poll->status == STORE_OK);
     if (poll->renewed && member_tls_load(host->options, &host->tls, &host->retired, &err))
-        log_warning("renewing this host's certificate: %s", err.message);
+        log_warning("cannot renew this host's certificate: %s", err.message);
     else if (poll->renewed)
         log_info("this host's certificate was renewed");
     if (poll->other_cluster) {
-        log_error("the members' addresses now belong to another cluster: this host stops");
+        log_error("stopping because the member addresses now belong to another cluster");
         client_host_end(host, EPROTO);
     } else if (host->denials >= DENIALS) {
         log_info("this host was removed from the cluster");
@@ -545,7 +545,7 @@ static int client_host_start_proxy(struct client_host *host, struct error *err)
     host->proxy_poll.data = host;
     if (!code)
         code = uv_poll_start(&host->proxy_poll, UV_READABLE, proxy_accept);
-    return code ? error_set(err, -code, "event loop: %s", uv_strerror(code)) : 0;
+    return code ? error_set(err, -code, "cannot set up the event loop: %s", uv_strerror(code)) : 0;
 }
 
 static int ferryd_client_host_start(struct client_host *host, struct error *err)
@@ -562,7 +562,7 @@ static int ferryd_client_host_start(struct client_host *host, struct error *err)
         code = uv_timer_init(host->loop, &host->timer);
     host->timer_open = code == 0 && host->set_open;
     if (code)
-        return error_set(err, -code, "event loop: %s", uv_strerror(code));
+        return error_set(err, -code, "cannot set up the event loop: %s", uv_strerror(code));
     host->timer.data = host;
     host->connections.peer_name = o->tls_name;
     for (unsigned i = 0; i < o->listen_client_count && !r; i++)
@@ -599,8 +599,8 @@ int client_host_start(struct client_host **out, uv_loop_t *loop,
         client_host_free(host);
         return r;
     }
-    log_info("client host %016" PRIx64 " '%s': clients at %s, %u member%s known", host->file.id,
-             options->name, options->listen_client[0], host->file.count,
+    log_info("client host %016" PRIx64 " '%s': listening for clients on %s, %u known member%s",
+             host->file.id, options->name, options->listen_client[0], host->file.count,
              host->file.count == 1 ? "" : "s");
     *out = host;
     return 0;

@@ -117,7 +117,7 @@ static bool host_poll_take_answer(struct client_host_poll *poll, struct byte_rea
     // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): at worst, it is saved again
     if (memcmp(&file, &poll->file, sizeof(file)) != 0 &&
         client_host_file_save(&file, poll->options->directory, &poll->err))
-        log_warning("the members' addresses: %s", poll->err.message);
+        log_warning("cannot save the member addresses: %s", poll->err.message);
     poll->file = file;
     return true;
 }
@@ -132,7 +132,7 @@ static void host_poll_ask(struct client_host_poll *poll)
     if (poll->status == STORE_OK && !host_poll_take_answer(poll, &answer)) {
         client_host_lists_free(&poll->lists);
         poll->has_lists = false;
-        error_set(&poll->err, EBADMSG, "the answer is malformed");
+        error_set(&poll->err, EBADMSG, "malformed response");
         poll->status = STORE_UNKNOWN;
     }
     // The next poll tries another member, because this one may have no leader for a long time.
@@ -178,7 +178,7 @@ static int request_certificate(struct client_host_poll *poll, char **certificate
     *certificate = NULL;
     return error_set(
         err, EBADMSG,
-        "the new certificate isn't signed by the cluster's CA, or doesn't match the private key");
+        "the new certificate isn't signed by the cluster CA or doesn't match the private key");
 }
 
 static void host_poll_renew(struct client_host_poll *poll)
@@ -194,7 +194,7 @@ static void host_poll_renew(struct client_host_poll *poll)
         r = member_write_tls_file(poll->options->directory, "host.pem", certificate, &err);
     free(certificate);
     if (r) {
-        log_warning("renewing this host's certificate: %s", err.message);
+        log_warning("cannot renew this host's certificate: %s", err.message);
         return;
     }
     poll->renewed = true;

@@ -20,7 +20,7 @@ static int add_client_address(void *values, const char *text, struct error *err)
 {
     struct member_options *o = &((struct command_line *)values)->member;
     if (o->listen_client_count == 4)
-        return error_set(err, EINVAL, "it can be given at most four times");
+        return error_set(err, EINVAL, "too many addresses (maximum: 4)");
     o->listen_client[o->listen_client_count++] = text;
     return 0;
 }
@@ -29,7 +29,7 @@ static int add_peer(void *values, const char *text, struct error *err)
 {
     struct member_options *o = &((struct command_line *)values)->member;
     if (o->try_peer_count == MEMBER_TRY_PEERS_MAX)
-        return error_set(err, EINVAL, "it can be given at most %d times", MEMBER_TRY_PEERS_MAX);
+        return error_set(err, EINVAL, "too many peers (maximum: %d)", MEMBER_TRY_PEERS_MAX);
     o->try_peers[o->try_peer_count++] = text;
     return 0;
 }
@@ -39,7 +39,8 @@ static int set_role(void *values, const char *text, struct error *err)
     struct command_line *line = values;
     if (desired_role_parse(text, &line->member.desired_role))
         return 0;
-    return error_set(err, EINVAL, "'%s' is not auto, member, learner, client or witness", text);
+    return error_set(err, EINVAL,
+                     "invalid role '%s': expected auto, member, learner, client or witness", text);
 }
 
 static int set_certificate_lifetime(void *values, const char *text, struct error *err)
@@ -48,7 +49,8 @@ static int set_certificate_lifetime(void *values, const char *text, struct error
     uint64_t lifetime;
     if (units_parse_duration(text, &lifetime) != 0 || lifetime < 10 * NSEC_PER_SEC ||
         lifetime / NSEC_PER_SEC > MEMBER_CLIENT_SECONDS_MAX)
-        return error_set(err, EINVAL, "'%s' is not a time from 10s to ten years (87600h)", text);
+        return error_set(err, EINVAL, "invalid duration '%s': expected 10s to 87600h (ten years)",
+                         text);
     o->certificate_seconds = lifetime / NSEC_PER_SEC;
     return 0;
 }
@@ -62,7 +64,7 @@ static int set_election(void *values, const char *text, struct error *err)
         memcpy(least, text, length);
     if (units_parse_duration(least, &o->election_min_ns) != 0 ||
         units_parse_duration(text + length + 1, &o->election_max_ns) != 0)
-        return error_set(err, EINVAL, "'%s' is not two times such as 1s-2s", text);
+        return error_set(err, EINVAL, "invalid timeout '%s': expected a range such as 1s-2s", text);
     return 0;
 }
 
@@ -118,7 +120,7 @@ static int command_line_set_cpus(void *values, const char *text, struct error *e
     struct command_line *line = values;
     uint64_t cpus;
     if (units_parse_number(text, 65536, &cpus) != 0 || cpus == 0)
-        return error_set(err, EINVAL, "'%s' is not a number from 1 to 65536", text);
+        return error_set(err, EINVAL, "invalid CPU count '%s': expected 1 to 65536", text);
     line->host.cpus = (uint32_t)cpus;
     return 0;
 }
@@ -129,7 +131,8 @@ static int set_migration_ports(void *values, const char *text, struct error *err
     uint16_t first, last;
     if (strcmp(text, "0") != 0 &&
         !(strchr(text, '-') && host_port_parse_range(text, 0, &first, &last)))
-        return error_set(err, EINVAL, "'%s' is neither a range such as 7100-7163, nor 0", text);
+        return error_set(err, EINVAL, "invalid ports '%s': expected 0 or a range such as 7100-7163",
+                         text);
     line->host.migration_ports = text;
     return 0;
 }
@@ -138,7 +141,7 @@ static int set_boot_id(void *values, const char *text, struct error *err)
 {
     struct command_line *line = values;
     if (!*text || strlen(text) >= UUID_TEXT_SIZE)
-        return error_set(err, EINVAL, "'%s' is not a text of 1 to 36 characters", text);
+        return error_set(err, EINVAL, "invalid boot ID '%s': expected 1 to 36 characters", text);
     line->host.boot_id = text;
     return 0;
 }
@@ -154,68 +157,70 @@ static const char *const log_levels[] = {"error", "warning", "info", "debug", NU
 
 const struct option_spec command_line_options[] = {
     TEXT_OPTION("data", "DIR", struct command_line, member.directory,
-                "directory of the store's log and snapshots"),
-    TEXT_OPTION("name", "NAME", struct command_line, member.name, "name of this host"),
+                "Directory for the store's log and snapshots"),
+    TEXT_OPTION("name", "NAME", struct command_line, member.name, "Name of this host"),
     TEXT_OPTION("listen-peer", "HOST:PORT", struct command_line, member.listen_peer,
-                "address for the other hosts"),
+                "Address to listen on for other hosts"),
     CALL_OPTION("listen-client", "HOST:PORT", add_client_address,
-                "address for clients, or unix:PATH; can be repeated", .repeats = true),
+                "Address or unix:PATH to listen on for clients (repeatable)", .repeats = true),
     TEXT_OPTION("advertise-peer", "HOST:PORT", struct command_line, member.advertise_peer,
-                "address at which other hosts reach this one, if it differs from --listen-peer"),
+                "Address to advertise to other hosts (default: --listen-peer)"),
     TEXT_OPTION("advertise-client", "HOST:PORT", struct command_line, member.advertise_client,
-                "address at which clients reach this host, if it differs from --listen-client"),
+                "Address to advertise to clients (default: --listen-client)"),
     CALL_OPTION("peer", "HOST:PORT", add_peer,
-                "also look for another host at this address; can be repeated. Needed when all "
-                "hosts have new addresses (docs/reference/cluster.md)",
+                "Additional peer address to try, needed if every host's address changed; see "
+                "docs/reference/cluster.md (repeatable)",
                 .repeats = true),
     TEXT_OPTION("runtime-dir", "DIR", struct command_line, host.runtime_dir,
-                "the directory of this host's running machines (or FERRY_RUNTIME_DIR)"),
+                "Directory for the state of running machines (env: FERRY_RUNTIME_DIR)"),
     CHOICE_OPTION("log-level", "LEVEL", log_levels, struct command_line, log_level,
-                  "error, warning, info or debug (info)", .live = true),
+                  "Log level: error, warning, info or debug (default: info)", .live = true),
     TEXT_OPTION("metrics", "HOST:PORT", struct command_line, host.metrics,
-                "serve metrics for Prometheus at this address, over plain HTTP"),
+                "Serve Prometheus metrics on this address over plain HTTP"),
     TEXT_OPTION("listen-web", "ADDRESS:PORT", struct command_line, host.web,
-                "serve the API and the web page at this address, over HTTPS"),
+                "Serve the API and web UI on this address over HTTPS"),
     TEXT_OPTION("web-certificate", "FILE", struct command_line, host.web_certificate,
-                "certificate for --listen-web that browsers trust, with --web-key (this host's)"),
-    TEXT_OPTION("web-key", "FILE", struct command_line, host.web_key, "the certificate's key"),
+                "Browser-trusted certificate for --listen-web; use with --web-key (default: the "
+                "host certificate)"),
+    TEXT_OPTION("web-key", "FILE", struct command_line, host.web_key,
+                "Private key for --web-certificate"),
     FLAG_OPTION("admins-add-hosts", struct command_line, host.admins_add_hosts,
-                "let admins make tokens for new hosts, on the web page and by the API. With such a "
-                "token they can take over all hosts"),
+                "Allow admins to create join tokens in the web UI and API, which lets them take "
+                "control of every host"),
     TEXT_OPTION("config", "FILE", struct command_line, config,
-                "read more options from this file, in lines NAME = VALUE (" CONFIGURATION_FILE
+                "Configuration file of NAME = VALUE options (default: " CONFIGURATION_FILE
                 ", if it exists)",
                 .command_line_only = true),
     FLAG_OPTION("check", struct command_line, check,
-                "check the options and the configuration file, and exit",
+                "Validate the options and configuration file, then exit",
                 .command_line_only = true),
-    FLAG_OPTION("version", struct command_line, version, "print the version",
+    FLAG_OPTION("version", struct command_line, version, "Print the version",
                 .command_line_only = true),
 
     FLAG_OPTION("bootstrap", struct command_line, member.bootstrap,
-                "create a new cluster if DIR is empty", .heading = "Joining without a command"),
+                "Create a new cluster if DIR is empty", .heading = "Unattended setup"),
     TEXT_OPTION("join", "TOKEN@HOST:PORT", struct command_line, member.join,
-                "join a cluster if DIR is empty (`ferry cluster token` makes tokens)",
+                "Join a cluster if DIR is empty, using a token from `ferry cluster token`",
                 .is_secret = true),
     CALL_OPTION(
         "role", "ROLE", set_role,
-        "member: keeps the store, and can vote. learner: keeps the store, and doesn't vote. "
-        "client: keeps no store, and needs no --listen-peer. witness: votes, and runs no machines. "
-        "auto: member while there are fewer than nine, then client (auto)"),
+        "Host role: member (replicates the store and can vote), learner (replicates but doesn't "
+        "vote), client (has no replica and doesn't need --listen-peer) or witness (votes but runs "
+        "no machines). The default, auto, selects member until there are nine, then client"),
     FLAG_OPTION("store-only", struct command_line, store_only,
-                "keep the store, and run no machines"),
+                "Run only the store, with no machines"),
 
-    CALL_OPTION("host-cpus", "N", command_line_set_cpus, "CPUs (all)",
-                .heading = "What machines can use on this host", .live = true),
-    SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory, "memory (three quarters)",
-                .live = true),
+    CALL_OPTION("host-cpus", "N", command_line_set_cpus, "Number of CPUs (default: all)",
+                .heading = "Host resources for machines", .live = true),
+    SIZE_OPTION("host-memory", "SIZE", struct command_line, host.memory,
+                "Memory (default: 3/4 of the total)", .live = true),
     CALL_OPTION("ram-margin", "SIZE|off", command_line_set_margin, HOST_MEMORY_MARGIN_HELP),
-    CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "vCPUs per CPU (4)", .live = true),
-    CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "memory overcommit ratio (1)",
+    CALL_OPTION("host-cpu-ratio", "N", set_cpu_ratio, "Number of vCPUs per CPU (default: 4)",
                 .live = true),
-    CALL_OPTION("host-label", "LABEL", add_label,
-                "a label that machines can ask for; can be repeated", .live = true,
-                .repeats = true),
+    CALL_OPTION("host-memory-ratio", "N", set_memory_ratio, "Memory overcommit ratio (default: 1)",
+                .live = true),
+    CALL_OPTION("host-label", "LABEL", add_label, "Host label for machine placement (repeatable)",
+                .live = true, .repeats = true),
     CALL_OPTION("host-net", "NET", command_line_add_net,
                 "Declare an interface or floating address that machines can use (repeatable)",
                 .live = true, .repeats = true),
@@ -223,54 +228,56 @@ const struct option_spec command_line_options[] = {
                 "Storage pool for machines' files: a directory, lvm:GROUP or rbd:POOL (repeatable)",
                 .live = true, .repeats = true),
     CALL_OPTION("host-dir", "ROLE=/DIR[,ro]", command_line_add_directory,
-                "clients with this role (operator or admin) can use files of this directory for "
-                "their machines, or with ro only read them; can be repeated",
+                "Let clients with ROLE (operator or admin) use files in DIR for their machines; "
+                "add ro for read-only access (repeatable)",
                 .live = true, .repeats = true),
     CALL_OPTION("migration-ports", "FIRST-LAST", set_migration_ports,
-                "ports for incoming migrations; 0: any (" MIGRATION_PORTS ")"),
+                "Ports for incoming migrations, or 0 for any (default: " MIGRATION_PORTS ")"),
     DURATION_OPTION("stop-timeout", "TIME", struct command_line, host.stop_timeout_ns,
-                    "how long a machine may take to shut down before it is killed (30s)",
+                    "Time to wait for a machine to shut down before killing it (default: 30s)",
                     .live = true),
     NUMBER_OPTION("usage-months", "N", struct command_line, host.usage_months,
-                  "how many months to keep usage records (13)", .min = 1, .max = 1200),
-    DURATION_OPTION("drain-at-shutdown", "TIME", struct command_line, host.drain_at_shutdown_ns,
-                    "how long to migrate machines away before this host shuts down; remaining "
-                    "machines are stopped, and start elsewhere (0: all are stopped)"),
+                  "Months of usage records to keep (default: 13)", .min = 1, .max = 1200),
+    DURATION_OPTION(
+        "drain-at-shutdown", "TIME", struct command_line, host.drain_at_shutdown_ns,
+        "Time allowed for migrations at host shutdown, after which the remaining machines are "
+        "stopped and restarted elsewhere (default: 0, which stops them all)"),
 
-    TEXT_OPTION("tls-cert", "FILE", struct command_line, member.tls_certificate,
-                "your own certificate, with --tls-key and --tls-ca. Without them, the cluster "
-                "makes its own certificates",
-                .heading = "Encryption"),
-    TEXT_OPTION("tls-key", "FILE", struct command_line, member.tls_key, "the certificate's key"),
-    TEXT_OPTION("tls-ca", "FILE", struct command_line, member.tls_ca, "the certificate of the CA"),
+    TEXT_OPTION(
+        "tls-cert", "FILE", struct command_line, member.tls_certificate,
+        "Custom certificate; use with --tls-key and --tls-ca (default: issued by the cluster)",
+        .heading = "Encryption"),
+    TEXT_OPTION("tls-key", "FILE", struct command_line, member.tls_key,
+                "Private key for --tls-cert"),
+    TEXT_OPTION("tls-ca", "FILE", struct command_line, member.tls_ca, "CA certificate"),
     TEXT_OPTION("tls-name", "NAME", struct command_line, member.tls_name,
-                "name that certificates of other hosts must have (any)"),
+                "Name required in other hosts' certificates (default: any)"),
     CALL_OPTION("certificate-lifetime", "TIME", set_certificate_lifetime,
-                "lifetime of the certificates that the cluster makes (8760h)"),
+                "Lifetime of cluster-issued certificates (default: 8760h)"),
     FLAG_OPTION("insecure", struct command_line, insecure,
-                "no certificates: everyone who can connect can read and write everything"),
+                "Disable TLS, so anyone who can connect has full read and write access"),
 
     DURATION_OPTION("heartbeat", "TIME", struct command_line, member.heartbeat_ns,
-                    "time between heartbeats of the leader (100ms)",
-                    .heading = "Tuning of the store"),
+                    "Leader heartbeat interval (default: 100ms)", .heading = "Store tuning"),
     CALL_OPTION("election", "MIN-MAX", set_election,
-                "how long hosts wait for a heartbeat before they elect another leader (1s-2s)"),
+                "Time to wait for a heartbeat before electing a new leader (default: 1s-2s)"),
     SIZE_OPTION("memory", "SIZE", struct command_line, member.memory_limit,
-                "size limit of the store; beyond it, only deletes are accepted (1G)", .min = 1,
+                "Store size limit, above which only deletes are accepted (default: 1G)", .min = 1,
                 .max = INT64_MAX),
-    NUMBER_OPTION("history", "N", struct command_line, member.history,
-                  "revisions to keep; 0: all, until `ferry cluster store compact` (100000)",
-                  .min = 0, .max = UINT64_MAX / 4),
+    NUMBER_OPTION(
+        "history", "N", struct command_line, member.history,
+        "Revisions to keep, or 0 to keep all until `ferry cluster store compact` (default: 100000)",
+        .min = 0, .max = UINT64_MAX / 4),
     NUMBER_OPTION("snapshot-entries", "N", struct command_line, member.snapshot_entries,
-                  "minimum number of log entries between snapshots (50000)", .min = 1,
+                  "Minimum number of log entries between snapshots (default: 50000)", .min = 1,
                   .max = UINT32_MAX),
     SIZE_OPTION("segment", "SIZE", struct command_line, member.segment_bytes,
-                "size of a log file (16M)", .min = SEGMENT_LEAST, .max = UINT32_MAX),
+                "Log segment size (default: 16M)", .min = SEGMENT_LEAST, .max = UINT32_MAX),
 
-    CALL_OPTION("boot-id", "TEXT", set_boot_id, "use this instead of the kernel's boot id",
-                .heading = "For tests"),
+    CALL_OPTION("boot-id", "TEXT", set_boot_id, "Override the kernel's boot ID",
+                .heading = "Testing"),
     TEXT_OPTION("execution-trace", "DIR", struct command_line, host.trace,
-                "directory where machines record when they ran (docs/internals/leases.md)"),
+                "Directory where machines record when they ran (see docs/internals/leases.md)"),
     {0},
 };
 
@@ -278,18 +285,18 @@ static const struct subcommand ferryd = {
     .name = "ferryd",
     .is_program = true,
     .arguments = "--data DIR --name NAME --listen-peer HOST:PORT --listen-client HOST:PORT",
-    .summary = "Runs one host of a cluster: it keeps the cluster's store, and starts machines on "
-               "this host.\n"
-               "While DIR is empty, it waits for `ferry cluster init` or `ferry cluster join`.",
+    .summary =
+        "Run the cluster daemon, which maintains the store and starts this host's machines.\n"
+        "If DIR is empty, ferryd waits for `ferry cluster init` or `ferry cluster join`.",
     .options = command_line_options,
 };
 
 static int report_missing(const struct command_line *line, const char *name, const char *value)
 {
     if (line->file.path)
-        return options_usage_error(&ferryd, "--%s %s is missing, and so is `%s = ...` in '%s'",
-                                   name, value, name, line->file.path);
-    return options_usage_error(&ferryd, "--%s %s is missing", name, value);
+        return options_usage_error(&ferryd, "--%s %s is required (or set `%s = ...` in '%s')", name,
+                                   value, name, line->file.path);
+    return options_usage_error(&ferryd, "--%s %s is required", name, value);
 }
 
 static int check_required(const struct command_line *line)

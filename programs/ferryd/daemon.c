@@ -88,7 +88,7 @@ static int take_host_lock(struct host_daemon *daemon, struct error *err)
     if (fcntl(daemon->lock_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(
             err, EBUSY,
-            "another ferryd runs for '%s': stop it, or give this ferryd its own --runtime-dir",
+            "'%s' is in use by another ferryd. Stop it, or use a different --runtime-dir",
             dir->path);
     return 0;
 }
@@ -106,8 +106,8 @@ static int lock_identity(struct host_daemon *daemon, const char *path, struct er
              file.st_ino);
     if (fcntl(daemon->identity_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(err, EBUSY,
-                         "another ferryd uses the data directory '%s': stop it, or give this "
-                         "ferryd its own --data directory",
+                         "data directory '%s' is in use by another ferryd. Stop it, or use a "
+                         "different --data directory",
                          daemon->options.data);
     return 0;
 }
@@ -123,13 +123,14 @@ static int obtain_identity(struct host_daemon *daemon, struct error *err)
     if (r == 0 && uuid_parse(daemon->identity, &uuid) == 0)
         return lock_identity(daemon, path, err);
     if (r != -ENOENT)
-        return error_set(err, EINVAL, "'%s' doesn't hold this host's identity", path);
+        return error_set(err, EINVAL, "'%s' doesn't contain a valid host identity", path);
     if (uuid_generate_random(&uuid))
         return error_set(err, EIO, "getrandom() failed");
     uuid_format(&uuid, daemon->identity);
     snprintf(text, sizeof(text), "%s\n", daemon->identity);
     r = replace_file_in(daemon->options.data, HOST_IDENTITY_FILE, text, 0600);
-    return r ? error_set_errno(err, -r, "writing '%s'", path) : lock_identity(daemon, path, err);
+    return r ? error_set_errno(err, -r, "cannot write '%s'", path)
+             : lock_identity(daemon, path, err);
 }
 
 // Describes this process's boot and PID namespace (struct owner_record).
@@ -218,7 +219,7 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
                     : bounded_read_line("/proc/sys/kernel/random/boot_id", daemon->boot_id,
                                         sizeof(daemon->boot_id));
     if (r)
-        return error_set_errno(err, -r, "reading the kernel's boot ID");
+        return error_set_errno(err, -r, "cannot read the kernel's boot ID");
     if (boot_id)
         snprintf(daemon->boot_id, sizeof(daemon->boot_id), "%s", boot_id);
     r = local_open(&daemon->agent.local, o->runtime_dir, NULL, daemon->boot_id, err);
@@ -233,7 +234,7 @@ static int daemon_set_up(struct host_daemon *daemon, struct error *err)
     int n = snprintf(daemon->store, sizeof(daemon->store), "unix:%s/.store.sock",
                      daemon->agent.local.dir.path);
     if (n < 0 || (size_t)n >= sizeof(daemon->store))
-        return error_set(err, ENAMETOOLONG, "the runtime directory's path is too long");
+        return error_set(err, ENAMETOOLONG, "the runtime directory path is too long");
     return 0;
 }
 
@@ -287,7 +288,7 @@ static void describe_certificate(const struct host_daemon_options *o, char *text
     if (!o->certificate)
         return;
     if (tls_file_subject(tls_source(o->certificate), &own, &err))
-        log_warning("this host's certificate: %s", err.message);
+        log_warning("cannot read this host's certificate: %s", err.message);
     else
         tls_subject_describe(&own, o->own_tls, text, size);
 }
@@ -362,7 +363,7 @@ static void daemon_start_images(struct host_daemon *daemon)
     daemon->remote.streams.images =
         image_server_create(image_driver_host_migrates, &daemon->shared);
     if (image_driver_start(&daemon->images, cluster, &records, &daemon->shared, &err))
-        log_warning("this host's images can't be announced to other hosts: %s", err.message);
+        log_warning("cannot advertise this host's images to other hosts: %s", err.message);
 }
 
 static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
@@ -491,7 +492,7 @@ static void settings_read(uv_work_t *work, int status)
     daemon->started = true;
     close_timer(daemon);
     if (daemon_start_threads(daemon, &err)) {
-        log_error("this host takes no part in the cluster: %s", err.message);
+        log_error("this host can't participate in the cluster: %s", err.message);
         return;
     }
     daemon->api.lease = &daemon->lease;
@@ -536,19 +537,20 @@ static int start_web(void *context, struct error *err)
     if (!o->web)
         return 0;
     if (!options.certificate)
-        return error_set(err, EINVAL, "it has no certificate (--web-certificate and --web-key)");
+        return error_set(err, EINVAL,
+                         "no certificate is configured (use --web-certificate and --web-key)");
     int r = front_check(&options, err);
     return r ? r : front_start(&daemon->web, &options, err);
 }
 
 static const struct optional_service optional_services[] = {
-    {"the port for metrics", start_metrics}, {"the web server", start_web}, {0}};
+    {"the metrics server", start_metrics}, {"the web server", start_web}, {0}};
 
 static void publish_problems(void *context)
 {
     struct error err;
     if (host_daemon_publish(context, &err))
-        log_warning("this host's record: %s", err.message);
+        log_warning("cannot update this host's record: %s", err.message);
 }
 
 struct copy_report {
@@ -562,7 +564,7 @@ static void send_copy_report(uv_work_t *work)
     struct copy_report *report = work->data;
     struct error err = {0};
     if (record_client_report_copy(&report->records, report->host, report->address, &err))
-        log_warning("reporting a copy of host '%s': %s", report->host, err.message);
+        log_warning("cannot report a duplicate of host '%s': %s", report->host, err.message);
     record_client_close(&report->records);
 }
 

@@ -101,7 +101,7 @@ static int check_security(struct daemon *daemon, struct member_options *o)
                   !host_file_exists(o->directory, HOST_LEFT_FILE);
     unsigned given = !!o->tls_certificate + !!o->tls_key + !!o->tls_ca;
     if (given != 0 && given != 3) {
-        fprintf(stderr, "ferryd: --tls-cert, --tls-key and --tls-ca must be given together\n");
+        fprintf(stderr, "ferryd: --tls-cert, --tls-key and --tls-ca must be used together\n");
         return 2;
     }
     if (given || daemon->insecure)
@@ -114,9 +114,9 @@ static int check_security(struct daemon *daemon, struct member_options *o)
     }
     o->tls_certificate = o->tls_key = o->tls_ca = NULL;
     if (!all_are(o, is_loopback)) {
-        fprintf(stderr, "ferryd: listening without TLS would let everyone write: this member was "
-                        "made without certificates of its own, so give --tls-cert, --tls-key, "
-                        "--tls-ca, or --insecure\n");
+        fprintf(stderr, "ferryd: this member was created without certificates, and listening "
+                        "without TLS would let anyone write to the store. Pass --tls-cert, "
+                        "--tls-key and --tls-ca, or --insecure\n");
         return 2;
     }
     daemon->host_options.unprotected = !all_are(o, is_unix);
@@ -150,7 +150,7 @@ static void stop_daemon(struct daemon *daemon)
 static void signalled(uv_signal_t *handle, int number)
 {
     struct daemon *daemon = handle->data;
-    log_info("stopping: SIG%s", sigabbrev_np(number));
+    log_info("received SIG%s, stopping", sigabbrev_np(number));
     service_manager_notify(&daemon->supervision.manager, "STOPPING=1");
     stop_daemon(daemon);
 }
@@ -169,8 +169,8 @@ static void start_stop_signals(struct daemon *daemon)
 // format the date.
 static void report_ignored(int number)
 {
-    static const char text[] =
-        "ferryd: SIGUSR1 and SIGUSR2 are ignored, and so is SIGHUP until ferryd has started\n";
+    static const char text[] = "ferryd: ignoring signal (SIGUSR1 and SIGUSR2 are unused, and "
+                               "SIGHUP only works after startup)\n";
     int code = errno;
     ssize_t written = write(STDERR_FILENO, text, sizeof(text) - 1);
     (void)written; // if the log can't be written, there is no other place to report it
@@ -284,10 +284,9 @@ static int create_host(struct daemon *daemon, struct member_options *options, st
         return 0;
     // The stricter rule for new names doesn't apply to a host that is already in a cluster.
     if (!(belongs_to_cluster(options) ? name_is_valid : name_is_free)(options->name))
-        return error_set(err, EINVAL, "'%s' is not a host name: a name has " NAME_RULE,
-                         options->name);
+        return error_set(err, EINVAL, "invalid host name '%s': expected " NAME_RULE, options->name);
     if (options->listen_client_count == 4)
-        return error_set(err, EINVAL, "--listen-client can be given at most three times");
+        return error_set(err, EINVAL, "too many --listen-client addresses (maximum: 3)");
     o->host = options->name;
     o->data = options->directory;
     o->address = options->advertise_client ? options->advertise_client : options->listen_client[0];
@@ -336,13 +335,16 @@ static int ferryd_prepare(void *context, bool bootstrap, const json_t *etcd, con
     options.join = join;
     if (role && !desired_role_parse(role, &options.desired_role))
         return error_set(err, EINVAL,
-                         "'%s' is not a role: use auto, member, learner, client or witness", role);
+                         "invalid role '%s': expected auto, member, learner, client or witness",
+                         role);
     if (bootstrap && !options.listen_peer)
-        return error_set(err, EINVAL, "without --listen-peer this host can only be a client");
+        return error_set(
+            err, EINVAL,
+            "this host can only be a client unless ferryd is started with --listen-peer");
     if (bootstrap)
         options.desired_role = DESIRED_ROLE_AUTO;
     if (options.desired_role == DESIRED_ROLE_WITNESS && !options.listen_peer)
-        return error_set(err, EINVAL, "a witness is a member: start ferryd with --listen-peer");
+        return error_set(err, EINVAL, "a witness requires ferryd to be started with --listen-peer");
     return prepare_member(&options, err);
 }
 
@@ -350,7 +352,9 @@ static int ferryd_restore(void *context, const json_t *etcd, const char *path, s
 {
     struct member_options options = *(const struct member_options *)context;
     if (!options.listen_peer)
-        return error_set(err, EINVAL, "without --listen-peer this host can only be a client");
+        return error_set(
+            err, EINVAL,
+            "this host can only be a client unless ferryd is started with --listen-peer");
     options.desired_role = DESIRED_ROLE_AUTO;
     options.etcd = etcd;
     // Removes the marker file that a failed attempt to join as a witness may have left.
@@ -388,15 +392,14 @@ static int ferryd_check_address(const char *option, const char *listens, const c
         return 0;
     if (ferryd_name_means_loopback(endpoint.host, number))
         return error_set(err, EINVAL,
-                         "--listen-%s %s: on this host, '%s' means the loopback address %s, which "
-                         "other hosts can't reach: give the host's IP address, or correct "
-                         "/etc/hosts",
+                         "--listen-%s %s: '%s' resolves to the loopback address %s, which other "
+                         "hosts can't reach. Specify this host's IP address, or fix /etc/hosts",
                          option, listens, endpoint.host, number);
     if (advertised || (strcmp(endpoint.host, "0.0.0.0") != 0 && strcmp(endpoint.host, "::") != 0))
         return 0;
     return error_set(err, EINVAL,
-                     "--listen-%s %s: other hosts need an address to connect to: give one of this "
-                     "host's addresses, or also --advertise-%s HOST:PORT",
+                     "--listen-%s %s: other hosts can't connect to this address. Specify one of "
+                     "this host's addresses, or add --advertise-%s HOST:PORT",
                      option, listens, option);
 }
 
@@ -441,8 +444,8 @@ static int keep_name(struct daemon *daemon, struct member_options *o, struct err
             log_warning("%s", err->message);
         return 0;
     }
-    log_warning("this host is '%s' in its cluster, and keeps that name instead of '%s' (to change "
-                "it, see \"Another name\" in docs/reference/cluster.md)",
+    log_warning("this host joined the cluster as '%s', so the name '%s' is ignored (to rename it, "
+                "see \"Another name\" in docs/reference/cluster.md)",
                 daemon->name, o->name);
     o->name = daemon->name;
     return 0;
@@ -492,22 +495,23 @@ static int start_member(struct daemon *daemon, struct member_options *options, s
     bool client_host = client_host_file_exists(options->directory);
     if (member && client_host)
         return error_set(err, EINVAL,
-                         "'%s' holds both a member's log and a client host's file, so this host's "
-                         "role is unclear: let it join again with an empty directory",
+                         "cannot determine this host's role: '%s' contains both a member log and a "
+                         "client host file. Rejoin the cluster with an empty directory",
                          options->directory);
     if (client_host && daemon->store_only)
-        return error_set(err, EINVAL, "'%s' is a client host's directory, which has no store",
+        return error_set(err, EINVAL,
+                         "directory '%s' belongs to a client host and doesn't contain a store",
                          options->directory);
     if (client_host && options->try_peer_count)
         return error_set(err, EINVAL,
-                         "--peer is for members, and this host is a client: the members' addresses "
-                         "are in '%s/client-host'",
+                         "--peer cannot be used on a client host, which reads the member addresses "
+                         "from '%s/client-host'",
                          options->directory);
     if (client_host)
         return client_host_start(&daemon->client_host, &daemon->loop, options, daemon->store,
                                  &daemon->route, err);
     if (!options->listen_peer)
-        return error_set(err, EINVAL, "this host is a member: --listen-peer is missing");
+        return error_set(err, EINVAL, "--listen-peer is required because this host is a member");
     if (daemon->store)
         options->listen_client[options->listen_client_count++] = daemon->store;
     return member_start(&daemon->member, &daemon->loop, options, err);
@@ -518,11 +522,11 @@ static int check_directory(const char *path, struct error *err)
     struct stat there;
     int r = data_dir_create(path);
     if (r)
-        return error_set_errno(err, -r, "directory '%s' can't be created", path);
+        return error_set_errno(err, -r, "cannot create directory '%s'", path);
     if (stat(path, &there) == 0 && !S_ISDIR(there.st_mode))
         return error_set(err, ENOTDIR, "--data: '%s' is not a directory", path);
     if (access(path, R_OK | W_OK | X_OK) < 0)
-        return error_set_errno(err, errno, "directory '%s' can't be used", path);
+        return error_set_errno(err, errno, "cannot access directory '%s'", path);
     return 0;
 }
 
@@ -533,14 +537,14 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
     const struct front_options web = {
         .address = o->web, .certificate = o->web_certificate, .key = o->web_key};
     if (o->web && daemon->store_only)
-        return error_set(err, EINVAL, "--listen-web: a host with --store-only has no web server");
+        return error_set(err, EINVAL, "--listen-web and --store-only cannot be used together");
     if (!o->web && (o->web_certificate || o->web_key))
-        return error_set(err, EINVAL, "--web-certificate and --web-key need --listen-web");
+        return error_set(err, EINVAL, "--web-certificate and --web-key require --listen-web");
     if (o->web && !o->web_certificate && !member->tls_certificate)
-        return error_set(err, EINVAL,
-                         "--listen-web needs a certificate: give --web-certificate and --web-key "
-                         "(this host has none of its own, because of --insecure, or because its "
-                         "cluster was made without them)");
+        return error_set(
+            err, EINVAL,
+            "--listen-web requires --web-certificate and --web-key because this host has no "
+            "certificate (it uses --insecure, or its cluster was created without certificates)");
     return o->web ? front_check(&web, err) : 0;
 }
 
@@ -558,7 +562,7 @@ static int ferryd_check_options(const struct daemon *daemon, const struct member
     if (r)
         return r;
     if (metrics && !runs_anyway && !host_port_parse(metrics, &endpoint))
-        return error_set(err, EINVAL, "--metrics: '%s': not an address of the form HOST:PORT",
+        return error_set(err, EINVAL, "--metrics: invalid address '%s': expected HOST:PORT",
                          metrics);
     if (!runs_anyway)
         r = check_web(daemon, o, err);

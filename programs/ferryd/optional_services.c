@@ -19,10 +19,10 @@ static bool optional_service_start(struct optional_services *services, unsigned 
         return false;
     *fault = err;
     if (err.code)
-        log_warning("%s doesn't run: %s. ferryd tries again every %d s", service->name, err.message,
+        log_warning("cannot start %s: %s. Retrying every %d s", service->name, err.message,
                     RETRY_MS / 1000);
     else
-        log_info("%s is running now", service->name);
+        log_info("%s is now running", service->name);
     return true;
 }
 
@@ -60,6 +60,6 @@ void optional_services_describe(const struct optional_services *services, char *
     out[0] = 0;
     for (unsigned i = 0; services->services && services->services[i].name; i++)
         if (services->faults[i].code)
-            text_list_add(out, size, "; ", "%s doesn't run: %s", services->services[i].name,
+            text_list_add(out, size, "; ", "%s isn't running: %s", services->services[i].name,
                           services->faults[i].message);
 }

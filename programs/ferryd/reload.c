@@ -57,7 +57,8 @@ void reload_options(struct reload *reload, struct host_daemon *host)
     const struct command_line *last = reload->last ? reload->last : reload->started;
     struct command_line *line = read_again(reload);
     if (!line || (host && host_daemon_update(host, &line->host, &err))) {
-        log_error("the options stay as they were%s%s", err.code ? ": " : "", err.message);
+        log_error("reload failed, keeping the current configuration%s%s", err.code ? ": " : "",
+                  err.message);
         if (line)
             command_line_free(line);
         free(line);
@@ -65,9 +66,9 @@ void reload_options(struct reload *reload, struct host_daemon *host)
     }
     log_open(STDERR_FILENO, (enum log_level)line->log_level);
     list_changes(last, line, true, names, sizeof(names));
-    log_info("options read again: %s%s", *names ? "changed " : "nothing changed", names);
+    log_info("configuration reloaded: %s%s", *names ? "changed " : "nothing changed", names);
     if (*list_changes(reload->started, line, false, names, sizeof(names)))
-        log_warning("restart ferryd to change %s (machines keep running)", names);
+        log_warning("restart ferryd to apply changes to %s (machines will keep running)", names);
     reload_free(reload);
     reload->last = line;
 }

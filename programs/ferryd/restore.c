@@ -67,7 +67,7 @@ static int restore_read_settings(struct restoring *restoring)
     int r = restore_get(restoring, RECORD_SETTINGS, "", &restoring->settings);
     if (r == -ENOENT)
         return error_set(restoring->err, ENOENT,
-                         "the backup doesn't contain an initialised cluster");
+                         "the backup doesn't contain an initialized cluster");
     restoring->was_held = settings->held;
     settings->generation = next_generation(settings->generation);
     settings->held = true;

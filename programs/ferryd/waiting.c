@@ -34,7 +34,7 @@ static void waiting_prepare(struct waiting_server *server, struct control_reques
 {
     struct error err = {0};
     if (server->done) {
-        control_request_fail(request, "busy", "this host is already becoming a member");
+        control_request_fail(request, "busy", "this host is already creating or joining a cluster");
         return;
     }
     void *context = server->waiting->context;
@@ -42,7 +42,7 @@ static void waiting_prepare(struct waiting_server *server, struct control_reques
     int r = backup ? server->waiting->restore(context, etcd, backup, &err)
                    : server->waiting->prepare(context, bootstrap, etcd, join, role, &err);
     if (r) {
-        log_warning("becoming a member: %s", err.message);
+        log_warning("cannot become a cluster member: %s", err.message);
         control_request_fail_error(request, &err);
         return;
     }
@@ -87,8 +87,8 @@ static bool waiting_dispatch(void *opaque, const char *name, struct control_requ
         control_request_fail(request, "wrong-state", "%s", refusal);
     else if (!init && !join && method->call != api_cluster_restore)
         control_request_fail(request, "wrong-state",
-                             "this host belongs to no cluster yet: `ferry cluster init` creates "
-                             "one, `ferry cluster join TOKEN@HOST:PORT` joins one");
+                             "this host isn't in a cluster yet. Create one with `ferry cluster "
+                             "init`, or join one with `ferry cluster join TOKEN@HOST:PORT`");
     else if (api_check_params(method, params, &err))
         control_request_fail_error(request, &err);
     else if (init)
@@ -118,7 +118,7 @@ int waiting_run(const struct waiting *waiting, struct error *err)
     runtime_dir_close(&dir);
     r = uv_loop_init(&server.loop);
     if (r)
-        return error_set(err, -r, "event loop: %s", uv_strerror(r));
+        return error_set(err, -r, "cannot set up the event loop: %s", uv_strerror(r));
     int fd = local_socket_listen(path, err);
     r = fd < 0 ? fd : control_server_create(&server.server, &server.loop, fd, &service, err);
     if (!r) {
@@ -138,6 +138,6 @@ int waiting_run(const struct waiting *waiting, struct error *err)
     uv_run(&server.loop, UV_RUN_DEFAULT);
     uv_loop_close(&server.loop);
     if (!r && !server.done)
-        r = error_set(err, EIO, "the socket for clients has failed");
+        r = error_set(err, EIO, "the client socket failed");
     return r;
 }

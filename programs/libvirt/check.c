@@ -29,7 +29,7 @@ static int check_disk(struct libvirt_call *call, const struct disk_config *disk)
     struct disk_config for_reading = *disk;
     for_reading.read_only = true;
     if (*disk->path == '/' && access(disk->path, disk->read_only ? R_OK : R_OK | W_OK) != 0)
-        return error_set(call->err, errno, "cannot open disk '%s' (%m): correct its <source>",
+        return error_set(call->err, errno, "cannot open disk '%s': %m. Check its <source> element",
                          disk->path);
     return disk->is_qcow2 ? qcow2_chain_open(&chain, &for_reading, false, call->err) : 0;
 }
@@ -60,7 +60,7 @@ static void check_nics(struct libvirt_call *call, struct domain_xml *xml, json_t
             check_note(call, missing_bridges,
                        virtual_network_of_bridge(nic->interface, NULL, call->err));
         else if (network_read(&network, network_xml_derive_name(nic->interface, name), NULL))
-            domain_xml_add_message(xml, "the network '%s' must be defined in ferry first",
+            domain_xml_add_message(xml, "network '%s' must be defined in ferry first",
                                    nic->interface);
     }
 }
@@ -72,14 +72,14 @@ static void check_state(struct libvirt_call *call, struct domain_xml *xml, const
     auto_free char **snapshots =
         directory_names(AT_FDCWD, libvirtd_path(path, LIBVIRTD_STATE, "snapshot/%s", name));
     if (snapshots && *snapshots)
-        domain_xml_add_message(xml, "libvirt's snapshots stay in the disk files, but ferry neither "
-                                    "lists them nor reverts to them");
+        domain_xml_add_message(xml, "existing libvirt snapshots remain in the disk files, but "
+                                    "ferry can't list or revert to them");
     if (access(libvirtd_path(path, LIBVIRTD_DEFINITIONS, "autostart/%s.xml", name), F_OK) == 0)
-        domain_xml_add_message(xml, "libvirtd starts the domain at boot: disable that first");
+        domain_xml_add_message(
+            xml, "the domain is set to autostart in libvirtd. Disable autostart first");
     if (access(libvirtd_path(path, LIBVIRTD_STATE, "save/%s.save", name), F_OK) == 0)
-        xml_note(xml->refused,
-                 "QEMU has saved the guest's memory, which ferry can't read: start the "
-                 "domain with libvirtd, and shut it down");
+        xml_note(xml->refused, "the domain has a QEMU managed save image, which ferry can't read. "
+                               "Start the domain with libvirtd, then shut it down");
 }
 
 // Adds the obstacles that depend on this host to xml->refused.
@@ -131,7 +131,7 @@ static void check_dhcp_range(const struct subnet *subnet, json_t *report)
     json_array_append_new(
         json_object_get(report, "changed"),
         json_sprintf(
-            "DHCP gives out %s to %s: reserve the static addresses in that range with <host>",
+            "the DHCP range is %s to %s. Reserve any static addresses in that range with <host>",
             json_field_text(range, "start"), json_field_text(range, "end")));
 }
 
@@ -155,7 +155,7 @@ static int check_file(struct libvirt_call *call, const char *path, json_t *repor
     auto_free char *text = NULL;
     int r = fd < 0 ? -errno : bounded_read(fd, FILE_LIMIT, &text, NULL);
     if (r)
-        return error_set_errno(call->err, -r, "reading '%s'", path);
+        return error_set_errno(call->err, -r, "cannot read '%s'", path);
     const char *document = text + strspn(text, " \t\r\n");
     if (xml_tree_parse(document, strlen(document), &root, call->err))
         return error_prefix(call->err, "%s", path);
@@ -164,7 +164,7 @@ static int check_file(struct libvirt_call *call, const char *path, json_t *repor
                                is_network ? "network" : "domain", "name", xml_text(root, "name"),
                                "refused", "changed", "dropped");
     if (json_array_append_new(reports, report) != 0)
-        return error_set(call->err, EINVAL, "the path '%s' isn't UTF-8", path);
+        return error_set(call->err, EINVAL, "path '%s' isn't valid UTF-8", path);
     if (is_network)
         check_network(call, root, report);
     else
@@ -194,7 +194,8 @@ json_t *libvirt_check(const char *runtime_dir, char *const *paths, struct error 
     libvirtd_path(networks, LIBVIRTD_DEFINITIONS, "networks");
     snprintf(domains, sizeof(domains), "%.*s", (int)(basename(networks) - networks) - 1, networks);
     if (!*paths && check_path(&call, domains, reports))
-        r = error_prefix(err, "no files are named, so libvirtd's are checked");
+        r = error_prefix(
+            err, "cannot check libvirtd's definitions (the default if no files are specified)");
     if (!*paths && !r && access(networks, F_OK) == 0)
         r = check_path(&call, networks, reports);
     for (; *paths && !r; paths++)

@@ -27,10 +27,11 @@ static int connection_open(struct libvirt_call *call)
     struct libvirt_session *session = call->session;
     const char *uri = call->arguments[0].text ?: "";
     if (session->is_open)
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the connection is open already");
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the connection is already open");
     if (*uri && strncmp(uri, "qemu:", 5) != 0)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "ferry serves qemu:///system and qemu:///session, not '%s'", uri);
+                            "unsupported URI '%s': expected qemu:///system or qemu:///session",
+                            uri);
     int r = runtime_dir_open(&session->dir, call->runtime_dir, call->err);
     session->uri = strstr(uri, "/session") ? "qemu:///session" : "qemu:///system";
     session->is_read_only |= call->flags & OPEN_READ_ONLY;
@@ -144,8 +145,7 @@ static int capabilities_of_domains(struct libvirt_call *call)
     const char *architecture = call->arguments[1].text ?: "x86_64";
     struct xml_writer xml = {0};
     if (strcmp(architecture, "x86_64") != 0 && strcmp(architecture, "i686") != 0)
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
-                            "ferry only runs guests for x86 processors");
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "only x86 guests are supported");
     xml_line(&xml, "<domainCapabilities>\n<domain>kvm</domain>\n<machine>q35</machine>");
     xml_line(&xml, "<arch>%s</arch>\n<vcpu max='%d'/>", architecture, MACHINE_CPUS_LIMIT);
     capabilities_offer(&xml, "os", "firmware", "efi");
@@ -162,17 +162,17 @@ static int capabilities_of_domains(struct libvirt_call *call)
 
 const struct libvirt_procedure libvirt_host_procedures[] = {
     {66, "AuthList", "", .run = connection_list_logins,
-     .note = "no login: the socket's permissions decide"},
+     .note = "no authentication; socket permissions control access"},
     {1, "ConnectOpen", "of", .run = connection_open, .flags = OPEN_READ_ONLY | OPEN_NO_ALIASES},
     {2, "ConnectClose", "", .run = libvirt_reply_zeroes},
     {60, "ConnectSupportsFeature", "u", .run = connection_supports,
-     .note = "no keepalive messages"},
+     .note = "keepalive isn't supported"},
     {149, "ConnectIsSecure", "", .run = connection_get_constant, .variant = true},
     {3, "ConnectGetType", "", .run = connection_get_type,
-     .note = "QEMU, so that clients choose virtio"},
+     .note = "reports QEMU so that clients use virtio"},
     {110, "ConnectGetURI", "", .run = connection_get_uri},
     {4, "ConnectGetVersion", "", .run = connection_get_version, .variant = QEMU_VERSION,
-     .note = "7.2.0, so that clients choose as they do for that QEMU"},
+     .note = "reports 7.2.0 so that clients use their defaults for that QEMU version"},
     {157, "ConnectGetLibVersion", "", .run = connection_get_version, .variant = LIBVIRT_VERSION,
      .note = "9.0.0"},
     {5, "ConnectGetMaxVcpus", "o", .run = connection_get_constant, .variant = MACHINE_CPUS_LIMIT},

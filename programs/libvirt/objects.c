@@ -115,7 +115,7 @@ int objects_lock(struct libvirt_call *call)
     int fd = r ?: open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (fd >= 0 && TEMP_FAILURE_RETRY(flock(fd, LOCK_EX)) == 0)
         return fd;
-    r = error_set_errno(call->err, r ? -r : errno, "locking '%s'", path);
+    r = error_set_errno(call->err, r ? -r : errno, "cannot lock '%s'", path);
     cleanup_close(&fd);
     return r;
 }
@@ -125,13 +125,13 @@ struct xml_node *object_parse(struct libvirt_call *call, const char *text, const
     struct xml_node *root = NULL;
     text += strspn(text, " \t\r\n");
     int r = strlen(text) > OBJECT_XML_LIMIT
-                ? error_set(call->err, EINVAL, "the document is longer than 1 MiB")
+                ? error_set(call->err, EINVAL, "the XML document exceeds 1 MiB")
                 : xml_tree_parse(text, strlen(text), &root, call->err);
     const char *name = r ? "" : xml_take_text(root, "name");
     if (!r && (strcmp(root->name, element) != 0 || !*name || strpbrk(name, "/\r\n") ||
                strlen(name) > OBJECT_NAME_LIMIT))
         r = error_set(call->err, EINVAL,
-                      "the document must be a <%s> with a <name> of 1 to %d bytes, without '/'",
+                      "expected a <%s> document with a valid <name> (1 to %d bytes, no '/')",
                       element, OBJECT_NAME_LIMIT);
     if (!r)
         return root;
@@ -152,13 +152,13 @@ json_t *objects_define(struct libvirt_call *call, const struct object_kind *kind
     char text[UUID_TEXT_SIZE];
     struct uuid uuid;
     if (*given ? uuid_parse(given, &uuid) : uuid_generate_random(&uuid)) {
-        libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.60s' is not a UUID", given);
+        libvirt_fail(call, LIBVIRT_INVALID_XML, "invalid UUID '%.60s'", given);
         return NULL;
     }
     const json_t *by_name = json_list_find(all, "name", name),
                  *by_uuid = json_list_find(all, "uuid", uuid_format(&uuid, text));
     if (by_name != by_uuid) {
-        error_set(call->err, EEXIST, "%s '%s' exists already, with the UUID %s", kind->noun,
+        error_set(call->err, EEXIST, "%s '%s' already exists with uuid %s", kind->noun,
                   json_field_text(by_name ?: by_uuid, "name"),
                   json_field_text(by_name ?: by_uuid, "uuid"));
         return NULL;

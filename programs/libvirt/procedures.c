@@ -1,10 +1,10 @@
 #include "programs/libvirt/procedures.h"
 
 const struct libvirt_subject libvirt_subjects[] = {
-    {"The connection and the host", libvirt_host_procedures},
-    {"Finding and describing domains", libvirt_lookup_procedures},
-    {"The life cycle", libvirt_lifecycle_procedures},
-    {"Changes and hot plug", libvirt_change_procedures},
+    {"Connection and host", libvirt_host_procedures},
+    {"Domain lookup and information", libvirt_lookup_procedures},
+    {"Domain lifecycle", libvirt_lifecycle_procedures},
+    {"Configuration and hotplug", libvirt_change_procedures},
     {"Console, screen and addresses", libvirt_guest_procedures},
     {"Statistics", libvirt_statistics_procedures},
     {"Events", libvirt_event_procedures},
@@ -12,8 +12,8 @@ const struct libvirt_subject libvirt_subjects[] = {
     {"Migration", libvirt_migration_procedures},
     {"Networks", libvirt_network_procedures},
     {"Storage pools", libvirt_pool_procedures},
-    {"Finding and describing volumes", libvirt_volume_query_procedures},
-    {"Changing volumes", libvirt_volume_change_procedures},
+    {"Volume lookup and information", libvirt_volume_query_procedures},
+    {"Volume management", libvirt_volume_change_procedures},
     {0},
 };
 

@@ -33,13 +33,13 @@ static int server_add(struct libvirt_sockets *sockets, int fd, bool may_be_read_
     if (getsockname(fd, (struct sockaddr *)&storage, &length) != 0 ||
         storage.ss_family != AF_UNIX || !realpath(address->sun_path, path))
         return error_set(err, EINVAL,
-                         "the socket must be a Unix socket with a path, because only its "
-                         "permissions keep other users out");
+                         "a path-based Unix socket is required, because access control relies on "
+                         "file permissions");
     const bool is_read_only =
         may_be_read_only && strcmp(strrchr(path, '-') ?: "", READ_ONLY_SUFFIX) == 0;
     int *place = &sockets->fds[is_read_only ? READ_ONLY : FULL_ACCESS];
     if (*place >= 0)
-        return error_set(err, EINVAL, "'%s' is one socket too many", path);
+        return error_set(err, EINVAL, "unexpected extra socket '%s'", path);
     *place = fd;
     if (!is_read_only || sockets->fds[FULL_ACCESS] < 0)
         strcpy(sockets->path, path);
@@ -52,8 +52,8 @@ static int server_listen_at(const char *path, const char *suffix, struct error *
     snprintf(whole, sizeof(whole), "%s%s", path, suffix);
     const int fd = local_socket_listen(whole, err);
     return fd == -EADDRINUSE ? error_set(err, EADDRINUSE,
-                                         "libvirtd or another server listens at '%s': stop that "
-                                         "server and its socket units, or choose another --socket",
+                                         "'%s' is in use by libvirtd or another server. Stop that "
+                                         "server and its socket units, or use a different --socket",
                                          whole)
                              : fd;
 }
@@ -83,7 +83,7 @@ int libvirt_server_listen(const char *runtime_dir, const char *wanted,
     int r = 0;
     *sockets = (struct libvirt_sockets){.fds = {-1, -1}};
     if (passed && wanted)
-        return error_set(err, EINVAL, "the socket unit has chosen the socket: leave out --socket");
+        return error_set(err, EINVAL, "--socket cannot be used with socket activation");
     for (unsigned i = 0; i < passed && !r; i++)
         r = server_add(sockets, SERVICE_MANAGER_FIRST_FD + (int)i, true, err);
     return passed ? r : server_bind(runtime_dir, wanted, sockets, err);
@@ -116,9 +116,9 @@ int libvirt_server_run(const struct libvirt_sockets *sockets, const char *runtim
             if (fds[i].revents)
                 r = server_accept(fds[i].fd, runtime_dir, i == READ_ONLY);
         if (r == -EINVAL || r == -EOPNOTSUPP)
-            return error_set_errno(err, -r, "accepting a connection");
+            return error_set_errno(err, -r, "cannot accept a connection");
         if (r && r != -EINTR && r != -ECONNABORTED) {
-            log_warning("accepting a connection: %s", strerror(-r));
+            log_warning("cannot accept a connection: %s", strerror(-r));
             clock_sleep_ns(NSEC_PER_SEC / 10);
         }
     }

@@ -20,10 +20,10 @@ enum { CONNECT_OPEN = 1, CONNECT_CLOSE = 2, SUPPORTS_FEATURE = 60, AUTH_LIST = 6
 static void session_send_error(const struct libvirt_call *call, struct libvirt_header header,
                                int out)
 {
-    log_debug("procedure %u has failed: %s", header.procedure, call->err->message);
+    log_debug("procedure %u failed: %s", header.procedure, call->err->message);
     char list[LIBVIRT_ERROR_SIZE];
     const size_t count = json_array_size(call->obstacles);
-    snprintf(list, sizeof(list), "found %zu obstacles:", count);
+    snprintf(list, sizeof(list), "found %zu problems:", count);
     for (size_t i = 0; i < count; i++)
         text_list_add(list, sizeof(list), "\n  - ", "%s",
                       json_string_value(json_array_get(call->obstacles, i)));
@@ -63,7 +63,7 @@ static void session_finish_job(const struct libvirt_session *session, struct lib
         bounded_read(reply, LIBVIRT_MESSAGE_LIMIT, &bytes, &length) || !length ||
         file_stream_write(session->client, bytes, length))
         libvirt_message_send_error(session->client, job->header, LIBVIRT_FAILED,
-                                   "the process that served this call has ended without a result");
+                                   "the worker process exited without returning a result");
     cleanup_close(&job->process);
     job->pid = 0;
 }
@@ -82,7 +82,7 @@ static int session_start_job(struct libvirt_call *call, struct libvirt_header he
         _exit(0);
     }
     if (pid < 0) {
-        int r = error_set_errno(call->err, errno, "starting a process");
+        int r = error_set_errno(call->err, errno, "cannot start a worker process");
         cleanup_close(&reply);
         return r;
     }
@@ -104,20 +104,20 @@ static int session_admit(struct libvirt_call *call, const struct libvirt_header 
     if (header->service != LIBVIRT_PROGRAM || header->version != LIBVIRT_PROGRAM_VERSION)
         return libvirt_fail(
             call, LIBVIRT_NOT_SUPPORTED,
-            "ferry doesn't serve extensions of libvirt's protocol, such as QEMU's monitor");
+            "ferry doesn't support libvirt protocol extensions such as the QEMU monitor");
     call->procedure = libvirt_procedure_find(number);
     if (!call->procedure && libvirt_procedure_name_missing(number))
-        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED, "ferry doesn't serve vir%s",
+        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED, "ferry doesn't implement vir%s",
                             libvirt_procedure_name_missing(number));
     if (!call->procedure)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "ferry doesn't serve libvirt's procedure %u", number);
+                            "ferry doesn't implement libvirt procedure %u", number);
     log_debug("%s", call->procedure->name);
     if (!call->session->is_open && number != CONNECT_OPEN && number != CONNECT_CLOSE &&
         number != SUPPORTS_FEATURE && number != AUTH_LIST)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the connection is not open");
     if (call->session->is_read_only && call->procedure->changes)
-        return libvirt_fail(call, LIBVIRT_DENIED, "a read-only connection can't call vir%s",
+        return libvirt_fail(call, LIBVIRT_DENIED, "cannot call vir%s on a read-only connection",
                             call->procedure->name);
     return libvirt_call_decode(call, body);
 }
@@ -203,6 +203,6 @@ void libvirt_session_run(int client, const char *runtime_dir, bool is_read_only)
     while (!r)
         r = session_poll(&session, &buffer);
     if (r != -ECONNRESET)
-        log_warning("closing a client's connection: %s", strerror(-r));
+        log_warning("closing client connection: %s", strerror(-r));
     byte_writer_free(&buffer);
 }

@@ -1,10 +1,10 @@
 // The one list of what a client's XML may have besides the nodes that a reader takes (xml_take.h).
 #pragma once
 
-#define SECURE_BOOT_IS_OFF "Secure Boot is off, so the guest's boot loader isn't verified"
+#define SECURE_BOOT_IS_OFF "Secure Boot is disabled, so the guest's boot loader isn't verified"
 #define NO_SECURE_BOOT                                                                             \
-    "ferry has no Secure Boot: to boot without it, make <feature enabled='no' "                    \
-    "name='secure-boot'/> the only entry of <firmware> in <os>"
+    "Secure Boot isn't supported: to boot without it, make <feature enabled='no' "                 \
+    "name='secure-boot'/> the only entry under <os><firmware>"
 
 enum xml_rest_class {
     // ferry does this anyway, or the element only groups others. Its attributes and children need

@@ -52,7 +52,7 @@ void xml_note(json_t *notes, const char *format, ...)
     vsnprintf(line, sizeof(line), format, arguments);
     va_end(arguments);
     printable_make(line, strlen(line), false);
-    json_auto_t *note = json_string(line) ?: json_string("(a text that isn't UTF-8)");
+    json_auto_t *note = json_string(line) ?: json_string("(invalid UTF-8)");
     if (!json_list_has_value(notes, note) && json_array_size(notes) < NOTES_LIMIT)
         json_array_append(notes, note);
 }
@@ -79,7 +79,7 @@ static bool xml_rest_classify(const struct xml_node *node, const struct xml_note
     if (rule->class == XML_DROPPED)
         xml_note(notes->dropped, "%s", quote);
     else if (rule->class == XML_REFUSED && !strstr(rule->text, ": "))
-        xml_note(notes->refused, "%s: %s: remove the %s if the guest can do without it", quote,
+        xml_note(notes->refused, "%s: %s. Remove the %s if the guest doesn't need it", quote,
                  rule->text, *node->name == '@' ? "attribute" : "element");
     else
         xml_note(rule->class == XML_CHANGED ? notes->changed : notes->refused, "%s: %s", quote,

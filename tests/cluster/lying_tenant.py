@@ -127,7 +127,7 @@ def methods():
                     assert lie == other["uuid"] or path == "/v1/audit" or other["uuid"] not in [
                         one.get("uuid") for part in answer.values() if isinstance(part, list)
                         for one in part if isinstance(one, dict)], (path, name, lie)
-                elif "which may not do this" in answer["detail"]:
+                elif "and is not allowed to call" in answer["detail"]:
                     break  # before ferryd looks at the parameters
     assert {("post", "/v1/machines"), ("post", "/v1/tokens"), ("get", "/v1/machines")} <= served, served
     assert protected() == before
@@ -139,7 +139,7 @@ def canaries():
     def check(what, answer):
         for configuration in "description", "next":  # has the paths that the operator chose
             answer.pop(configuration, None)
-        assert not re.search(f"{re.escape(work)}|canary|/secret|No such file|lacks? memory", json.dumps(answer)), (what, answer)
+        assert not re.search(f"{re.escape(work)}|canary|/secret|No such file|(too little|not enough) memory", json.dumps(answer)), (what, answer)
 
     revision = request("apart", "GET", "/v1/machines/broken")[1]["revision"]
     paths = request("apart", "GET", "/openapi.json")[1]["paths"]
@@ -164,8 +164,8 @@ def canaries():
     for name in "broken", "stranded", "large":
         check("clone", request("apart", "POST", f"/v1/machines/{name}/clone")[1])
 
-    for mistake, words in (({"name": "large"}, "there is a machine"), ({"image": "nothing"}, "no image 'nothing'"),
-                           ({"ssh_keys": ["x"]}, "key"), ({"user": "a b"}, "a b"), ({"pool": "a/b"}, "pool's name"),
+    for mistake, words in (({"name": "large"}, "'large' already exists"), ({"image": "nothing"}, "image 'nothing' not found"),
+                           ({"ssh_keys": ["x"]}, "key"), ({"user": "a b"}, "a b"), ({"pool": "a/b"}, "pool name"),
                            ({"description": {"cpus": "x"}}, "cpus"), ({"placement": {"typo": 1}}, "typo")):
         answer = request("apart", "POST", "/v1/machines", truth("/v1/machines") | mistake)[1]
         assert words in answer["detail"], (mistake, answer)
@@ -197,7 +197,7 @@ def budget():
         status, answer = change("greedy", "next", {"cpus": 2 + count % 2})
         if status != 200:
             break
-    assert status == 429 and "too many bytes" in answer["detail"] and count > 100, (count, answer)
+    assert status == 429 and "too much data" in answer["detail"] and count > 100, (count, answer)
     assert change("acme", "next", {"cpus": 3})[0] == 200
 
 

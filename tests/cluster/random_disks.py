@@ -13,6 +13,7 @@
 import json
 import os
 import pathlib
+import re
 import shutil
 import signal
 import sys
@@ -95,7 +96,7 @@ class World:
         try:
             output = self.hosts.ferry(1, *map(str, words))
         except HostError as error:
-            if refusal and refusal in str(error):
+            if refusal and re.search(refusal, str(error)):
                 return None
             raise Wrong(f"a command fails without a reason that the model knows\n{error}") from error
         if refusal:
@@ -328,7 +329,7 @@ class World:
             one.rename(self.work / one.name)
             one.write_bytes(data)
         self.ferry("vm", "start", machine, "--no-wait")
-        wait_until("the older copy is refused", lambda: "older copy" in self.hosts.show(machine.name)["reason"])
+        wait_until("the older copy is refused", lambda: "outdated copy" in self.hosts.show(machine.name)["reason"])
         self.halt(machine)
         for one in files:
             (self.work / one.name).rename(one)
@@ -350,7 +351,7 @@ class World:
         name = dice.pick(machine.snapshots)
         options = ["--yes"]
         if any(disk not in machine.disks.values() for disk in machine.snapshots[name]):
-            self.ferry("restore", machine, name, *options, refusal="no longer a writable disk")
+            self.ferry("restore", machine, name, *options, refusal="no longer attached as a writable disk")
             options.append("--force")
         self.ferry("restore", machine, name, *options)
         for disk in machine.disks.values():
@@ -422,7 +423,7 @@ class World:
         machine = self.pick(dice)
         is_blocked = self.is_blocked(machine)
         self.ferry("vm", "migrate", machine, "--to", f"h{3 - machine.host}", "--wait", *["--offline"] * (not machine.runs),
-                   refusal=is_blocked and "exists on this host")
+                   refusal=is_blocked and "exists on this host|on this host belongs to another machine")
         if not is_blocked:
             self.has_migrated(machine)
         elif not machine.runs:

@@ -47,7 +47,7 @@ class Operator:
         try:
             return self.hosts.call(self.some_host(), method, timeout=4, **params) is not None
         except HostError as error:
-            return None if any(word in str(error) for word in ("timed out", "no answer", "may have", "Errno",
+            return None if any(word in str(error) for word in ("timed out", "no response", "may have", "Errno",
                                                                "leader", "unknown")) else False
 
     def create(self):

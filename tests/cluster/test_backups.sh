@@ -32,7 +32,7 @@ quiet on 1 vm set db --any-host
 scribble db
 cp "$(disk_of db)" "$work/saved"
 quiet on 1 vm set db --memory 48M
-says "another host backs it up" 0 "*db: backup * is complete*" on 1 backup db --to "$nas" --password-file "$work/password"
+says "another host backs it up" 0 "*db: backup * completed*" on 1 backup db --to "$nas" --password-file "$work/password"
 says "ferry ps shows the age" 0 "*BACKUP*db *s ago*" on 2 ps
 says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 
@@ -40,8 +40,8 @@ says "each host can verify it" 0 "*is intact*" on 2 backup verify db
 cp "$work/raw" "$work/near2/import.img"
 import() { quiet on 1 vm create "$1" --stopped --kernel "$guest" --append test=idle --memory 32M --disk "$2"; }
 require "a disk is imported" import new near:import.img,size="$(stat -c %s "$work/raw")"
-check "another host doesn't replace it with an empty one" refuses "doesn't exist on host 'h1'" on 1 set new --host h1
-check "another machine can't write to it" refuses "would destroy a disk of 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
+check "another host doesn't replace it with an empty one" refuses "not found on host 'h1'" on 1 set new --host h1
+check "another machine can't write to it" refuses "would corrupt a disk used by 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
 import late near:late.img,size=1M && truncate -s 1M "$work/near1/late.img" "$work/near2/late.img"
 check "a first start looks for disks that were copied later" refuses "another copy" on 1 start late
 quiet on 1 vm delete late --wait && rm "$work"/near?/late.img
@@ -55,10 +55,10 @@ check "the disk is exported" eval 'on 1 disk export new/disk0 "$work/out.raw" &&
 check "it migrates" eval 'on 1 migrate new h1 --offline && cmp "$work/raw" "$work/near1/import.img"'
 check "with its snapshot" await on 1 restore new pristine --yes --disks-only
 quiet on 1 set new --disk near:1M
-says "a backup omits a disk that isn't created yet" 0 "*disk1 is omitted*" on 1 backup new --to "$nas"
+says "a backup omits a disk that isn't created yet" 0 "*skipped disk1*" on 1 backup new --to "$nas"
 cp "$work/raw" "$work/pool/import.img"
 quiet on 1 set new --disk near:overlay.img,base=data:import.img
-says "or such an overlay" 0 "*disk2 is omitted*" on 1 backup new --to "$nas"
+says "or such an overlay" 0 "*skipped disk2*" on 1 backup new --to "$nas"
 quiet on 1 set new --remove disk2
 truncate -s 1M "$work/pool/lost.img" && import lost data:lost.img,size=1M && rm "$work/pool/lost.img"
 says "but not an imported disk that disappeared" 1 "*No such file*" on 1 backup lost --to "$nas"
@@ -72,8 +72,8 @@ rm -f "$work"/*/import.img "$work/near2/import.img.epoch"
 check "only root reads a member's copy" test "$(stat -c %a "$work"/data2/backup-secrets/*)" = 600
 invariant "the store, the audit and the logs lack it" not grep -rlaF --exclude-dir=backup-secrets -f "$work/password" "$work"/data? "$work"/log?
 quiet on 1 cluster client-certificate olga --out "$work/olga"
-says "an operator doesn't get it" 1 "*only the cluster's hosts*" as olga cluster api backup.secrets "location=$nas"
-says "nor chooses a directory" 1 "*has no repository*" as olga backup db --to "$work/elsewhere"
+says "an operator doesn't get it" 1 "*only cluster hosts*" as olga cluster api backup.secrets "location=$nas"
+says "nor chooses a directory" 1 "*repository*is not registered*" as olga backup db --to "$work/elsewhere"
 says "but lists the backups" 0 "*db*$nas*" as olga backup ls db
 
 # ---- a schedule ----
@@ -86,7 +86,7 @@ spy=$(on 1 backup ls cluster-records --format json | jq -c --arg nas "$nas" --ar
     {memory: 33554432, cpus: 1, kernel: $guest, disks: [{path: "data:spy-12345678/disk"}], image: {copy: {
         id, machine, location: $nas, directory: "data:spy-12345678", files: [{name: "disk", file: "cluster.backup"}]}}}')
 quiet on 1 cluster api vm.create name=spy "description=$spy"
-check "which no description gets as a disk" await eval 'machine_field spy reason | grep "no machine may get"'
+check "which no description gets as a disk" await eval 'machine_field spy reason | grep "cluster records can.t be restored"'
 quiet on 1 vm delete spy --wait
 first=$(status db id)
 make_old db
@@ -95,12 +95,12 @@ check "on the machine's new host, from its changes" test "$(status db 'ended[0].
 check "and the old one is removed" await has_backups db 1
 check "the metrics are valid" eval 'metrics | tests/cluster/metrics_check.py'
 says "and have the age" 0 "*ferry_backup_age_seconds{machine=\"db\"} *ferry_backup_due{machine=\"db\",repository=\"$nas\"} 0*" metrics
-says "a repository with a schedule stays" 1 "*remove the schedule first*" on 1 backup repository rm "$nas"
+says "a repository with a schedule stays" 1 "*Remove the schedule first*" on 1 backup repository rm "$nas"
 check "the schedule is removed" quiet on 2 backup schedule rm --all --to "$nas"
 
 # ---- never twice ----
-says "a restore doesn't replace a living machine" 1 "*there is a machine named 'db'*" on 1 backup restore db
-says "nor can it be declared dead" 1 "*delete it first*" on 1 backup restore db --name twin --declare-dead
+says "a restore doesn't replace a living machine" 1 "*machine 'db' already exists*" on 1 backup restore db
+says "nor can it be declared dead" 1 "*still exists*Delete it first*" on 1 backup restore db --name twin --declare-dead
 says "a pool must have enough space" 1 "*'tiny' with enough space*" on 1 backup restore db --name twin --pool tiny
 says "under another name, it is a copy" 0 "*restored as a copy*" as olga backup restore db --name twin --pool data
 invariant "with its own UUID and address" test "$(machine_field twin uuid)" != "$uuid" -a "$(mac_of twin)" != "$(mac_of db)"
@@ -163,9 +163,9 @@ await eval '[ "$(leading_host 1)" = 1 ]' # the vote is back after the drain
 power_off 2
 await hosts_alive 1
 says "ferry vm why names the backup and the command" 0 \
-    "*newest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
-check "a file at the same path could be a stale copy" refuses "'h2' has the current files" on 1 backup pinned --to "$nas"
-check "so it isn't cloned either" refuses "'h2' has the current files" on 1 clone pinned
+    "*latest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
+check "a file at the same path could be a stale copy" refuses "'h2' holds the latest files" on 1 backup pinned --to "$nas"
+check "so it isn't cloned either" refuses "'h2' holds the latest files" on 1 clone pinned
 check "a disk that a backup omits doesn't block it" quiet on 1 backup mixed --to "$nas"
 check "nor the export of another disk" quiet on 1 disk export mixed/disk1 "$work/mixed.raw"
 check "a snapshot doesn't need an ISO" quiet on 1 snapshot cd first
@@ -174,9 +174,9 @@ check "a named local disk might be on the lost host" refuses "with --host" on 1 
 mixed=$(machine_field mixed uuid)
 quiet on 1 vm delete mixed --wait
 says "the deletion of a local disk waits for its host" 0 "*h2*" machine_field "$mixed" pending_cleanup
-says "a silent host isn't enough" 1 "*may come back with host 'h2'*" on 1 vm backup restore db --from "$nas"
+says "a silent host isn't enough" 1 "*may still be recovered*host 'h2'*" on 1 vm backup restore db --from "$nas"
 quiet on 1 cluster declare-dead h2 --yes 2>/dev/null
-says "after the declaration, the machine starts from its backup" 0 "*lacks disk2, so 'data:db-*' is detached*" \
+says "after the declaration, the machine starts from its backup" 0 "*disk2 isn't in the backup*'data:db-*' will be detached*" \
     on 1 vm backup restore db --from "$nas"
 check "as the same machine" test "$(machine_field db uuid) $(host_of db)" = "$uuid 1"
 check "with the backup's data" cmp "$work/saved" "$(disk_of db)"

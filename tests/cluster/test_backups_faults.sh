@@ -33,7 +33,7 @@ on 1 vm backup restore "$uuid" --name one --declare-dead >"$work/one" 2>&1 &
 racer=$!
 on 1 vm backup restore "$uuid" --name two --declare-dead >"$work/two" 2>&1
 wait $racer
-invariant "of two declarations at once, one gets the UUID" test "$(cat "$work/one" "$work/two" | grep -c 'is restored,')" = 1
+invariant "of two declarations at once, one gets the UUID" test "$(cat "$work/one" "$work/two" | grep -c ' restored;')" = 1
 check "and runs" machine_is "$uuid" running
 
 # ---- jobs ----
@@ -43,7 +43,7 @@ begin_stuck_job() { # the job waits for the machine's answer
     kill -STOP "$process" && quiet on 1 cluster api vm.backup.create name=solo "location=$nas" && await job_pid
 }
 check "a job begins" begin_stuck_job
-says "a second one has to wait" 1 "*another backup*" on 1 cluster api vm.backup.create name=solo "location=$nas"
+says "a second one has to wait" 1 "*backup*already running*" on 1 cluster api vm.backup.create name=solo "location=$nas"
 kill -KILL "$(job_pid)"
 kill -CONT "$process"
 await has_no_job solo
@@ -90,9 +90,9 @@ quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
 echo '#!/bin/own-script' >"$work/user-data"
 require "a tenant has a machine" create box idle --user-data "$work/user-data" --tenant acme --image own --pool near --disk-size 2M --net none
 check "and a repository" add "$work/acme" --tenant acme
-says "it can't use the operators' repository" 1 "*has no repository*" as ada vm backup restore solo --from "$nas"
-says "nor be given it" 1 "*must not read*" on 1 backup repository add "$nas" --tenant acme
-says "its repository gets no other machines" 1 "*isn't its machine*" on 1 backup solo --to "$work/acme"
+says "it can't use the operators' repository" 1 "*repository*is not registered*" as ada vm backup restore solo --from "$nas"
+says "nor be given it" 1 "*'acme' isn't allowed to read*" on 1 backup repository add "$nas" --tenant acme
+says "its repository gets no other machines" 1 "*doesn't own 'solo'*" on 1 backup solo --to "$work/acme"
 check "it adds a schedule" quiet as ada backup schedule --all --to "$work/acme"
 await eval 'as ada backup schedule ls --format json | jq -e ".[0].due == 0"'
 invariant "which backs up only its own machine" test "$(as ada backup ls --format json | jq -c '[.[].machine] | unique')" = '["acme/box"]'
@@ -101,12 +101,12 @@ check "it doesn't learn where operators keep backups" eval '! as ada cluster api
 check "it restores a copy" quiet as ada backup restore box --name copy
 check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
 check "which has the original's user data" grep -q own-script "$(disk_of acme/copy 1)"
-says "within its quota" 1 "*limit of tenant 'acme' for disk*" as ada backup restore box --name third
+says "within its quota" 1 "*quota exceeded for tenant 'acme' (disk*" as ada backup restore box --name third
 truncate -s 6M "$work/cd"
 quiet alone run --kernel "$guest" --append test=idle --memory 32M --disk "$work/cd,ro,format=raw" --name cd -d
 quiet alone kill cd
 quiet alone backup cd --to "$work/acme" --password-file "$work/password" 2>/dev/null
-says "which counts read-only disks" 1 "*limit of tenant 'acme' for disk*" as ada backup restore cd --pool near
+says "which counts read-only disks" 1 "*quota exceeded for tenant 'acme' (disk*" as ada backup restore cd --pool near
 quiet on 1 cluster undrain h1
 check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
 
@@ -145,7 +145,7 @@ check "a single host takes its place" quiet alone backup restore mail --from "$n
 check "and backs it up" quiet alone backup mail --to "$nas"
 says "the cluster's copy is stale" 1 "*is stale*" on 1 backup mail --to "$nas" --keep 1
 quiet on 1 vm delete mail --wait
-says "and its deletion proves nothing" 0 "*backups elsewhere*as a copy*" on 1 vm backup restore mail --from "$nas"
+says "and its deletion proves nothing" 0 "*backed up elsewhere*restored as a copy*" on 1 vm backup restore mail --from "$nas"
 quiet on 1 vm delete mail --wait
 check "a declaration does" quiet on 1 vm backup restore mail --from "$nas" --declare-dead
 check "after which the cluster's machine is the real one" quiet on 1 backup mail --to "$nas"
@@ -153,7 +153,7 @@ says "and the other one is stale" 1 "*is stale*" alone backup mail --to "$nas"
 
 # ---- damage ----
 printf damage | dd of="$(find "$nas/data" -type f -size +500k | head -n 1)" bs=1 seek=1000 conv=notrunc status=none
-says "a damaged backup doesn't start" 1 "*doesn't start*" on 1 vm backup restore solo --name broken --from "$nas"
+says "a damaged backup doesn't start" 1 "*cannot start 'broken'*" on 1 vm backup restore solo --name broken --from "$nas"
 check "and leaves no disk" test ! -e "$(disk_of broken)"
 
 invariant "no machine ran twice" check_traces

@@ -57,7 +57,7 @@ check "the plan says that they suffer, and why they stay" \
     await plan_is '.moves == [] and (.overloaded[0] | .host == "h1" and (.obstacle | test("excluded.*2 machines")))'
 check "so does a metric" has_metric 'ferry_host_overloaded{host="h1"} 1'
 quiet on 1 set two --balance on
-proposes() { on 1 cluster status | grep -q "^balance  *two: h1 -> h2, because guests on host 'h1' wait for a CPU"; }
+proposes() { on 1 cluster status | grep -q "^balance  *two: h1 -> h2, because guests on host 'h1' are waiting for a CPU"; }
 check "the status proposes a move" await proposes
 check "now the hosts have reported their load" test -n "$(report_of h2)"
 check "by default, that is all" test "$(places)" = "h1 h1 h1"
@@ -73,7 +73,7 @@ check "the hosts go on measuring" await reports $(($(date +%s) * 1000 + 6000))
 check "and then they stay" test "$(places)" = "$spread"
 check "with nothing left to do" plan_is '.moves == []'
 on 1 vm events --once --since 1 >"$work/events"
-check "the move is an event with its reason" test "$(grep -c "should migrate to h2, because guests on host 'h1' wait" "$work/events")" = 1
+check "the move is an event with its reason" test "$(grep -c "scheduled to migrate to h2 because guests on host 'h1' are waiting" "$work/events")" = 1
 check "and was the only one" test "$(grep -c "is migrating to" "$work/events")" = 1
 check "no machine ran twice" check_traces
 finish

@@ -59,15 +59,15 @@ in_berlin() { ip netns exec "$net-1" "$ferry" "$@" --cluster "$work/data1/cluste
 
 head -c 64K /dev/urandom >"$work/seed"
 check "a machine runs in berlin, with three disks" create shop --disk near:1M --disk "$work/seed,ro"
-check "it doesn't migrate to a cluster that its host doesn't know" is_refused "doesn't know this cluster"
+check "it doesn't migrate to a cluster that its host doesn't know" is_refused "cluster isn't configured"
 introduce 2 paris 1 berlin
-check "nor to one that hasn't agreed" is_refused "no agreement"
+check "nor to one that hasn't agreed" is_refused "doesn't accept machines"
 check "which has that in its audit" sh -c "'$ferry' cluster audit --runtime-dir '$work/run2' | grep -q 'berlin.*arrival.offer.*refused'"
 agree 2 berlin far
 on 2 cluster tenant set berlin --disk 8M >/dev/null
-check "nor beyond the limits of its tenant there" is_refused "limit of tenant 'berlin' for disk"
+check "nor beyond the limits of its tenant there" is_refused "quota exceeded for tenant 'berlin' (disk"
 on 2 cluster tenant set berlin --disk 1G --accept-pool other >/dev/null
-check "nor to a pool that no host has" is_refused "no host there has"
+check "nor to a pool that no host has" is_refused "no host in the destination cluster"
 agree 2 berlin far
 check "it has run all the time" works shop 1
 check "and paris has nothing of it" is_empty 2
@@ -76,22 +76,22 @@ offer() { # MEMBERS of a description [UUID]
     in_berlin cluster api arrival.offer name=evil "uuid=${2:-00000000-0000-4000-8000-000000000001}" epoch=1 order=1 restart=never \
         migration=00000000-0000-4000-8000-000000000002 "description={\"cpus\":1,\"memory\":67108864,$1}"
 }
-check "berlin can't name a tap of paris" refuses "other networks" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
+check "berlin can't name a tap of paris" refuses "networks other than" offer '"nets":[{"kind":"tap","interface":"eth0"}]'
 taken=00000000-0000-4000-8000-000000000003
 deleted_by() {
     store_host=2 host_store put "ferry/backups/$taken" "$(jq -nc --arg tenant "$1" '{v: 1, job: "", host: "", repository: "", failure: "",
         begun_ms: (now * 1000 | floor), deleted_epoch: 9, deleted_tenant: $tenant, deleted_ms: 1, restores: 0, restored_ms: 0}')"
 }
 quiet deleted_by other
-check "nor the UUID of another tenant's backups" refuses "belongs to the backups" offer '"debug_exit":true' $taken
+check "nor the UUID of another tenant's backups" refuses "backups of a deleted machine" offer '"debug_exit":true' $taken
 quiet deleted_by berlin
 check "which its own tenant may use again" refuses "debug-exit" offer '"debug_exit":true' $taken
 check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'
 check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null
-check "rules of machines in paris bind one that arrives" refuses "no host there has" offer '"kernel":"/guest"'
-check "the UUID of a machine in paris is refused" refuses "has its UUID" offer '"kernel":"/guest"' "$(machine_field berlin/shy uuid 2)"
+check "rules of machines in paris bind one that arrives" refuses "no host in the destination cluster" offer '"kernel":"/guest"'
+check "the UUID of a machine in paris is refused" refuses "same UUID already exists" offer '"kernel":"/guest"' "$(machine_field berlin/shy uuid 2)"
 on 2 vm create former --kernel /dev/null --stopped >/dev/null
 former=$(machine_field former uuid 2)
 on 2 vm delete berlin/shy former --wait >/dev/null
@@ -105,8 +105,8 @@ paths_are_own() {
         '.description | .kernel == "/kernels/shadow" and (.disks[0] | (.path | test("^far:evil-.{8}/disk$")) and .base == null)' >/dev/null
 }
 check "paris chooses all paths itself" paths_are_own
-check "a decision needs the ticket" refuses "knows nothing" in_berlin cluster api arrival.commit name=evil ticket=guess
-check "berlin's certificate changes nothing else" refuses "may not do this" in_berlin vm delete evil
+check "a decision needs the ticket" refuses "offer not found" in_berlin cluster api arrival.commit name=evil ticket=guess
+check "berlin's certificate changes nothing else" refuses "is not allowed to call" in_berlin vm delete evil
 check "berlin withdraws its offer" quiet in_berlin cluster api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
 check "which leaves nothing" await is_empty 2
 agree 2 berlin far

@@ -21,7 +21,7 @@ for _ in 1 2 3; do
     ferryd_kill "$lost"
     check "the leader changes" await find_leader $((lost % 3 + 1))
     ferryd_start "$lost"
-    check "the status says why no host is fenced" await status_warns "aren't fenced (20: .*majority.*declare-dead" "$lost"
+    check "the status says why no host is fenced" await status_warns "fencing is on hold for .*(20: .*majority.*declare-dead" "$lost"
 done
 check "a host that renews its lease can't be declared dead" refuses "is alive" on 1 cluster declare-dead h2 --yes
 silent=$(on 1 cluster hosts --format json | jq -r 'map(select(.role == "client"))[0].name')
@@ -29,7 +29,7 @@ check "a silent one can" quiet on 1 cluster declare-dead "$silent" --yes
 hosts_dead() { [ "$(on 1 cluster hosts --format json | jq 'map(select(.state == "dead")) | length')" = "$1" ]; }
 check "which fences only that host" await hosts_dead 1
 kill -CONT "$simulator"
-is_released() { hosts_alive 23 && ! status_warns "aren't fenced"; }
+is_released() { hosts_alive 23 && ! status_warns "fencing is on hold for"; }
 check "the hosts come back" await is_released
-check "the manager has fenced none" test "$(cat "$work"/log? | grep -c "silent for too long")" = 0
+check "the manager has fenced none" test "$(cat "$work"/log? | grep -c "unresponsive for too long")" = 0
 finish

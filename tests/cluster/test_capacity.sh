@@ -19,24 +19,24 @@ create_on() { # HOST NAME MEMORY OPTION...
 }
 status_has() { on 1 cluster status | tee "$work/status" | grep -q "$1" || { cat "$work/status"; false; }; }
 has_metric() { hub curl -s --max-time 20 http://10.77.0.1:9100/metrics | grep -qxF "$1"; }
-lacks_memory() { machine_field "$1" reason | grep -q "no host fits.*lack memory"; }
+lacks_memory() { machine_field "$1" reason | grep -q "no host fits.*too little memory"; }
 counts() { on 1 cluster hosts --format json | jq -r 'map(.machines) | join(" ")'; }
 
 # ---- 512 MiB each: a on h1, b on h2, and db and batch on h3 ----
 require "machines start" create_on h1 a 192M
 require "on each host" create_on h2 b 320M
-check "each host may fail" status_has "^room  *if one of h1, h2, h3 fails, all its machines find a place"
+check "each host may fail" status_has "^capacity  *if one of h1, h2, h3 fails, all its machines can fail over"
 says "create reports that a machine is protected" 0 "*'spare' is protected*" create spare 32M --stopped
 says "set names the file that pins it, and the fix" 0 "*'spare' is not protected*/pinned.img'*host-pool = *" \
     on 1 set spare --disk "$work/pinned.img,size=1M"
 quiet on 1 vm delete spare --wait
 check "the cluster is told to keep room" on 1 cluster set --keep-room on
 check "a start that would use it up is refused, with the reason" \
-    refuses "room that the cluster keeps.*if host 'h.' failed, '[a-z]*' would stay down.*lack memory.*--use-room" create big 400M
-check "and has created nothing" refuses "no machine 'big'" on 1 vm show big
+    refuses "reserved for failover.*if host 'h.' failed, '[a-z]*' would stay down.*too little memory.*--use-room" create big 400M
+check "and has created nothing" refuses "machine 'big' not found" on 1 vm show big
 quiet create big 400M --stopped
-check "so is the start of a stopped machine" refuses "with --use-room" on 1 vm start big
-check "a restart is no way around that" refuses "with --use-room" on 1 restart big
+check "so is the start of a stopped machine" refuses "pass --use-room" on 1 vm start big
+check "a restart is no way around that" refuses "pass --use-room" on 1 restart big
 racers=
 for i in 1 2 3; do
     on $i vm create racer$i --kernel "$guest" --append test=idle --memory 256M >"$work/racer$i" 2>/dev/null &
@@ -47,25 +47,25 @@ wait $racers
 check "of simultaneous starts, only one gets the last room" test "$(cat "$work"/racer? | wc -l)" = 1
 quiet on 1 vm delete "$(cat "$work"/racer?)" --wait
 check "a start that leaves room is accepted" create_on h3 db 256M --priority 10
-check "more memory for a running machine is refused" refuses "room that the cluster keeps.*--use-room" on 1 set a --memory 400M
+check "more memory for a running machine is refused" refuses "reserved for failover.*--use-room" on 1 set a --memory 400M
 check "unless the operator insists" quiet on 1 set a --memory 400M --use-room
 check "less memory is no problem" quiet on 1 set a --memory 192M
 check "the option overrides the check" create_on h3 batch 224M --use-room
-check "the status names the machine that wouldn't fit" status_has "if h3 fails, these stay down: batch (no host fits: 2 lack memory)"
-says "so does info" 0 "*Failover: *not protected*2 lack memory*" on 1 info batch
-check "the status warns" status_warns "should keep room for a failure"
+check "the status names the machine that wouldn't fit" status_has "if h3 fails, failover isn't possible for: batch (no host fits: 2 have too little memory)"
+says "so does info" 0 "*Failover: *not protected*2 have too little memory*" on 1 info batch
+check "the status warns" status_warns "set to reserve failover capacity"
 check "so does a metric" has_metric 'ferry_host_loss_unplaced_machines{host="h3"} 1'
 quiet on 1 set b --host h2
-check "without certificates, another host can't try a restart" refuses "can't be tried on host 'h2'.*--no-trial" on 1 restart b
+check "without certificates, another host can't try a restart" refuses "trial start on host 'h2'.*--no-trial" on 1 restart b
 check "a restart may use the room" quiet on 1 restart b --no-trial
 quiet on 1 set a --host h1
-check "a bound machine is named as such" status_has "if h1 fails, these stay down: a (it may only run on this host)"
+check "a bound machine is named as such" status_has "if h1 fails, failover isn't possible for: a (it can only run on this host)"
 check "and isn't a lack of room" has_metric 'ferry_host_loss_unplaced_machines{host="h1"} 0'
 
 # ---- priorities: only one of the two fits ----
 check "a priority has limits" refuses "from -1000 to 1000" on 1 set db --priority 1001
 quiet on 1 set db --priority -1
-check "the status follows the priorities" status_has "if h3 fails, these stay down: db "
+check "the status follows the priorities" status_has "if h3 fails, failover isn't possible for: db "
 epochs="$(machine_field a epoch) $(machine_field b epoch)"
 power_off 3
 check "the smaller machine with the higher priority gets the room" await machine_runs_off batch h3
@@ -80,17 +80,17 @@ for name in c d; do
 done
 quiet on 1 set c --balance off
 check "uneven hosts are no reason to migrate" test "$(on 1 cluster balance --format json | jq -c .moves)" = "[]"
-check "a dead host gets no machines" sh -c "'$ferry' cluster balance --refill h3 --runtime-dir '$work/run1' | grep -q 'isn.t healthy'"
-check "an unknown one is an error" refuses "there is no host 'h9'" on 1 cluster balance --refill h9
+check "a dead host gets no machines" sh -c "'$ferry' cluster balance --refill h3 --runtime-dir '$work/run1' | grep -q 'is unhealthy'"
+check "an unknown one is an error" refuses "host 'h9' not found" on 1 cluster balance --refill h9
 on 1 cluster balance --refill h2 >"$work/plan"
-check "the plan spares bound and excluded machines" test "$(grep -- '->' "$work/plan")" = "d: h1 -> h2, because an operator refills host 'h2'"
+check "the plan spares bound and excluded machines" test "$(grep -- '->' "$work/plan")" = "d: h1 -> h2, because an operator is refilling host 'h2'"
 check "and has changed nothing" test "$(counts)" = "3 0 0"
 check "--apply carries it out" quiet on 1 cluster balance --refill h2 --apply
 check "and has waited for that" test "$(counts)" = "2 1 0"
 quiet on 1 set c --host h1 --away label:noisy
 says "set warns of the rule that it violates" 0 "*warning: 'c' violates*" on 1 set a --any-host --label noisy
 check "the status reports the violated rule" await status_warns "'c' violates a placement rule: it must run away from 'a'"
-check "a restart is refused if no host would fit afterwards" refuses "couldn't start again: no host fits" on 1 restart c
+check "a restart is refused if no host would fit afterwards" refuses "would fail to restart: no host fits" on 1 restart c
 check "and the machine runs on" machine_is c running
 check "no machine ran twice" check_traces
 finish

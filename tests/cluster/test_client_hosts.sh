@@ -28,13 +28,13 @@ members=5
 host_boot 5
 check "a host waits" await grep -qs "waiting for" "$work/log5"
 token=$(on 1 cluster token --quiet)
-check "there is no other role than those that are" refuses "'server' is not a role" \
+check "there is no other role than those that are" refuses "invalid role 'server'" \
     on 5 cluster join "$token@$(member_address 4)" --role server
 false_name() {
     ip netns exec "$net-5" timeout 30 "$ferryd" --data "$work/false" --name h1 --runtime-dir "$work/false-run" \
         --listen-client 10.77.0.5:7002 --join "$token@$(member_address 1)"
 }
-check "no client host can have the name of another host" refuses "another host has that name" false_name
+check "no client host can have the name of another host" refuses "name is in use by another host" false_name
 # By the address of a client host, which says where the store is.
 check "it joins as a client" quiet on 5 cluster join "$token@$(member_address 4)" --role client
 check "and is there" await hosts_alive 5
@@ -44,7 +44,7 @@ role() { # HOST [ASKED]
 }
 check "they are client hosts" test "$(role 4) $(role 5 4)" = "client client"
 three_voters() {
-    on 4 cluster status >"$work/status" 2>&1 && grep -q "3 voters (h.*): any one may fail" "$work/status" &&
+    on 4 cluster status >"$work/status" 2>&1 && grep -q "3 voters (h.*): tolerates 1 failure" "$work/status" &&
         grep -q "2 client hosts" "$work/status"
 }
 check "three others are voters, as a client host's status says" await three_voters
@@ -120,51 +120,51 @@ host4() {
     store_as 4 "$@"
 }
 check "it reads the records" quiet host4 get ferry/settings
-check "and no others" refuses "not allowed" host4 get secret
-check "not all keys" refuses "not allowed" host4 get --prefix ""
-check "it changes no settings" refuses "not allowed" host4 put ferry/settings x
-check "and no other host's lease" refuses "not allowed" host4 del ferry/renewals/h1
+check "and no others" refuses "permission denied" host4 get secret
+check "not all keys" refuses "permission denied" host4 get --prefix ""
+check "it changes no settings" refuses "permission denied" host4 put ferry/settings x
+check "and no other host's lease" refuses "permission denied" host4 del ferry/renewals/h1
 own_host=$(host4 get ferry/hosts/h4)
 of_h1=".certificate = \"$(host4 get ferry/hosts/h1 | jq -r .certificate)\""
 # Others would take it for a member, and its removal would remove that one.
 for change in '.client = false' 'del(.client)' "$of_h1" '.certificate = ""'; do
-    check "its host record can't say $change" refuses "not allowed" host4 put ferry/hosts/h4 "$(echo "$own_host" | jq -c "$change")"
+    check "its host record can't say $change" refuses "permission denied" host4 put ferry/hosts/h4 "$(echo "$own_host" | jq -c "$change")"
 done
-check "nor spell it otherwise" refuses "not allowed" host4 put ferry/hosts/h4 "$(echo "$own_host" | sed 's/"client":/& /')"
-check "and it can't delete the record" refuses "not allowed" host4 del ferry/hosts/h4
-check "it gets no token" refuses "not allowed" host4 members token
+check "nor spell it otherwise" refuses "permission denied" host4 put ferry/hosts/h4 "$(echo "$own_host" | sed 's/"client":/& /')"
+check "and it can't delete the record" refuses "permission denied" host4 del ferry/hosts/h4
+check "it gets no token" refuses "permission denied" host4 members token
 own_record() { # ORIGINS: a record as that of a machine which a user of a member has described
     echo "{\"v\":1,\"name\":\"spy\",\"wish\":\"running\",\"restart\":\"never\",\"cpus\":1,\"memory\":33554432,
         \"wish_number\":1,\"description\":{\"kernel\":\"/etc/shadow\"}$1}"
 }
 spy=ferry/machines/11111111-2222-4333-8444-555555555555
-check "describes no machine as a user of another host" refuses "not allowed" \
+check "describes no machine as a user of another host" refuses "permission denied" \
     host4 put "$spy" "$(own_record ',"origins":{"read /etc/shadow":"local"}')"
-check "nor as an old host does" refuses "not allowed" host4 put "$spy" "$(own_record "")"
+check "nor as an old host does" refuses "permission denied" host4 put "$spy" "$(own_record "")"
 check "but as an operator" quiet host4 put "$spy" "$(own_record ',"origins":{}')"
 quiet host4 del "$spy"
 for kind in owners tombstones; do
-    check "pads no $kind" refuses "not allowed" host4 put "ferry/$kind/${spy##*/}" \
+    check "pads no $kind" refuses "permission denied" host4 put "ferry/$kind/${spy##*/}" \
         "$(printf '{"v":1,"name":"spy","stage":"none","host":"","incarnation":0,"epoch":1%21000s}' '')"
 done
 for key in "owners/${spy##*/}" "states/${spy##*/}" "tombstones/${spy##*/}" requests/x lives/h4 renewals/h4; do
-    check "claims no newer format in ${key%/*}" refuses "not allowed" host4 put "ferry/$key" '{"v":99}'
+    check "claims no newer format in ${key%/*}" refuses "permission denied" host4 put "ferry/$key" '{"v":99}'
 done
 quiet store_as 1 put "$spy" '{"v":99}'
 quiet store_as 1 put ferry/hosts/future '{"v":99}'
 shows() { pattern=$1 && shift && "$@" 2>&1 | grep "$pattern"; }
 check "such a record of a member is one row among the machines" shows "${spy##*/} .*unreadable" on 1 vm ls
 check "or the hosts" shows "^future .*unreadable" on 1 cluster hosts
-check "and no decision takes it for a missing one" refuses "record's format" on 1 cluster remove future
+check "and no decision takes it for a missing one" refuses "unsupported record format" on 1 cluster remove future
 quiet store_as 1 del "$spy"
 quiet store_as 1 del ferry/hosts/future
-check "has no snapshot" refuses "not allowed\|isn't that of a host" host4 snapshot "$work/snapshot"
-check "removes no member" refuses "not allowed" host4 members remove h1
+check "has no snapshot" refuses "permission denied" host4 snapshot "$work/snapshot"
+check "removes no member" refuses "permission denied" host4 members remove h1
 said_where() {
-    refuses "is a client host: do this on a host that is a member" on 4 cluster "$@"
+    refuses "is a client host.*on a store member" on 4 cluster "$@"
 }
 check "what members do is refused there" said_where token
-check "or from where the store lets it" refuses "a client host's, which may not do this" on 4 cluster backup "$work/saved"
+check "or from where the store lets it" refuses "certificate belongs to a client host" on 4 cluster backup "$work/saved"
 check "the refusal doesn't advise that a member leaves" refuses "cluster remove h4" on 4 cluster leave
 check "also to drain others" said_where drain h1
 check "itself it may drain" quiet on 4 cluster drain h4
@@ -173,14 +173,14 @@ drained() {
 }
 check "then its machine leaves" await drained
 quiet on 4 cluster undrain h4
-check "it can't be made a voter, and the error says how it could be" refuses "has no log: drain it" on 1 cluster voter add h4
+check "it can't be made a voter, and the error says how it could be" refuses "no copy of the store's log.*drain it" on 1 cluster voter add h4
 lines() { # what its certificate allows at a member's port for clients
     cp "$work/data4/tls/host.pem" "$work/data4/tls/cert.pem"
     cp "$work/data4/tls/host.key" "$work/data4/tls/key.pem"
     hub "tests/cluster/tls_lines.py" "$(member_address 1)" ferry-control/1 "$work/data4/tls" --lines 1 </dev/null
 }
 no_lines() {
-    lines | grep -q '"refused".*may only access the store'
+    lines | grep -q '"refused".*can only access the store'
 }
 check "it is no client of the client protocol" no_lines
 
@@ -220,7 +220,7 @@ removed() {
 }
 check "a client host is removed" await removed
 worthless() {
-    refuses "not allowed" hub "$ferry" cluster store get ferry/settings --store "$(addresses)" --timeout 5s --tls-cert \
+    refuses "permission denied" hub "$ferry" cluster store get ferry/settings --store "$(addresses)" --timeout 5s --tls-cert \
         "$work/stolen/host.pem" --tls-key "$work/stolen/host.key" --tls-ca "$work/stolen/ca.pem"
 }
 check "then its certificate is worth nothing" worthless

@@ -45,10 +45,10 @@ uuid=$(on 2 vm create spy --kernel "$guest" --memory 64M --append test=idle --ho
 require "the client host has a machine on h1" await machine_runs_with spy .has_run
 require "and names a file for it" quiet on 2 cluster api vm.set name=spy "revision=$(machine_field spy revision)" \
     "next={\"disks\":[{\"path\":\"$secret\"}]}"
-check "h1 refuses a file that it doesn't offer" is_refused "doesn't offer it"
+check "h1 refuses a file that it doesn't offer" is_refused "isn't available.* role on this host"
 ferryd_stop 2 # its own agent would start the machine
 require "the client host names itself as the owner" quiet client put "ferry/owners/$uuid" \
     "$(client get "ferry/owners/$uuid" | jq -c '.host = "h2"')"
-check "h1 doesn't use that host's offers" is_refused "on another host"
+check "h1 doesn't use that host's offers" is_refused "assigned to another host"
 ferryd_continue 2
 finish

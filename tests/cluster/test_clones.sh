@@ -23,8 +23,8 @@ check "their guests find their disks" eval 'works web-1 && works web-2 && works 
 check "and have continued from the memory" test "$(requests "$(console web-2)" | head -n 1)" -gt "$before"
 check "in a local pool, they start beside the template" test "$(host_of web-1)$(host_of web-2)" = 22
 check "which is deleted" has_no_templates
-says "a name is given once" 1 "*there is a machine named 'web-1'*" on 1 clone web --name web-1
-says "a missing snapshot is refused" 1 "*no snapshot 'none'*" on 1 clone web/none
+says "a name is given once" 1 "*machine 'web-1' already exists*" on 1 clone web --name web-1
+says "a missing snapshot is refused" 1 "*no snapshot named 'none'*" on 1 clone web/none
 quiet on 1 vm set web --memory 48M
 require "with a pending change, it is cloned with and without its memory" eval 'quiet on 1 clone web --name warm && quiet on 1 clone web --name cold --disks-only'
 sizes() { on 1 cluster api vm.show "name=$1" --format json | jq -r '"\(.memory / 1048576) \(.next.memory)"'; }
@@ -52,7 +52,7 @@ quiet on 1 cluster tenant set acme --cpus 4 --disk 1G
 quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
 echo '#!/bin/own-script' >"$work/user-data"
 require "a tenant has a machine" create box idle --user-data "$work/user-data" --tenant acme --image own --pool data --disk-size 2M --net none
-says "100 clones don't fit into its quota" 1 "*100 clones*limit of tenant 'acme' for vCPUs*" as ada clone box -n 100
+says "100 clones don't fit into its quota" 1 "*100 clones*quota exceeded for tenant 'acme' (vCPUs*" as ada clone box -n 100
 check "so none is made" eval 'has_machines box && has_no_templates'
 says "an operator names the machine with its tenant" 0 "*acme/box-1*" on 2 clone acme/box
 check "the clone has the original's data" cmp "$(disk_of acme/box)" "$(disk_of acme/box-1)"
@@ -68,12 +68,12 @@ for i in 1 2 3 4 5 6; do
 done
 wait $clients
 invariant "of six simultaneous requests, two fit" has_machines "box box-1 box-2 box-3"
-check "the others name the limit" test "$(cat "$work"/race? | grep -c 'limit of tenant')" = 4
+check "the others name the limit" test "$(cat "$work"/race? | grep -c 'quota exceeded for tenant')" = 4
 quiet on 1 vm kill acme/box acme/box-1 acme/box-2 acme/box-3
 says "the tenant clones a stopped machine" 0 "cold" as ada clone box --name cold
 check "no template is left" has_no_templates
 create other idle --disk data:1M
-says "it can't clone others' machines" 1 "*no machine*" as ada vm clone "$(machine_field other uuid)"
+says "it can't clone others' machines" 1 "*machine '*' not found*" as ada vm clone "$(machine_field other uuid)"
 
 # ---- the guest's identity ----
 attach_guest_programs "$work/run1" "$work/run2"

@@ -17,7 +17,7 @@ attach_guest_programs "$work/run1" "$work/run2"
 echo "{\"kernel\": \"$guest\", \"append\": \"test=program\", \"memory\": \"32M\", \"guest_program\": true}" >"$work/web.json"
 require "a machine starts" on 1 vm create web --file "$work/web.json" --net user --wait
 says "it gets ready" 0 "web: ready" far alice wait --ready web
-says "wait has a timeout" 124 "*hasn't ended*" far alice wait --timeout 300ms web
+says "wait has a timeout" 124 "*timed out*'web' to stop*" far alice wait --timeout 300ms web
 says "a viewer runs no commands" 125 "*read-only certificate*" far bob exec web true
 
 has_more_than() { [ "$(stat -c %s "$work/output")" -gt "$1" ]; }

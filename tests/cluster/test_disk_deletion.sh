@@ -21,7 +21,7 @@ require "a machine has five volumes" create old --host h1 --wait --disk all:1M -
 quiet on 1 kill old
 written=$(volume old 0) linked=$(volume old 1) base=$(volume old 2) lent=$(volume old 3) unused=$(volume old 4)
 create new --stopped --disk "all:$written"
-check "it isn't deleted with a disk that another machine has got" refuses "'new' needs a disk" on 1 vm delete old
+check "it isn't deleted with a disk that another machine has got" refuses "'new' uses a disk" on 1 vm delete old
 quiet on 1 vm delete new --wait
 ln -s "all/$linked" "$work/link"
 require "other machines name its volumes by other paths" create new --host h1 --stopped --disk "$work/all/$written"
@@ -30,21 +30,21 @@ require "and so does one of the host's own" quiet on 1 run "$guest" --name local
 quiet on 1 kill local
 check "it is deleted" eval 'on 1 vm delete old --wait >"$work/said" 2>&1'
 check "with the volume that no other machine needs" is_gone "$work/all/$unused"
-says "the command names the other volumes" 0 4 grep -c "^warning: old: the disk all:.* stays, because" "$work/said"
-check "and who needs them" grep -q "$linked stays, because 'reader' needs it" "$work/said"
+says "the command names the other volumes" 0 4 grep -c "^warning: old: disk all:.* was kept because" "$work/said"
+check "and who needs them" grep -q "$linked was kept because 'reader' depends on it" "$work/said"
 check "the others stay" ls "$work/all/$written" "$work/all/$linked" "$work/all/$base" "$work/all/$lent"
 check "and the successor starts" quiet on 1 start new
-check "disk rm knows the host's own machines, too" refuses "'local' needs" on 1 disk rm "all:$lent" --host h1
+check "disk rm knows the host's own machines, too" refuses "machine 'local' \(is using\|depends on\)" on 1 disk rm "all:$lent" --host h1
 
 create gold --host h1 --wait --disk all:1M --disk all:1M && quiet on 1 kill gold
 unused=$(volume gold 0) base=$(volume gold 1)
 require "a machine has an overlay" create thin --host h2 --wait --disk "all:thin.ov,base=all:$base"
 quiet on 1 kill thin && quiet on 1 set thin --remove disk0
-check "a start doesn't write to the base of a detached overlay" refuses "base image of 'thin.ov'" on 1 start gold
+check "a start doesn't write to the base of a detached overlay" refuses "backing file for 'thin.ov'" on 1 start gold
 quiet on 1 rm gold --force --yes
 check "rm deletes an unused volume" await is_gone "$work/all/$unused"
 check "but keeps the base of a detached overlay" ls "$work/all/$base"
-check "and so does disk rm" await refuses "base image of 'thin.ov'" on 1 disk rm "all:$base" --host h1
+check "and so does disk rm" await refuses "backing file for 'thin.ov'" on 1 disk rm "all:$base" --host h1
 quiet on 1 rm thin --yes
 
 truncate -s 1M "$work/image" && printf '\125\252' | dd of="$work/image" bs=1 seek=510 conv=notrunc status=none
@@ -53,7 +53,7 @@ require "a machine of the host has a disk that ferry has made" quiet on 1 run pl
     --kernel "$guest" --append test=idle --memory 32M --disk-size 1M
 quiet on 1 kill maker
 quiet on 1 vm set reader --disk "$(on 1 inspect maker | jq -r '.disks[0].path'),ro,format=raw"
-check "ferry rm asks the cluster" refuses "the cluster's machine 'reader' needs" on 1 rm maker --yes
+check "ferry rm asks the cluster" refuses "in use by cluster machine 'reader'" on 1 rm maker --yes
 quiet on 1 vm delete reader new --wait
 check "and goes on when no machine needs the disk" quiet on 1 rm maker local --yes
 
@@ -73,8 +73,8 @@ check "a machine names a disk in another host's pool" create erp --disk own:erp.
 says "and runs there" 0 h2 machine_field erp host
 says "disk ls includes that host" 0 "*erp/disk0*h2*" on 1 disk ls
 check "a file that two hosts have needs --host" refuses "with --host" try x --disk own:both.img,ro
-check "a missing file is rejected" refuses "doesn't exist" try x --disk own:typo.img
-check "even if a host other than the chosen one has it" refuses "doesn't exist on host 'h1'" try x --disk own:cd.iso,ro --host h1
+check "a missing file is rejected" refuses "file not found" try x --disk own:typo.img
+check "even if a host other than the chosen one has it" refuses "not found on host 'h1'" try x --disk own:cd.iso,ro --host h1
 check "a qcow2 image is recognized by its contents" refuses qcow2 try x --disk own:cow.img
 check "unless it's declared raw" create cow --disk own:cow.img,format=raw --stopped
 check "set creates no empty disk in place of another host's" refuses "it's on host 'h1'" on 1 set erp --disk own:first.img,size=1M
@@ -82,7 +82,7 @@ create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set erp -
 check "another machine takes over a released disk" eval 'quiet on 1 set heir --host h2 --disk own:erp.img && quiet on 1 start heir'
 says "on the host that has it" 0 h2 machine_field heir host
 truncate -s 1M "$work/split2/db.img"
-check "a pool that only claims to be shared needs --host" refuses "different files" try x --disk split:db.img,size=1M
+check "a pool that only claims to be shared needs --host" refuses "contents differ between hosts" try x --disk split:db.img,size=1M
 require "a machine ran in that pool" create db --disk split:db.img --host h2 --wait
 quiet on 1 kill db && quiet on 1 set db --any-host
 check "a new file doesn't move it away from its disk" refuses "is on 'h2'" on 1 set db --disk own:first.img,ro
@@ -117,11 +117,11 @@ in_host2() { nsenter --target "$(cat "$work/init2")" --mount "$@"; }
 quiet on 1 kill small
 require "an empty directory takes the place of a pool" in_host2 mount -t tmpfs -o size=1m empty "$work/own2"
 echo secret >"$work/password"
-check "a snapshot says that the storage is missing" refuses "mount the storage" on 1 snapshot small first
-check "and so does a backup" refuses "mount the storage" on 1 backup small --to "$work/backups" --password-file "$work/password"
+check "a snapshot says that the storage is missing" refuses "Mount the storage" on 1 snapshot small first
+check "and so does a backup" refuses "Mount the storage" on 1 backup small --to "$work/backups" --password-file "$work/password"
 check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
-check "rm refuses to leave the disk behind" refuses "mount the storage.*--yes" on 1 rm small </dev/null
-says "unless the user says --yes" 0 "warning: small: the disks in missing storage stay*" on 1 rm small --yes
+check "rm refuses to leave the disk behind" refuses "Mount the storage.*--yes" on 1 rm small </dev/null
+says "unless the user says --yes" 0 "warning: small: not deleting disks on unavailable storage*" on 1 rm small --yes
 find "$work/own2" -mindepth 1 -delete
 in_host2 umount "$work/own2"
 tests/lib/restic_repository.py "$work/rescue" secret
@@ -134,5 +134,5 @@ check "which is listed with its host" eval 'on 1 disk ls | grep -q "^plain/disk0
 sed -i 's/own=/fast=/' "$work/facts1"
 ferryd_kill 1 && ferryd_start 1
 check "a disk in a renamed pool isn't listed as detached" await eval 'on 1 disk ls | grep -q "unknown.* fast:large"'
-check "and can't be deleted" refuses "'large' needs" on 1 disk rm "fast:$(volume large 0)" --host h1
+check "and can't be deleted" refuses "machine 'large' \(is using\|depends on\)" on 1 disk rm "fast:$(volume large 0)" --host h1
 finish

@@ -46,12 +46,12 @@ check "the source resumes it, also after a restart of ferryd" await is_resumed
 rm -f "$work"/near3/web.img*
 
 require "another migration is under way" migrate_until agent-before-switching
-sent=$(grep -c "migrates to 'h3'" "$work/log2")
-check "a drain of its target waits for it" refuses "isn't known to be empty" on 1 cluster drain h3 --wait --timeout 1s
+sent=$(grep -c ": migrating to 'h3'" "$work/log2")
+check "a drain of its target waits for it" refuses "confirm that host 'h3' is empty" on 1 cluster drain h3 --wait --timeout 1s
 ferryd_continue 2
 check "and cancels it" quiet on 1 cluster drain h3 --wait
 check "so the machine stays where it was" await is_resumed
-check "and was never sent" test "$(grep -c "migrates to 'h3'" "$work/log2")" = "$sent"
+check "and was never sent" test "$(grep -c ": migrating to 'h3'" "$work/log2")" = "$sent"
 on 1 cluster undrain h3 >/dev/null
 
 echo agent-receives:kill >"$work/point3"
@@ -80,7 +80,7 @@ create large --memory 200M --host h1 >/dev/null
 ip netns exec "$net-3" nft add rule inet cut in tcp dport 7100-7163 reject with tcp reset
 says "a drain says that its best target can't be reached" 0 "*web: *h3*" on 1 cluster drain h2 --wait
 check "and takes another one" await machine_runs_with web '.host == "h1"'
-check "the unused receiver was ended" test "$(grep -c "can't be killed" "$work/log3")" -lt 5
+check "the unused receiver was ended" test "$(grep -c "kill the process" "$work/log3")" -lt 5
 check "the empty host leaves" quiet on 2 cluster leave
 has_no_fence() { on 1 vm events --once --since 1h --format json >"$work/events" && ! grep host-dead "$work/events"; }
 check "without a fence" has_no_fence

@@ -41,7 +41,7 @@ ready() {
     init --store-user root --store-password "$work/password" >/dev/null
 }
 check "with the right one it creates the cluster" ready
-check "its only member can't be removed" refuses "no member would be left" host_store members remove h1
+check "its only member can't be removed" refuses "no members would remain" host_store members remove h1
 token=$(on 1 cluster token --quiet)
 count_tokens() { etcdctl_all get --prefix /ferry/ --keys-only | grep -ac token/; }
 tokens=$(count_tokens)
@@ -58,8 +58,8 @@ secret=$(printf %.32s "$token" | sha256sum | head -c 64)
 echo "$(jq -r .id "$work/data2/etcd.json") $secret" >"$work/data3/joining"
 host_boot 3
 check "a third host waits" await grep -qs "waiting for" "$work/log3"
-check "the token isn't good for a second time" refuses "used already" on 3 cluster join "$token@$(member_address 1)"
-check "a witness is refused" refuses "a witness has nothing to do here" \
+check "the token isn't good for a second time" refuses "already used" on 3 cluster join "$token@$(member_address 1)"
+check "a witness is refused" refuses "can't use a witness" \
     on 3 cluster join "$(on 1 cluster token --quiet)@$(member_address 1)" --role witness
 has_no_login() {
     ! [ -e "$work/data3/etcd.json" ]
@@ -73,7 +73,7 @@ status_says() { # TEXT
     on 1 cluster status >"$work/status" 2>&1
     grep -q "$1" "$work/status"
 }
-check "the status shows etcd's members" await status_says "3 voters (http://.*:1379.*): any one may fail"
+check "the status shows etcd's members" await status_says "3 voters (http://.*:1379.*): tolerates 1 failure"
 on 1 vm create web --wait --kernel "$guest" --append "test=idle" --memory 16M --restart always >/dev/null
 check "a machine runs" await machine_is web running
 
@@ -84,7 +84,7 @@ stops() {
 }
 check "a machine stops all the same" await stops
 etcd_start 1
-check "the member is back" await status_says "any one may fail"
+check "the member is back" await status_says "tolerates 1 failure"
 
 # One member of etcd alone answers reads that needn't be linearizable. ferry never asks for these.
 login=$(hub curl -s "http://$subnet.254:1379/v3/auth/authenticate" -d '{"name": "root", "password": "secret"}' |
@@ -96,7 +96,7 @@ old_reads() {
 etcd_signal STOP 2
 etcd_signal STOP 3
 check "two of etcd's members sleep, and the third one still answers old reads" old_reads
-check "ferry doesn't ask for these" await refuses "etcd, which has this cluster's data" on 1 vm show web
+check "ferry doesn't ask for these" await refuses "cluster store (etcd)" on 1 vm show web
 etcd_signal CONT 2
 etcd_signal CONT 3
 check "it goes on when they are back" await machine_is web stopped
@@ -113,7 +113,7 @@ is_nearly_full() {
 require "etcd approaches its quota" await is_nearly_full
 check "the status warns before it's full" await status_says "% of its space quota"
 check "etcd's space is used up" await fill
-check "the status says so" await status_says "its space is used up, so it refuses changes"
+check "the status says so" await status_says "out of space and rejecting writes"
 revision() {
     etcdctl_all endpoint status -w json | jq '.[1].Status.header.revision'
 }
@@ -129,13 +129,13 @@ change_password() { # OLD NEW
         user passwd root --interactive=false >/dev/null 2>&1
 }
 check "the password is changed in etcd" await change_password secret other
-check "the status says that the login is refused" await status_says "etcd, which has .*authentication failed"
+check "the status says that the login is refused" await status_says "cluster store (etcd).*authentication failed"
 check "the old password is back" await change_password other secret
 check "and nothing is wrong" await no_problem
 ferryd_kill 2
 ferryd_start 2
 check "a host that starts after a compaction has everything" await machine_is web stopped 2
-check "and knows which events are gone" await refuses "has no events since that revision" on 2 vm events --once --since 1
+check "and knows which events are gone" await refuses "events from that revision are no longer available" on 2 vm events --once --since 1
 
 # From etcd to a store of the hosts' own, and back. The old cluster ends first.
 check "a backup is made" on 1 cluster backup "$work/saved"
@@ -148,7 +148,7 @@ power_off 2
 rm -rf "$work/data1" "$work/data2"
 host_boot 1
 waits() {
-    refuses "belongs to no cluster yet" on 1 cluster status
+    refuses "isn't in a cluster yet" on 1 cluster status
 }
 check "a host with an empty directory waits" await waits
 restore() {
@@ -157,7 +157,7 @@ restore() {
 into_etcd() {
     restore --store "$(etcd_place)" --store-user root --store-password "$work/password"
 }
-check "the old cluster's keys aren't overwritten" refuses "has data under" into_etcd
+check "the old cluster's keys aren't overwritten" refuses "already contains data" into_etcd
 check "it becomes a cluster with a store of its own" restore
 check "which has the machine" machine_is web stopped
 check "a backup of that is made" on 1 cluster backup "$work/saved2"
@@ -185,7 +185,7 @@ await seen "$(cat "$work/data1/etcd-revision" 2>/dev/null)"
 power_off 1
 etcd_roll_back
 refuses_old_state() {
-    grep -qs "etcd has lost changes" "$work/log1"
+    grep -qs "etcd lost changes\|data loss in etcd" "$work/log1"
 }
 host_boot 1
 check "a host refuses a state that is older than what it has seen" await refuses_old_state

@@ -64,7 +64,7 @@ check "it migrates to h2" await moves solo h2
 check "the other machine migrates to the client host" await moves web h3
 etcd_roll_back
 notices() { # HOST
-    grep -qs "etcd has lost changes" "$work/log$1"
+    grep -qs "etcd lost changes\|data loss in etcd" "$work/log$1"
 }
 check "h1 notices that etcd has lost this" await notices 1
 check "so does h2" await notices 2
@@ -90,11 +90,11 @@ rm "$work/data1/etcd-revision" # so h1 is like a host that has seen none of the 
 ferryd_start 1
 warns_of_loss() {
     on 1 cluster status >"$work/status" 2>&1
-    grep -q "etcd has lost changes, as host 'h[12]' has noticed: no machine starts" "$work/status"
+    grep -q "host 'h[12]' detected data loss in etcd.*machine starts.*suspended" "$work/status"
 }
 check "a host that can't notice it learns of it" await warns_of_loss
 check "and can save what etcd has" on 1 cluster backup "$work/saved"
-check "renewals at that host give the client host no deadline" await grep -q "has lost the start of machine" "$work/log3"
+check "renewals at that host give the client host no deadline" await grep -q "lost the record that machine .* was started" "$work/log3"
 
 # ---- a person decides ----
 for one in 1 2 3; do

@@ -45,14 +45,14 @@ etcd_kill 1
 etcd_kill 2
 etcd_kill 3
 without_store=$(uptime_ms)
-check "h2 runs its machine on confirmations" await grep -q "confirm it, so they continue" "$work/log2"
+check "h2 runs its machine on confirmations" await grep -q "every possible failover host confirmed" "$work/log2"
 status_says_so() {
     on 2 cluster status >"$work/status"
-    [ $? = 3 ] && grep -q "h2. run on confirmations of all other hosts" "$work/status" &&
+    [ $? = 3 ] && grep -q "active: machines on 'h2' keep running" "$work/status" &&
         [ "$(on 2 cluster status --format json | jq "[.on_confirmations, .machines]" -c)" = "[true,1]" ]
 }
 check "and the status says so" await status_says_so
-check "also about a machine" refuses "run on confirmations of all other hosts" on 2 vm explain web
+check "also about a machine" refuses "is in failsafe mode" on 2 vm explain web
 await is_later $((without_store + 2500 * deadline_seconds))
 check "long after its deadline the machine runs" state_is running
 
@@ -77,8 +77,8 @@ network_add 4
 members=4
 boot_of_both=boot-2-$(cat "$work/boot2")
 host_boot 4 --name h2 --boot-id "$boot_of_both"
-check "of two processes that are one host, the second is refused" await grep -qs "another computer runs as host" "$work/log4"
-names_copy() { on 1 cluster status 2>&1 | grep -q "h2 exists twice"; }
+check "of two processes that are one host, the second is refused" await grep -qs "another system is running as host" "$work/log4"
+names_copy() { on 1 cluster status 2>&1 | grep -q "duplicate of h2"; }
 check "the cluster names it" await names_copy
 check "the machine runs on" state_is running
 
@@ -86,13 +86,13 @@ power_off 2
 ferryd_kill 4
 rm "$work/data4/computer"
 ferryd_start 4 --name h2 --boot-id "$boot_of_both"
-check "a person decides that the copy is the host" await grep -qs "this host is 'h2'" "$work/log4"
+check "a person decides that the copy is the host" await grep -qs "registered as host 'h2'" "$work/log4"
 restarts() { grep -qs "machine web .*starting" "$work"/log[134] && machine_is web running; }
 check "and the machine starts again" await restarts
 dd if=/dev/zero of="$work/data4/all" bs=4k 2>/dev/null
 ferryd_kill 4
 : >"$work/log4"
 ferryd_start 4 --name h2 --boot-id "$boot_of_both"
-check "a host with a full disk starts" await grep -qs "this host is 'h2'" "$work/log4"
+check "a host with a full disk starts" await grep -qs "registered as host 'h2'" "$work/log4"
 check "it never ran twice" check_traces
 finish

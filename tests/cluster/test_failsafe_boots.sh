@@ -22,10 +22,10 @@ cp -a "$work/data1" "$work/data4"
 network_add 4
 members=4
 host_boot 4 --name h1
-check "only a copy of h1 reaches etcd, and it waits" await logs 4 "don't confirm its last boot"
-check "the status names the silent hosts" await status_warns "'h1' is stuck: .*it has booted.*(h2, h3).*declare-dead" 4
+check "only a copy of h1 reaches etcd, and it waits" await logs 4 "stop confirming its previous boot"
+check "the status names the silent hosts" await status_warns "'h1' is stuck: .*it rebooted.*(h2, h3).*declare-dead" 4
 sleep 3 # for several attempts
-check "the copy doesn't register" not logs 4 "this host is 'h1'"
+check "the copy doesn't register" not logs 4 "registered as host 'h1'"
 check "the machine runs on" runs_on_h1
 
 for host in 4 3 2 1; do
@@ -41,7 +41,7 @@ check "after a power failure, two of three hosts register by themselves" await b
 power_off 1
 power_off 2
 host_boot 1
-check "after another one, h1 alone waits" await status_warns "'h1' is stuck: .*it has booted.*h3.*declare-dead"
+check "after another one, h1 alone waits" await status_warns "'h1' is stuck: .*it rebooted.*h3.*declare-dead"
 check "a person declares h2 dead" await quiet on 1 cluster declare-dead h2 --yes
 check "and h3" await quiet on 1 cluster declare-dead h3 --yes
 check "then the machine starts" await runs_on_h1

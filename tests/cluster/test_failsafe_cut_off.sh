@@ -21,23 +21,23 @@ moves() { machine_runs_off web h1 1 || quiet on 1 vm migrate web --to h2 --wait;
 require "after a backup of etcd, it migrates to h2" await moves
 : >"$work/log2"
 cut_store 2
-check "h2 runs on confirmations" await logs 2 "confirm it, so they continue"
+check "h2 runs on confirmations" await logs 2 "every possible failover host confirmed"
 
 cp -a "$work/data2" "$work/data3"
 network_add 3
 members=3
 host_boot 3 --name h2 --boot-id boot-2-1
-check "a copy of h2 in the same boot still waits after the lease" await logs 3 "don't confirm its last boot"
+check "a copy of h2 in the same boot still waits after the lease" await logs 3 "stop confirming its previous boot"
 sleep 3 # for several renewals of h1
-check "and doesn't register" not logs 3 "this host is 'h2'"
+check "and doesn't register" not logs 3 "registered as host 'h2'"
 power_off 3
-check "h1 finds the machine's record in etcd" not logs 1 "etcd has lost changes"
+check "h1 finds the machine's record in etcd" not logs 1 "etcd lost changes\|data loss in etcd"
 
 ferryd_kill 1
 rm "$work/data1/etcd-revision" # so h1 is like a host that has seen none of the lost changes
 etcd_roll_back
 ferryd_start 1
-check "h1 learns from the questions of h2 that etcd has lost changes" await status_warns "lost changes, as host 'h2'"
+check "h1 learns from the questions of h2 that etcd has lost changes" await status_warns "host 'h2' detected data loss"
 check "the machine runs on" runs_on_h2
 check "it never ran twice" check_traces
 finish

@@ -52,7 +52,7 @@ member_store get "ferry/machines/$two" | jq -c '.wish = "stopped"' >"$work/machi
 quiet member_store put "ferry/machines/$two" "$(cat "$work/machine")"
 quiet member_store put "ferry/owners/$two" '{"v":1,"stage":"none","host":"","incarnation":0,"epoch":4294967395}'
 ferryd_start 2
-check "a host asks for the records of a process that it finds" await grep -q "machine $two: ending its process" "$work/log2"
+check "a host asks for the records of a process that it finds" await grep -q "machine $two: killing a stale process" "$work/log2"
 check "and never takes them for missing" eval '! grep -q "has no record" "$work/log2"'
 
 counts() {

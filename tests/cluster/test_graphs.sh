@@ -22,5 +22,5 @@ check "and those of the machine's host" await has_numbers 1 host.history host=h3
 power_off 3
 check "its host is lost" await is_lost
 check "the history of a lost host is refused with the reason" refuses "is down" on 1 cluster api host.history host=h3 period=day
-check "a name that is no host is refused" refuses "no host" on 1 cluster api host.history host=h9 period=day
+check "a name that is no host is refused" refuses "host 'h9' not found" on 1 cluster api host.history host=h9 period=day
 finish

@@ -23,7 +23,7 @@ dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
 truncate --size=-256K "$work/data3/filler"
 quiet on 1 cluster drain h3 # which wakes its agent
 quiet on 1 cluster undrain h3
-check "a full data directory degrades its host" await status_warns "h3.*degraded.*data directory is full"
+check "a full data directory degrades its host" await status_warns "h3.*degraded.*data directory is out of disk space"
 check "the metrics report that too" await metric_is 'ferry_host_degraded{host="h3"} 1'
 rm "$work/data3/filler"
 check "until there is space again" await health_is 3 healthy
@@ -71,7 +71,7 @@ check "a host that runs on confirmations is silent" await health_is 2 silent
 check "its machine's state is unknown" machine_is web unknown
 check "also in the metrics" metric_is 'ferry_machine_running{machine="web",host="h2"} 0'
 check "although the machine runs" test "$(process_field "$uuid" 2 state)" = running
-says "declare-dead names it, in spite of its deadline" 1 "*'web' ran there*twice*no terminal*" on 1 cluster declare-dead h2 </dev/null
+says "declare-dead names it, in spite of its deadline" 1 "*'web' was on that host*two instances*without a terminal*" on 1 cluster declare-dead h2 </dev/null
 quiet create new
 check "new machines start elsewhere" machine_runs_with new '.host == "h1"'
 check "the status proposes to revoke its lease" status_warns "revoke-lease h2"

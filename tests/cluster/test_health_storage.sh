@@ -24,7 +24,7 @@ quiet on 1 vm start --no-wait web
 check "the machine is given to the emptier host" await eval '[ "$(machine_field web host)" = h2 ]'
 check "and runs on the other one" await machine_runs_off web h2 1
 await_seconds=300 # pools are measured every 60 s, with a timeout of 90 s for each
-failed_pools() { on 1 cluster status 2>&1 | grep -o "pools that fail or are full: [a-z ]*"; }
+failed_pools() { on 1 cluster status 2>&1 | grep -o "failing or full pools: [a-z ]*"; }
 check "the status reports the hung pool" await failed_pools
 check "but not the healthy one" eval '! failed_pools | grep ssd'
 nsenter --target "$(cat "$work/init2")" --mount --pid sh -c "umount -cnl $work/mounted && mount -n --bind $work/all $work/mounted"

@@ -90,22 +90,22 @@ check "so is one of an earlier installation" await has_other_heartbeat 2 "$heart
 await hosts_alive 3
 
 # ---- the times ----
-check "unsafe times are refused" refuses "could still run" on 1 cluster set --deadline 20s
+check "unsafe times are refused" refuses "could still be running" on 1 cluster set --deadline 20s
 check "longer times are set" quiet on 1 cluster set --lease 8s --deadline 7s
 check "and take effect" await status_has "^lease     8.0 s, machines stop after 7.0 s$"
 check "shorter ones are set" quiet on 1 cluster set --lease 7s --deadline 6s
 ip netns exec "$net-3" nft add rule inet cut in udp dport 7001 drop
 kill -KILL "$(heartbeat_pid 1)" # the next one probes at once
-check "the status warns of a firewall between heartbeats" await status_has "h1' is stuck: it doesn't reach the heartbeat of 'h3'"
+check "the status warns of a firewall between heartbeats" await status_has "h1' is stuck: it can't exchange heartbeats with 'h3'"
 heal
 check "the shorter times take effect" await status_has "^lease     7.0 s, machines stop after 6.0 s$"
-check "the warning ends" await not status_has "doesn't reach"
+check "the warning ends" await not status_has "can't exchange heartbeats"
 
 # ---- the store is down ----
 : >"$work/log1"
 ferryd_kill 2
 if [ "$FERRY_TEST_STORE" = etcd ]; then for i in 1 2 3; do etcd_kill "$i"; done; else ferryd_kill 3; fi
-check "without the store, hosts confirm each other" await grep -q "confirm it, so they continue" "$work/log1"
+check "without the store, hosts confirm each other" await grep -q "every possible failover host confirmed" "$work/log1"
 kill -KILL "$(heartbeat_pid 1)"
 check "all machines run on, also if a heartbeat crashes meanwhile" undisturbed
 if [ "$FERRY_TEST_STORE" = etcd ]; then for i in 1 2 3; do etcd_start "$i"; done; else ferryd_start 3; fi

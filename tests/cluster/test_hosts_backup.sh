@@ -32,18 +32,18 @@ host_boot 1
 check "a host with an empty directory waits" await grep -qs "waiting for" "$work/log1"
 head -c 5000 "$work/saved" >"$work/short"
 (head -c 3000 "$work/saved" && printf 'X' && tail -c +3002 "$work/saved") >"$work/rotten"
-check "a backup that was cut short is refused" refuses "damaged or cut short" on 1 cluster restore "$work/short"
-check "and one with a wrong byte" refuses "damaged or cut short" on 1 cluster restore "$work/rotten"
-check "and what is none" refuses "isn't a backup" on 1 cluster restore "$guest"
+check "a backup that was cut short is refused" refuses "corrupt or truncated" on 1 cluster restore "$work/short"
+check "and one with a wrong byte" refuses "corrupt or truncated" on 1 cluster restore "$work/rotten"
+check "and what is none" refuses "isn't a cluster backup" on 1 cluster restore "$guest"
 check "the right one is taken" on 1 cluster restore "$work/saved"
-check "nothing is released before the old leases are over" refuses "leases of the old cluster" on 1 cluster release --yes
+check "nothing is released before the old leases are over" refuses "leases from the old cluster" on 1 cluster release --yes
 check "the command names the machines that may still run" test "$(grep -c '^  [ap]$' "$work/output")" = 2
 host_boot 2
 sleep 4
 check "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --format json | jq -c '[.[].state]')" = '["alive","unreported"]'
 check "it is missing, and the status shows that" test "$(on 1 cluster status --format json | jq -c .unreported)" = '["h2"]'
-check "a client that followed events learns that it missed some" refuses "has no events since that revision" on 1 vm events --once --since "$((since + 5))"
-check "a missing host isn't removed" refuses "hasn't joined since the restore" on 1 cluster remove h2
+check "a client that followed events learns that it missed some" refuses "events from that revision are no longer available" on 1 vm events --once --since "$((since + 5))"
+check "a missing host isn't removed" refuses "hasn't rejoined since the restore" on 1 cluster remove h2
 check "machines wait for a person's word" test "$(machine_field a host)$(machine_field p host)" = ""
 check "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
 check "which can be given after a lease" await on 1 cluster release --yes

@@ -18,17 +18,17 @@ for i in 1 2 3; do
     host_boot "$i"
     check "host $i waits for a command" await is_waiting "$i"
 done
-check "it says so" refuses "belongs to no cluster yet" on 1 cluster status
+check "it says so" refuses "isn't in a cluster yet" on 1 cluster status
 for signal in HUP USR1 USR2; do
     : >"$work/log1"
     kill -"$signal" "$(ferryd_pid 1)"
-    line="are ignored"
-    [ "$signal" = HUP ] && line="are ignored\|options read again"
+    line="ignoring signal"
+    [ "$signal" = HUP ] && line="ignoring signal\|configuration reloaded"
     check "SIG$signal leaves a line in its log" await grep -qs "$line" "$work/log1"
 done
-check "and it runs on" refuses "belongs to no cluster yet" on 1 cluster status
+check "and it runs on" refuses "isn't in a cluster yet" on 1 cluster status
 check "times that are unsafe make no cluster" refuses "lease" on 1 cluster init --lease 1s --deadline 2s
-check "nor do times with which hosts couldn't confirm each other" refuses "can be at most 2466 ms" \
+check "nor do times with which hosts couldn't confirm each other" refuses "renewal interval to 2466 ms" \
     on 1 cluster init --renew 3s
 check "and nothing is left of the try" test ! -e "$work/data1/tls"
 # shellcheck disable=SC2086
@@ -40,29 +40,29 @@ sees() { # WHO HOST...: who lists exactly these hosts, all alive, none as a witn
         [ "$(on "$asked" cluster status --format json | jq .hosts_alive)" = $# ]
 }
 check "which has its host at once" sees 1 h1
-check "once" refuses "set up already" on 1 cluster init
+check "once" refuses "already initialized" on 1 cluster init
 check "the key is its host's alone" test "$(stat -c %a "$work/data1/tls/host.key")" = 600
 
 token=$(on 1 cluster token --quiet)
 wrong=$(echo "$token" | tr 0-9a-f 1-9a-f0)
 secret=${token%.*}
 # The token has the fingerprint of another CA: the host sends nothing to the member that answers.
-check "a token of another cluster goes nowhere" refuses "TLS: the other side's certificate is refused" \
+check "a token of another cluster goes nowhere" refuses "TLS.*the peer's certificate was rejected" \
     on 2 cluster join "$secret.${wrong#*.}@$(member_address 1)"
 for command in release clients "drain h1" "voter add h1"; do
     # shellcheck disable=SC2086
-    check "a host of no cluster says so ($command)" refuses "belongs to no cluster yet" on 3 cluster $command
+    check "a host of no cluster says so ($command)" refuses "isn't in a cluster yet" on 3 cluster $command
 done
-check "a wrong token is refused" refuses "token is wrong, used already, or expired" \
+check "a wrong token is refused" refuses "token is invalid, expired or already used" \
     on 2 cluster join "${wrong%.*}.${token#*.}@$(member_address 1)"
-check "and so is what isn't one" refuses "not a token" on 2 cluster join "abc@$(member_address 1)"
-check "nor an address without one" refuses "the token is missing" on 2 cluster join 127.0.0.1:1
-check "or one without an address" refuses "the address to join is missing" on 2 cluster join "$token"
-check "or one that names no CA" refuses "names no CA" on 2 cluster join "$secret@$(member_address 1)"
+check "and so is what isn't one" refuses "invalid token 'abc'" on 2 cluster join "abc@$(member_address 1)"
+check "nor an address without one" refuses "missing token" on 2 cluster join 127.0.0.1:1
+check "or one without an address" refuses "missing address" on 2 cluster join "$token"
+check "or one that names no CA" refuses "no CA fingerprint" on 2 cluster join "$secret@$(member_address 1)"
 check "an address without a member, as well" refuses "Connection refused" on 2 cluster join "$token@10.77.0.3:7001"
 expired=$(on 1 cluster token --quiet --ttl 1s)
 sleep 2.1
-check "an expired one is refused" refuses "token is wrong, used already, or expired" \
+check "an expired one is refused" refuses "token is invalid, expired or already used" \
     on 2 cluster join "$expired@$(member_address 1)"
 check "none of them has become a member" members_are 1
 
@@ -75,7 +75,7 @@ crowd_end
 if command -v openssl >/dev/null; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other \
         -keyout "$work/other.key" -out "$work/other.pem" 2>/dev/null
-    check "a certificate of another CA isn't let in" refuses "not allowed: the certificate" \
+    check "a certificate of another CA isn't let in" refuses "permission denied: the certificate" \
         ip netns exec "$net-4" "$ferry" cluster store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
         "$work/other.pem" --tls-key "$work/other.key" --tls-ca "$work/data1/tls/ca.pem"
 fi
@@ -108,9 +108,9 @@ ferryd_continue 2
 wait $asking
 check "a host joins with a token from a file" on 2 cluster join --token-file "$work/token" "$(member_address 1)"
 check "and is alive at once" sees 2 h1 h2
-check "only once" refuses "a member of a cluster already" on 2 cluster join "$token@$(member_address 1)"
-check "the API command reads a parameter from a file" refuses "the address to join is missing" on 3 cluster api cluster.join "token@$work/token"
-check "the token is used up" refuses "token is wrong, used already, or expired" \
+check "only once" refuses "already a cluster member" on 2 cluster join "$token@$(member_address 1)"
+check "the API command reads a parameter from a file" refuses "missing address" on 3 cluster api cluster.join "token@$work/token"
+check "the token is used up" refuses "token is invalid, expired or already used" \
     on 3 cluster join "$token@$(member_address 1)"
 
 # Killed in the middle of joining, at several points: the same token does, and makes one member.
@@ -124,10 +124,10 @@ for delay in 0 0.01 0.03 0.08; do
     wait "$asking" 2>/dev/null
     : >"$work/log3"
     ferryd_start 3
-    check "after a kill at $delay s it is there again" await grep -q -e "waiting for" -e "member.*: peers at" "$work/log3"
+    check "after a kill at $delay s it is there again" await grep -q -e "waiting for" -e "member.*: listening for peers" "$work/log3"
 done
 joined_or_joins() {
-    on 3 cluster join "$token@$(member_address 2)" >"$work/output" 2>&1 || grep -q "member of a cluster already" "$work/output"
+    on 3 cluster join "$token@$(member_address 2)" >"$work/output" 2>&1 || grep -q "already a cluster member" "$work/output"
 }
 check "the same token goes on, by another member's address" joined_or_joins
 check "then the host is alive" await hosts_alive 3

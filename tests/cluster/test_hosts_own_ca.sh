@@ -45,9 +45,9 @@ check "and a client host" await hosts_alive 4
 before=$(ferryd_pid 2)
 certificate new
 cp "$work/new/cert.pem" "$work/c2/cert.pem"
-check "a certificate without its key isn't used" await grep -q "the old one stays" "$work/log2"
+check "a certificate without its key isn't used" await grep -q "keeping the old one" "$work/log2"
 cp "$work/new/key.pem" "$work/c2/key.pem"
-check "with it, the host shows the new one" await grep -q "uses the new certificate" "$work/log2"
+check "with it, the host shows the new one" await grep -q "loaded the new certificate" "$work/log2"
 shown() { # HOST: the name in the certificate that it shows to clients
     hub openssl s_client -connect "$(member_address "$1")" -cert "$work/c1/cert.pem" -key "$work/c1/key.pem" </dev/null 2>/dev/null |
         openssl x509 -noout -subject | grep -q "CN *= *new"
@@ -78,7 +78,7 @@ removed() {
 check "the host is removed" await removed
 for i in 1 2; do
     refused() {
-        refuses "not allowed: the certificate" as c3 "$i" get ferry/settings
+        refuses "permission denied: the certificate" as c3 "$i" get ferry/settings
     }
     check "then member $i refuses its certificate" await refused
 done
@@ -99,7 +99,7 @@ rm -rf "$work/data3"
 mv "$work/copy2" "$work/data3"
 boot 3 c3
 refused_as_member() {
-    grep -q "port for members at 10.77.0.3:.*its host was removed" "$work/log1" "$work/log2"
+    grep -q "peer connection from 10.77.0.3:.*its host was removed" "$work/log1" "$work/log2"
 }
 check "nor is its certificate good for another member" await refused_as_member
 power_off 3
@@ -107,7 +107,7 @@ rm -rf "$work/data3"
 : >"$work/log3"
 boot 3 c3 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 not_admitted() {
-    grep -q "not allowed\|denied\|token is wrong" "$work/log3"
+    grep -q "denied\|token is invalid" "$work/log3"
 }
 check "by a token it doesn't come in either" await not_admitted
 power_off 3
@@ -130,6 +130,6 @@ check "a host leaves" await on 1 cluster leave
 has_left() { ! ferryd_runs 1 && [ -e "$work/data1/left" ]; }
 check "its member is removed, and its ferryd ends" await has_left
 check "the refusal was stored before that" test -n "$(as c2 2 get ferry/refused/ --prefix | grep '"member"')"
-check "then its certificate is refused" await refuses "not allowed: the certificate" as c1 2 get ferry/settings
+check "then its certificate is refused" await refuses "permission denied: the certificate" as c1 2 get ferry/settings
 check "and the other voter goes on" await quiet as c2 2 put after leave
 finish

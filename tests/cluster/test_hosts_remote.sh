@@ -32,8 +32,8 @@ far() { # CLUSTER COMMAND...: on a machine that is no host
 }
 check "a host makes a client's certificate" quiet on 1 cluster client-certificate alice --out "$work/alice"
 check "whose key is its owner's alone" test "$(stat -c %a "$work/alice/key.pem")" = 600
-check "once for a directory" refuses "can't be made: File exists" on 1 cluster client-certificate alice --out "$work/alice"
-check "an invalid name is refused" refuses "is not a name for a client" on 1 cluster client-certificate 'a/b' --out "$work/none"
+check "once for a directory" refuses "create directory .*: File exists" on 1 cluster client-certificate alice --out "$work/alice"
+check "an invalid name is refused" refuses "invalid client name" on 1 cluster client-certificate 'a/b' --out "$work/none"
 check "and leaves nothing" test ! -e "$work/none"
 check "the client asks from elsewhere" quiet far "$work/alice" cluster status
 all_hosts() {
@@ -67,12 +67,12 @@ refused() { # WHY HOST OPTION...
     quiet far "$work/alice" vm delete spy --wait
     return $result
 }
-check "no file of a host as its kernel" refused "doesn't offer it to the role operator (ferryd.conf: host-dir = operator=" \
+check "no file of a host as its kernel" refused "isn't available to the operator role on this host (ferryd.conf: host-dir = operator=" \
     h1 --kernel "$guest"
-check "nor the CA's key as its initrd" refused "doesn't offer it" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
+check "nor the CA's key as its initrd" refused "isn't available.* to the operator role" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "also if the host offers a directory above it" refused "Operation not permitted" \
     h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
-check "nor a disk outside of it" refused "doesn't offer it for writing" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
+check "nor a disk outside of it" refused "isn't available for writing" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
 ln -s "$work/data2/tls/ca.key" "$work/offered/link"
 check "a link leads nowhere" refused "symbolic link" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
 check "nor the hosts' addresses for its guest" refused "only an administrator" h1 --kernel "$work/offered/guest" --net user,allow=host
@@ -85,7 +85,7 @@ check "what they offer can be used" runs_offered
 check "the record doesn't take it for a local user's" test "$(machine_field mine origins)" = "{}"
 quiet far "$work/alice" vm stop mine --wait
 restores() {
-    refuses "doesn't offer it" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
+    refuses "isn't available.* to the operator role" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
 }
 check "a snapshot is such a file, too" restores
 quiet far "$work/alice" vm delete mine --wait
@@ -93,7 +93,7 @@ local_machine() {
     quiet on 1 vm create own --kernel "$guest" --memory 32M --append "test=idle" --wait && quiet on 1 vm delete own --wait
 }
 check "a user of the host names what he likes" local_machine
-check "a mistake in a path is rejected" refuses "doesn't exist" on 1 vm create wrong --kernel /nowhere
+check "a mistake in a path is rejected" refuses "file not found" on 1 vm create wrong --kernel /nowhere
 touch "$work/gone" && quiet on 1 vm create wrong --kernel "$work/gone" --memory 32M --stopped && rm "$work/gone"
 check "a file that disappeared is soon reported" refuses "No such file" on 1 vm start wrong --wait --timeout 10m
 check "there are no logs then, and why" refuses "'wrong' hasn't started.*No such file" on 1 vm logs wrong
@@ -102,7 +102,7 @@ as_nobody() { # on a host whose ferryd is root's
     unshare --mount sh -c 'mount -t tmpfs tmpfs /run && mkdir -m 700 /run/ferry /run/own && chown 65534 /run/own &&
         exec setpriv --reuid 65534 --regid 65534 --clear-groups env -u FERRY_RUNTIME_DIR XDG_RUNTIME_DIR=/run/own "$0" vm ls' "$ferry"
 }
-check "an ordinary user learns that only root can ask ferryd" refuses "answers only root" as_nobody
+check "an ordinary user learns that only root can ask ferryd" refuses "only root can access" as_nobody
 
 # Access can only be given on a host itself, whatever the command line would allow.
 raw() { # LINES-TO-READ [CERTIFICATES]
@@ -121,10 +121,10 @@ no_sense() {
 }
 check "and so is garbage" no_sense
 no_certificate() {
-    raw 1 </dev/null | grep -q '"refused".*no certificate of this cluster'
+    raw 1 </dev/null | grep -q '"refused".*no certificate .* this cluster'
 }
 check "without a certificate one gets nothing" no_certificate
-check "it reads no store" refuses "not allowed: the certificate isn't that of a host" hub "$ferry" cluster store get a \
+check "it reads no store" refuses "permission denied: .*isn't a host certificate" hub "$ferry" cluster store get a \
     --store "$(member_address 1)" --timeout 3s --tls-cert "$work/alice/cert.pem" --tls-key \
     "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem"
 as_member() { # a whole ferryd that has the client's certificate in place of a host's
@@ -132,36 +132,36 @@ as_member() { # a whole ferryd that has the client's certificate in place of a h
         10.77.0.254:7000 --listen-client 10.77.0.254:7001 --join "$(on 1 cluster token --quiet)@$(member_address 1)" \
         --tls-cert "$work/alice/cert.pem" --tls-key "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem"
 }
-check "it becomes no member" refuses "token is wrong" as_member
+check "it becomes no member" refuses "token is invalid" as_member
 told_at_members_port() {
     refuses "TLS" hub "$ferry" cluster store get a --store 10.77.0.1:7000 --timeout 3s --tls-cert "$work/alice/cert.pem" \
         --tls-key "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem" &&
-        grep -q "port for members at 10.77.0.254:.*it is a client's" "$work/log1"
+        grep -q "peer connection from 10.77.0.254:.*got a client certificate" "$work/log1"
 }
 check "it doesn't get in at the port for members, whose log says why" await told_at_members_port
 
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 check "a certificate may be for looking only" quiet far "$work/bob" vm ls
-check "then nothing is changed by it" refuses "may not do this" far "$work/bob" cluster drain h2
+check "then nothing is changed by it" refuses "is not allowed to call" far "$work/bob" cluster drain h2
 
 # Unknown certificates.
 mkdir "$work/other"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=alice \
     -keyout "$work/other/key.pem" -out "$work/other/cert.pem" 2>/dev/null
 cp "$work/alice/ca.pem" "$work/alice/addresses" "$work/other"
-check "a certificate of another CA is turned away" refuses "no certificate of this cluster" far "$work/other" vm ls
+check "a certificate of another CA is turned away" refuses "no certificate .* this cluster" far "$work/other" vm ls
 cp -r "$work/alice" "$work/mistaken"
 cp "$work/other/cert.pem" "$work/mistaken/ca.pem"
-check "and a cluster of another CA isn't spoken with" refuses "another CA has signed it" far "$work/mistaken" vm ls
+check "and a cluster of another CA isn't spoken with" refuses "untrusted CA" far "$work/mistaken" vm ls
 on 1 cluster client-certificate brief --out "$work/brief" --ttl 1s >/dev/null
 expired() {
-    refuses "has expired on" far "$work/brief" vm ls
+    refuses "expired on" far "$work/brief" vm ls
 }
 check "one that has expired gets that error" await expired
-check "nor at a port that isn't that of clients" refuses "TLS\|doesn't speak" \
+check "nor at a port that isn't that of clients" refuses "TLS\|doesn't support protocol" \
     hub "$ferry" vm ls --cluster tls://10.77.0.1:7000 --certificates "$work/alice"
-check "a wrong directory is refused" refuses "neither a directory" far "$work/nowhere" vm ls
-check "both a cluster and a host are too many" refuses "give one" \
+check "a wrong directory is refused" refuses "invalid cluster .*or a directory" far "$work/nowhere" vm ls
+check "both a cluster and a host are too many" refuses "cannot be used together" \
     hub "$ferry" vm ls --cluster "$work/alice" --runtime-dir "$work/run1"
 
 # Connections that say nothing don't keep others out.
@@ -184,7 +184,7 @@ await grep -q ready "$work/false-host"
 asks() { # COMMAND...
     (cd "$work" && hub env HOME="$work" FERRY_CLUSTER=tls://10.77.0.254:7009 FERRY_CERTIFICATES="$work/alice" "$ferry" "$@")
 }
-check "ferry vm ssh refuses a UUID that is none" refuses "no valid UUID" asks vm ssh web
+check "ferry vm ssh refuses a UUID that is none" refuses "invalid UUID" asks vm ssh web
 check "and runs nothing of it" test ! -e "$work/ran-here"
 harmless() { # COMMAND...: the terminal gets no control sequences, and no line that isn't ferry's
     asks "$@" >"$work/output" 2>&1
@@ -211,7 +211,7 @@ state_of() {
 }
 check "the list of clients says so" test "$(state_of alice) $(state_of bob)" = "true false"
 check "another client's is as good as before" quiet far "$work/bob" vm ls
-check "an unknown client can't be revoked" refuses "no client has a certificate" on 1 cluster client-revoke nobody
+check "an unknown client can't be revoked" refuses "certificate 'nobody' not found" on 1 cluster client-revoke nobody
 
 # A host that is removed, whose files were copied.
 members=3
@@ -235,7 +235,7 @@ removed() {
 }
 check "the host is removed" await removed
 worthless() { # HOST-ASKED
-    refuses "not allowed: the certificate" stolen "$1"
+    refuses "permission denied: the certificate" stolen "$1"
 }
 check "then its certificate is worth nothing" await worthless 1
 check "at any host" await worthless 2

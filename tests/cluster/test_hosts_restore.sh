@@ -40,7 +40,7 @@ ferryd_start 1
 require "the backup is restored" await on 1 cluster restore "$work/saved"
 check "the first host reports, and names the one that the backup lacks" await missing_are "h2 h3"
 host_boot 5 --name h2 --role learner --join "$(token)"
-check "a new computer joins under an old name" await grep -q "nothing shows that this computer was host 'h2'" "$work/log5"
+check "a new computer joins under an old name" await grep -q "verify that this system was previously host 'h2'" "$work/log5"
 ferryd_start 3 --role learner --join "$(token)"
 check "that is no report, unlike the return of a host" await missing_are h2
 check "which has ended its old machine" test -z "$(process_field "$late" 3 pid)"

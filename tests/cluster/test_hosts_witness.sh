@@ -9,7 +9,7 @@ status_says() { # TEXT [ASKED]
     on "${2:-1}" cluster status >"$work/status" 2>&1
     grep -q "$1" "$work/status"
 }
-check "the loss of one stops everything" status_says "1 voter (.*): its loss stops everything"
+check "the loss of one stops everything" status_says "1 voter (.*): losing it would stop the cluster"
 
 members=3
 network_add 3
@@ -20,7 +20,7 @@ join_witness() {
     on 3 cluster join "$token@$(member_address 1)" --role witness >/dev/null
 }
 check "it joins as a witness" join_witness
-check "and makes three voters" await status_says "3 voters (.*h3.*): any one may fail"
+check "and makes three voters" await status_says "3 voters (.*h3.*): tolerates 1 failure"
 witness_is() { # STATE ASKED
     [ "$(on "$2" cluster hosts --format json | jq -r '.[] | select(.role == "witness") | .name + " " + .state')" = "h3 $1" ]
 }
@@ -34,7 +34,7 @@ require "a member loses its leader" await not knows_leader
 rm -f "$work/ferry2/closed-ports-v1.json"
 check "a host whose member is cut off still closes the witness's ports to guests" await closes_witness
 ip netns exec "$net-2" nft flush chain inet cut in
-check "the member reconnects" await status_says "any one may fail" 2
+check "the member reconnects" await status_says "tolerates 1 failure" 2
 check "and all three are alive" await eval '[ "$(on 2 cluster hosts --format json | jq "map(select(.state == \"alive\")) | length")" = 3 ]'
 
 on 1 vm create web --kernel "$guest" --append test=idle --cpus 1 --memory 16M --restart always --wait >/dev/null
@@ -53,9 +53,9 @@ where=$(machine_field web host)
 power_off "${where#h}"
 other=$((3 - ${where#h}))
 check "the machine starts on the other one when its host is lost" await runs_on "h$other" "$other"
-check "nothing more may fail" status_says "the loss of one more stops everything" 3
+check "nothing more may fail" status_says "one more failure would stop the cluster" 3
 host_boot "${where#h}"
-check "until the host is back" await status_says "any one may fail" "$other"
+check "until the host is back" await status_says "tolerates 1 failure" "$other"
 power_off 3
 check "without the witness the hosts go on" await witness_is dead 1
 check "with the machine" runs_on "h$other" 1
@@ -66,7 +66,7 @@ check "one of the hosts leaves" await quiet on 1 cluster leave
 has_exited() { ! ferryd_runs 1; }
 check "and ends" await has_exited
 check "a witness says how it is removed" refuses "ferry cluster remove h3" on 3 cluster leave
-check "the other one can't leave the witness alone" refuses "this is the last host.*join another host" on 2 cluster leave
+check "the other one can't leave the witness alone" refuses "last live host.*add another host" on 2 cluster leave
 check "the witness is removed in that way" await quiet on 2 cluster remove h3
 
 finish

@@ -44,8 +44,8 @@ await "$ferry" image rm own --image-dir "$work/images3" >/dev/null
 check "the cluster learns that a host has removed it" await holders_are own h2
 check "it is spread to hosts with a label" spread own --host-label rack=1
 check "and to no others" holders_are own "h1 h2 h3"
-check "no host has another label" refuses "no host has these labels" spread own --host-label rack=9
-check "an unknown image is refused" refuses "spread: there is no image 'none'" spread none
+check "no host has another label" refuses "no host matches these labels" spread own --host-label rack=9
+check "an unknown image is refused" refuses "spread: image 'none' not found" spread none
 check "a client host gives no orders" refuses "is a client host" on 2 image spread own
 "$build/tests/repo/methods_page" openapi >"$work/openapi.json"
 check "answers are as ferryd describes them" "$root/tests/cluster/check_answers.py" "$work/run1/.ferryd.sock" \
@@ -63,10 +63,10 @@ mv "$work/pieces" "$(image_path 1 "$work/own")/pieces"
 check "the image arrives from another one" await holders_are own "h1 h2 h3"
 invariant "and is whole" is_whole 3 "$work/own"
 on 1 image ls --cluster >/dev/null 2>"$work/said"
-check "the liar is named" grep -q "host 'h3' got wrong pieces from: h2" "$work/said"
+check "the liar is named" grep -q "host 'h3' received corrupt data from h2" "$work/said"
 on 1 image rm own --cluster --host h3 >/dev/null
 on 1 image rm own --cluster --host h1 >/dev/null
-check "with only a liar, the order fails" refuses "host 'h2': it has sent a wrong piece" spread own --host h3
+check "with only a liar, the order fails" refuses "host 'h2': received a corrupt image piece" spread own --host h3
 check "and nothing is stored" test ! -e "$(image_path 3 "$work/own")"
 check "an image is removed from all hosts" quiet on 1 image rm own --cluster
 check "and from the list" test "$(on 1 image ls --cluster --format json | jq length)" = 0
@@ -83,7 +83,7 @@ check "an archive doesn't take the name of an image of the cluster" await holder
 image_make "$work/newer" 1
 image_import 3 "$work/newer" trusted
 await holders_are trusted h3
-check "a host refuses a name that has gone to a newer image" refuses "on this host, but the newer" spread trusted
+check "a host refuses a name that has gone to a newer image" refuses "the cluster has the newer" spread trusted
 on 1 image rm trusted --cluster >/dev/null
 await holders_are trusted "h1 h2"
 on 1 image rm trusted --cluster >/dev/null
@@ -133,11 +133,11 @@ address=http://10.77.0.254:$(cat "$web/.port")/mine.raw
 sum=sha256:$(sha256sum <"$web/mine.raw" | awk '{print $1}')
 import() { on 1 cluster api image.import name="$1" url="$2" checksum="$3" hosts=h2 >/dev/null; }
 has_fault() { on 1 image ls --cluster 2>&1 | grep -q "$1"; }
-check "an import needs an address of the web" refuses "must begin with" import mine file:///etc/shadow "$sum"
+check "an import needs an address of the web" refuses "must start with" import mine file:///etc/shadow "$sum"
 check "without a password, which all could read" refuses "password" import mine "http://a:b@10.77.0.254/x" "$sum"
 check "and a checksum" refuses "sha256:" import mine "$address" md5:00
-check "and a name" refuses "not a name" import ../mine "$address" "$sum"
-check "that no published image has" refuses "catalogue" import debian:bookworm "$address" "$sum"
+check "and a name" refuses "invalid image name" import ../mine "$address" "$sum"
+check "that no published image has" refuses "catalog" import debian:bookworm "$address" "$sum"
 echo '{"images": {"plain": {"urll": 1}}}' >"$work/config/ferry/images.d/typo.json"
 check "which a broken catalogue can't tell" refuses "typo.json" import debian:bookworm "$address" "$sum"
 rm "$work/config/ferry/images.d/typo.json"
@@ -146,7 +146,7 @@ check "a file with another checksum is refused" await has_fault "checksum"
 check "the same name can be imported again" import mine "$address" "$sum"
 check "a host downloads it" await holders_are mine h2
 invariant "and has it whole" is_whole 2 "$web/mine.raw"
-check "no other image gets that name" refuses "has this name" import mine "$address" "sha256:$(printf '%064d' 1)"
+check "no other image gets that name" refuses "this name already exists" import mine "$address" "sha256:$(printf '%064d' 1)"
 check "a machine starts from it on another host" create imported mine --host h3
 on 1 cluster audit --format json >"$work/audit"
 check "the audit has the import" grep -q image.import "$work/audit"
@@ -185,7 +185,7 @@ check "and when a holder is lost" await is_whole 3 "$work/large"
 ip netns exec "$net-2" "$root/tests/cluster/choking_host.py" "$(member_address 2)" "$work/data2/tls" \
     "$(image_path 2 "$work/huge")/pieces" >"$work/choked" &
 server=$!
-check "a receiver that never gets its turn gives up" refuses "no host sends the image" spread huge --host h3
+check "a receiver that never gets its turn gives up" refuses "fetch image .* from any host" spread huge --host h3
 check "after it was choked" grep -q choked "$work/choked"
 kill "$server"
 
@@ -200,7 +200,7 @@ answers() { # WORDS CERTIFICATES DIGEST
 }
 digest=$(basename "$(image_path 3 "$work/large")")
 check "a host may ask for an image" answers '"ok"' host "$digest"
-check "but for no other file" answers "64 digits" host ../../data3/tls
+check "but for no other file" answers "64 hex digits" host ../../data3/tls
 check "a client may not" answers "only hosts" alice "$digest"
 
 finish

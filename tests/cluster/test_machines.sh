@@ -56,8 +56,8 @@ name=$(on "$other" vm ls --format json | jq -r ".[] | select(.host == \"h$lost\"
 create unwanted --host "h$lost" --wait >/dev/null
 create bound --host "h$lost" --wait >/dev/null
 says_set() { refuses "$1" on "$other" vm set bound "$2" "$3"; }
-check "a machine that runs isn't changed into one that no host can start" says_set "1 lacks memory" --memory 500G
-check "nor by its rules" says_set "1 lacks a label" --host-label nowhere
+check "a machine that runs isn't changed into one that no host can start" says_set "1 has too little memory" --memory 500G
+check "nor by its rules" says_set "1 is missing a label" --host-label nowhere
 check "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
 check "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
 await machine_runs_with bound ".deadline == false"
@@ -150,19 +150,19 @@ copy_is_host() {
 }
 check "the copy is the host once the lease is over" await copy_is_host
 heal
-check "when the first computer is back, it is refused" await grep -qs "another computer .*copy of its disk" "$work/log$twice"
+check "when the first computer is back, it is refused" await grep -qs "another system .*copy of its disk" "$work/log$twice"
 ends() { ! ferryd_runs "$twice"; }
 [ "$FERRY_TEST_STORE" = etcd ] || check "its ferryd ends" await ends
 ferryd_kill "$twice"
 ferryd_start "$twice"
-names_copy() { on "$1" cluster status 2>&1 | grep -q "copy of its disk"; }
+names_copy() { on "$1" cluster status 2>&1 | grep -q "\(copy\|clone\) of its disk"; }
 check "and a new one tells why it takes no part" await names_copy "$twice"
 check "the other hosts name it, too" await names_copy "$ask"
-has_event() { on "$ask" vm events --since 1 --once | grep -q "h$twice exists twice"; }
+has_event() { on "$ask" vm events --since 1 --once | grep -q "duplicate of host h$twice"; }
 check "and there is an event" has_event
 # A disk that was moved, or copied, to other hardware.
 ferryd_kill 4
-elsewhere() { on 4 cluster status 2>&1 | grep -q "belong to another computer"; }
+elsewhere() { on 4 cluster status 2>&1 | grep -q "belongs to another system"; }
 if grep -qs . /sys/class/dmi/id/product_uuid /etc/machine-id; then
     sed -Ei 's/^(dmi|machine) .+/\1 0123456789abcdef/' "$work/data4/computer"
     ferryd_start 4 --name "h$twice"

@@ -36,7 +36,7 @@ check "also for a client" answers " exits$" far alice stats web
 check "a machine is paused from another host" answers "^web: paused" on "$there" pause web
 check "as all hosts see" await machine_is web paused "$there"
 check "a client that may only read can't resume it" refuses "read-only certificate" far bob vm resume web
-check "nor force a machine to run" refuses "the cluster itself decides" on "$there" vm resume web --force
+check "nor force a machine to run" refuses "the cluster decides" on "$there" vm resume web --force
 outlives_lease() {
     sleep "$((2 * lease_seconds))" && machine_is web paused
 }
@@ -51,7 +51,7 @@ weight() { # of the running process
 check "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
 check "in its process" test "$(weight "$there")" = 300
 check "and another setting doesn't reset it" eval 'on "$there" vm set web --cpu-cap 150% && test "$(weight "$there")" = 300'
-check "a setting that the running machine refuses is an error" refuses "none of the CPUs 200" \
+check "a setting that the running machine refuses is an error" refuses "invalid affinity 200" \
     on "$there" vm set web --cpu-affinity 200
 check "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
 check "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
@@ -60,12 +60,12 @@ sizes() {
     on "$1" vm show web --format json | jq -r '"\(.memory / 1048576) \((.next.memory // 0) / 1048576)"'
 }
 check "and not before" test "$(sizes "$there")" = "64 96"
-check "a client that may only read changes nothing" refuses "may not do this" far bob vm set web --memory 32M
+check "a client that may only read changes nothing" refuses "not allowed to call" far bob vm set web --memory 32M
 check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
 check "its devices are listed" answers "virtio" on "$there" info web
 
 check "the API can add a disk for the next start" add_next_disk web "path: \"$shared/extra.img\", size: 16777216"
-check "a path of this host alone is refused" refuses "absolute paths" on "$there" vm set web --disk extra.img
+check "a path of this host alone is refused" refuses "absolute path" on "$there" vm set web --disk extra.img
 
 # ---- devices while it runs ----
 disk=$shared/hot.img
@@ -85,12 +85,12 @@ echo "{\"kernel\": \"$guest\", \"append\": \"test=idle\", \"memory\": \"64M\", \
 other=$(on 1 vm create other --file "$work/other.json" --host "h$there" --wait)
 check "another machine doesn't get it" refuses "hot.img" on "$there" vm set other --disk "$disk"
 check "nor in its record" test "$(machine_field other next)" = null
-check "nor does a program of that host" refuses "a cluster manages this machine" \
+check "nor does a program of that host" refuses "managed by a cluster" \
     on "$there" set "$other" --disk "$shared/third.img,size=1M"
-check "a client that may only read adds nothing" refuses "may not do this" far bob vm set web --disk "$shared/third.img,size=1M"
+check "a client that may only read adds nothing" refuses "not allowed to call" far bob vm set web --disk "$shared/third.img,size=1M"
 check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" cluster api vm.balloon name=other size=33554432
-check "with the rights of the caller" refuses "may not do this" far bob cluster api vm.balloon name=other size=1
-check "who may see the size all the same" answers "^other: .*wanted: 32 MiB" far bob balloon other
+check "with the rights of the caller" refuses "not allowed to call" far bob cluster api vm.balloon name=other size=1
+check "who may see the size all the same" answers "^other: .*target: 32 MiB" far bob balloon other
 check "but not change it" refuses "read-only certificate" far bob balloon other 64M
 on 1 vm delete --no-wait other >/dev/null
 
@@ -115,7 +115,7 @@ quiet on "$there" vm resume web
 
 # ---- snapshots ----
 check "a snapshot comes from another host" answers "written" on "$there" vm snapshot web "$work/web.snap"
-check "which doesn't start a second copy" refuses "may still run there" \
+check "which doesn't start a second copy" refuses "may still be running" \
     "$ferry" restore "$work/web.snap" copy --runtime-dir "$work/run$there"
 check "a client that may only read gets none" refuses "read-only certificate" far bob vm snapshot web "$work/none"
 check "and nothing is left of it" test ! -e "$work/none" -a ! -e "$work/none.partial"
@@ -125,7 +125,7 @@ on 1 vm create memory --kernel "$guest" --append "test=idle" --memory 64M --wait
 has_beats() { [ "$(on 1 vm logs memory | grep -c "beat=")" -gt 2 ]; }
 check "a machine has done something" await has_beats
 quiet on 1 vm snapshot memory "$work/memory.snap"
-check "a running machine can't be restored" refuses "isn't stopped" on 1 vm restore memory "$work/memory.snap"
+check "a running machine can't be restored" refuses "must be stopped" on 1 vm restore memory "$work/memory.snap"
 quiet on 1 vm stop memory --wait
 check "a stopped one continues from its snapshot" quiet on "$there" vm restore memory "$work/memory.snap" --wait
 first_beat() { # since the restore; `vm logs` also has what came before
@@ -172,7 +172,7 @@ is_nowhere() {
     [ -z "$(machine_field web host)" ]
 }
 check "the machine stops trying" await is_nowhere
-check "the wrong one isn't, and the others are named" refuses "it has no device 'disk5', only disk0" on "$there" vm set web --remove disk5
+check "the wrong one isn't, and the others are named" refuses "'disk5' not found.*disk0" on "$there" vm set web --remove disk5
 check "a disk is removed" answers "^web: disk0 removed: at the next start" on "$there" vm set web --remove disk0
 on "$there" vm start web --wait >/dev/null
 check "then the machine starts without it" without_disk extra.img

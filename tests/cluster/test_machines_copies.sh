@@ -27,7 +27,7 @@ migrate_until() { # POINT FROM TO [OPTION]
 }
 # The operator names a host, which must not start the machine. Then the machine is stopped.
 is_refused_on() { # HOST
-    on 1 vm set web --host "$1" >/dev/null && await why "a migration has given up this copy"
+    on 1 vm set web --host "$1" >/dev/null && await why "is stale: the disk migrated"
     refused=$?
     on 1 vm stop web --wait >/dev/null 2>&1
     on 1 vm set web --any-host >/dev/null
@@ -67,13 +67,13 @@ rm -rf "$work/data3"
 mkdir "$work/near3"
 join 3 member
 check "the status warns of a host that was installed anew" await status_warns "'web' is stuck: .*only on host 'h3', which was reinstalled"
-check "the machine doesn't start with an empty disk" await why "web.img' can't be opened"
+check "the machine doesn't start with an empty disk" await why "open disk image '.*web.img'"
 cp "$work/backup"/* "$work/near2"
 on 1 vm stop web --wait >/dev/null 2>&1
 on 1 vm set web --host h2 >/dev/null
 on 1 vm start --no-wait web >/dev/null
 check "an operator starts it from a backup, on another host" await runs_on h2
-is_quiet() { ! status_warns "only disks"; }
+is_quiet() { ! status_warns "only on host"; }
 check "which ends the warning" await is_quiet
 
 # An offline migration is cut. The guest doesn't run in it, so the machine can have UEFI on each host.
@@ -85,7 +85,7 @@ uefi=$(ls /usr/share/OVMF/OVMF_CODE_4M.fd 2>/dev/null)
 check "an offline migration comes up to its switch" migrate_until arbiter-before-done 2 3 --offline
 [ -z "$uefi" ] || check "the target has the UEFI variables by then" cmp "$work/near2/web.vars" "$work/near3/web.vars"
 check "the machine counts as stopped meanwhile" machine_is web stopped
-check "and can't be resumed" refuses "on no host" on 1 vm resume web
+check "and can't be resumed" refuses "assigned to a host" on 1 vm resume web
 power_off 2
 host_boot 2
 check "when the source fails, the next try replaces the target's copy" await quiet on 1 vm migrate web --offline --to h3 --wait
@@ -94,8 +94,8 @@ if [ -n "$uefi" ]; then
     moves() { on 1 vm migrate web --offline --to "$1" --wait; }
     cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/near1/web.vars"
     for i in 1 2; do echo mine 1<>"$work/near$i/web.vars"; done
-    check "unknown UEFI variables aren't overwritten" await refuses "may not be this machine's" moves h1
-    check "nor those that were edited" await refuses "has changed since the machine left" moves h2
+    check "unknown UEFI variables aren't overwritten" await refuses "may belong to another machine" moves h1
+    check "nor those that were edited" await refuses "modified after the machine migrated" moves h2
     for i in 1 2; do says "the file on h$i stays" 0 mine head -n 1 "$work/near$i/web.vars"; done
     rm "$work/near2/web.vars"
     check "without that file, the machine migrates" await quiet moves h2

@@ -24,7 +24,7 @@ has_none() { # HOST
 }
 
 is_unknown() { # NAME-OR-UUID
-    refuses "there is no machine" on "$ask" vm show "$1"
+    refuses "machine '.*' not found" on "$ask" vm show "$1"
 }
 
 waits_for() { # UUID HOST-NAME: the list of all says so
@@ -59,7 +59,7 @@ uuid=$first
 heal
 check "when the host is back it ends what it had" await has_none "$lost"
 check "and the tombstone goes" await is_unknown "$first"
-check "with an event" await tells "is cleaned up on all hosts"
+check "with an event" await tells "cleaned up on all hosts"
 check "the host knew what it was" test "$(grep -c "has no record" "$work/log$lost")" = 0
 check "the new machine of that name runs on" await machine_is d running "$ask"
 check "all hosts are alive" await hosts_alive_at "$ask" 3

@@ -29,9 +29,9 @@ copy_disk all/a.img older
 start web && stop web
 copy_disk all/a.img newer
 copy_disk all/b.img all/a.img
-check "it doesn't start with one in the place of the other" start_fails web "disk0 is another disk"
+check "it doesn't start with one in the place of the other" start_fails web "disk0 .* a different disk"
 copy_disk older all/a.img
-check "nor with an older copy, as a missing mount uncovers one" start_fails web "disk0 is an older copy"
+check "nor with an older copy, as a missing mount uncovers one" start_fails web "disk0 is an outdated copy"
 check "unless an operator forces that" start web --force
 stop web
 copy_disk all/a.img forced
@@ -44,23 +44,23 @@ stop web
 write all/b.img "at the snapshot"
 require "the machine has a snapshot" quiet on 1 snapshot web first
 write all/b.img "after that moment"
-check "which can't be left behind in another pool" refuses "snapshots of 'web' are in 'all:'" \
+check "which can't be left behind in another pool" refuses "'web' has snapshots in 'all:'" \
     on 1 vm set web --remove disk0 --remove disk1 --disk own:1M
 truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
 create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
 check "a restore doesn't part a user's shared file from its links" refuses "hard links" on 1 restore linked first --yes
-says "a deletion says what it does" 0 "*keeping the disk all:mine.img, last used on host 'h1'*deleting the snapshot first*" on 1 vm delete linked --wait
+says "a deletion says what it does" 0 "*keeping disk all:mine.img, last used on host 'h1'*deleting snapshot first*" on 1 vm delete linked --wait
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored on request" quiet on 1 restore web first --yes --force
 check "with the other disk's contents" has all/b.img "at the snapshot"
 require "it starts" quiet on 1 start web
 says "the snapshot is verified" 0 "first: intact" on 2 snapshot verify web
-check "a disk that is in use isn't exported" refuses "stop the writer" on 2 disk export web/disk1 "$work/export"
+check "a disk that is in use isn't exported" refuses "is writing to" on 2 disk export web/disk1 "$work/export"
 check "its snapshot is, from another host" quiet on 2 disk export web/disk1 "$work/export" --snapshot first
 check "with all contents" cmp "$work/export" "$work/all/b.img"
 printf damage 1<>"$(echo "$work"/all/a.img.ferry-*/snapshots/first/1)"
-check "a damaged snapshot is found" refuses "damaged" on 2 snapshot verify web
-check "and isn't restored" refuses "damaged" on 2 restore web first --yes --force
+check "a damaged snapshot is found" refuses "corrupt" on 2 snapshot verify web
+check "and isn't restored" refuses "corrupt" on 2 restore web first --yes --force
 check "so the machine still runs" machine_is web running
 
 require "a machine has two local disks" create db --disk own:1M --disk own:archive.img,size=1M
@@ -84,34 +84,34 @@ write own1/archive.img "ten years"
 quiet on 1 vm set db --remove disk1
 start db && quiet migrate db h2
 require "on another host, a new disk gets the name of a detached one" quiet on 1 vm set db --disk own:archive.img,size=1M
-check "the detached disk isn't replaced" refuses "is another disk" migrate db h1
+check "the detached disk isn't replaced" refuses "is a different disk" migrate db h1
 check "and keeps its data" has own1/archive.img "ten years"
 
 states() { on 1 disk ls --cluster --format json | jq -r 'map(select(.local) | "\(.host):\(.state)") | sort | join(" ")'; }
 says "disk ls has all copies" 0 "h1:detached h1:old h2:current h2:current" states
-check "disk rm refuses a machine's disk" refuses "'db' needs" on 1 disk rm own:archive.img --host h2
+check "disk rm refuses a machine's disk" refuses "'db' is using" on 1 disk rm own:archive.img --host h2
 check "and doesn't choose between files" refuses "matches 2 files" on 1 disk rm own:archive.img --cluster
 stop db
 says "prune keeps the old copy of a stopped machine" 0 "Nothing to prune" on 2 prune disks --yes --cluster
 current=$(echo "$work"/own2/db-????????)
 mv "$current" "$work/away"
-check "also with --old, while the current disk is missing" refuses "may be all that is left" on 2 prune disks --yes --cluster --old
+check "also with --old, while the current disk is missing" refuses "may be the only one left" on 2 prune disks --yes --cluster --old
 mv "$work/away" "$current"
 says "--old lists only that copy" 0 "own:db-???????? on h1" eval 'on 2 prune disks --cluster --old --dry-run --format json | jq -r ".[].name"'
 says "and deletes it" 0 "*own:db-???????? on h1*Freed*" on 2 prune disks --yes --cluster --old
 check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
 says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
-check "a machine isn't deleted with a disk that another one reads" refuses "'reader' needs a disk" on 1 vm delete db
+check "a machine isn't deleted with a disk that another one reads" refuses "'reader' uses a disk" on 1 vm delete db
 
 # ---- bases ----
 truncate -s 1M "$work/all/base.img"
 create golden --disk all:base.img && stop golden
 require "a machine has an overlay" create thin --disk all:thin.img,base=all:base.img
 stop thin
-check "the base's former writer doesn't start" refuses "would destroy a disk of 'thin'" on 1 vm start golden
-check "and no other machine gets the base" refuses "would destroy" on 1 vm set reader --disk all:base.img
-check "even by its absolute path" refuses "would destroy" on 1 vm set reader --disk "$work/all/base.img"
+check "the base's former writer doesn't start" refuses "would corrupt a disk used by 'thin'" on 1 vm start golden
+check "and no other machine gets the base" refuses "would corrupt" on 1 vm set reader --disk all:base.img
+check "even by its absolute path" refuses "would corrupt" on 1 vm set reader --disk "$work/all/base.img"
 quiet on 1 vm delete thin --wait
 check "until the overlay's machine is deleted" start golden
 quiet on 1 vm delete golden --wait
@@ -125,10 +125,10 @@ interrupt_migration() { # COMMAND...
     await is_switching && "$@"
     wait $!
 }
-check "a stop cancels the migration" refuses "is being stopped\|has stopped" interrupt_migration quiet on 1 vm stop slow --wait
+check "a stop cancels the migration" refuses "is being stopped\|machine stopped" interrupt_migration quiet on 1 vm stop slow --wait
 start slow
 process=$(pgrep -of "ferry-machine $(machine_field slow uuid) .*$work/run1")
-check "and a crash ends the wait" refuses "has stopped" interrupt_migration kill -KILL "$process"
+check "and a crash ends the wait" refuses "machine stopped" interrupt_migration kill -KILL "$process"
 quiet on 1 vm delete slow --wait
 
 # ---- a user's files ----
@@ -154,9 +154,9 @@ quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
 check "a return begins" await is_arriving
 quiet on 1 vm migrate app --cancel
 check "and is cancelled" await not is_arriving
-await is_unused h1 && await why app cancelled
+await is_unused h1 && await why app canceled
 quiet on 1 vm migrate --no-wait app --to h1 --bandwidth 64K
-await not why app cancelled
+await not why app canceled
 has_arrived_in_part() { [ -s "$target.incoming-00000000" ]; }
 require "another return begins" await has_arrived_in_part
 uuid=$(machine_field app uuid)
@@ -169,7 +169,7 @@ python3 -c 'import fcntl, signal, sys; file = open(sys.argv[1], "r+"); fcntl.loc
 holder=$!
 await test -s "$work/locked"
 ferryd_continue 1
-check "the killed target's copy can't be deleted while a process has it" await grep -q "stale disk copy can't" "$work/log1"
+check "the killed target's copy can't be deleted while a process has it" await grep -q "remove a stale disk copy" "$work/log1"
 kill "$holder"
 check "but is deleted afterwards" await not is_arriving
 await is_unused h1
@@ -178,10 +178,10 @@ says "as is the file that was being overwritten" 0 incomplete state_of app/disk1
 touch -r "$target" "$work/time" && write own1/plain.img "an edit" && touch -r "$work/time" "$target"
 # The source stops before it updates the machine's state, which must not be where the client finds the reason.
 echo agent-after-aborted:stop >"$work/point2"
-check "an edit that keeps the file's mtime is noticed" refuses "nothing proves" migrate app h1
+check "an edit that keeps the file's mtime is noticed" refuses "isn't known to be an old copy" migrate app h1
 await grep -q '^State:.T' "/proc/$(cat "$work/nsenter2")/status"
 ferryd_continue 2
-check "the machine's state has that reason, too" await why app "nothing proves"
+check "the machine's state has that reason, too" await why app "isn't known to be an old copy"
 check "the user gives the edit up" await quiet on 2 disk outdate app/disk2 --host h1
 check "then the machine returns" quiet on 1 vm migrate app --to h1 --no-snapshots --wait
 check "to the file with the hard link" has link news
@@ -194,19 +194,19 @@ stop app
 quiet on 1 vm set app --remove disk1 --remove disk3
 check "a detached file with a hard link can be forgotten" await quiet on 1 disk rm own:hard.img --host h1
 check "and stays" has own1/hard.img news
-says "the machine is deleted" 0 "app: deleting the disk own:$first*" on 1 vm delete app --wait
+says "the machine is deleted" 0 "app: deleting disk own:$first*" on 1 vm delete app --wait
 check "with its disk" await test ! -e "$work/own1/$first"
 check "but not with the diverged copy" has "own2/$first" "an edit"
 tap() { ip -n "$net-1" tuntap "$1" spare mode tap; }
 tap add
 check "another machine can have the detached disk" create heir --disk "own:$last" --net tap=spare
 stop heir && quiet on 1 snapshot heir first && write "own1/$last" "later" && tap del
-check "a restore needs the machine's tap" refuses "no such interface" on 1 restore heir first --yes
+check "a restore needs the machine's tap" refuses "tap '.*' not found" on 1 restore heir first --yes
 check "and changes nothing without it" has "own1/$last" later
 
 # ---- an old copy is a base image ----
 require "a template leaves a copy behind" eval 'create golden --disk own:golden.img,size=1M && migrate golden h2'
 require "on which an overlay is based" eval 'create child --disk own:child.img,base=own:golden.img && stop child'
-check "so the template can't return" refuses "base image of 'child'" migrate golden h1
+check "so the template can't return" refuses "backing file of 'child'" migrate golden h1
 check "and the overlay still starts" start child
 finish

@@ -43,9 +43,9 @@ check "events after a revision can be read later" judge \
 check "of one machine only, if that is asked for" judge 'all(.name == "web")' "$work/later"
 on 1 vm events --since 1 --once >"$work/text"
 time="[0-9]*-[0-9]*-[0-9]* [0-9:]* UTC "
-check "as a sentence, with the time" grep -q "^$time web runs on h1$" "$work/text"
+check "as a sentence, with the time" grep -q "^$time web is running on h1$" "$work/text"
 on 2 vm events web --since 1h --once >"$work/hour"
-check "events of the last hour" grep -q "^$time web runs on h1$" "$work/hour"
+check "events of the last hour" grep -q "^$time web is running on h1$" "$work/hour"
 check "but no older ones" test -z "$(on 2 vm events web --since 1ms --once)"
 check "no secret is in it" sh -c "! grep -q token '$work/stream'"
 
@@ -68,19 +68,19 @@ kill "$tracer"
 wait "$tracer" 2>/dev/null
 check "without new connections" sh -c "! grep -q -e control.sock -e lease.sock '$work/calls'"
 check "on a terminal, another host's mentions the cluster" \
-    sh -c "script -qec \"'$ferry' ps --runtime-dir '$work/run2'\" /dev/null | grep -q 'run 1 more: .ferry vm ls'"
+    sh -c "script -qec \"'$ferry' ps --runtime-dir '$work/run2'\" /dev/null | grep -q '1 more running .*ferry vm ls'"
 
 # ---- commands without `vm` ----
 check "a machine of the cluster needs no other command" answers "^web: paused" on 1 pause web
 check "nor to be resumed" answers "^web: running" on 1 resume web
 check "other hosts find it, too" test "$(on 2 inspect web | jq -r .host)" = h1
-check "one that runs isn't removed" refuses "'web' is running: stop it first" on 2 rm web
-check "an option for machines of one host is refused" refuses "a machine of the cluster, and --attach doesn't apply" on 2 start --attach web
-check "without a name, the events are those of the cluster" grep -q "^$time web runs on h1$" - <<END
+check "one that runs isn't removed" refuses "'web' is running. Stop it first" on 2 rm web
+check "an option for machines of one host is refused" refuses "cluster machine.*--attach doesn't apply" on 2 start --attach web
+check "without a name, the events are those of the cluster" grep -q "^$time web is running on h1$" - <<END
 $(on 2 events --since 1h --once)
 END
 mkdir "$work/run2/web" && touch "$work/run2/web/lock" # a machine of this host that has ended
-check "a name that the host also has is an error" refuses "both have a machine 'web': use .ferry vm pause." on 2 pause web
+check "a name that the host also has is an error" refuses "'web' is ambiguous: use .ferry vm pause." on 2 pause web
 check "\`ferry vm\` means that of the cluster" test "$(on 2 vm inspect web --format json | jq -r .uuid)" = "$uuid"
 check "and --cluster none that of the host" refuses "'web' is not running" on 2 pause web --cluster none
 rm -r "$work/run2/web"
@@ -94,7 +94,7 @@ changed=$(last_change 0)
 check "ferryd also answers without one" test "$(last_change "$changed")" -ge "$changed"
 wait_for_text() { # not by `ferry cluster api`, which checks parameters itself
     echo '{"id": 1, "method": "event.wait", "params": {"changed": "1"}}' | socat -t 30 - "UNIX-CONNECT:$work/run1/.ferryd.sock" |
-        grep -q 'invalid-params.*must be a whole number'
+        grep -q 'invalid-params.*must be an integer'
 }
 check "and checks the parameter" wait_for_text
 check "a machine is killed" answers "^brief: killed" on 3 kill brief
@@ -116,7 +116,7 @@ check "so does the console" await grep -q "beat=" "$work/console"
 on 2 vm logs web >"$work/output" 2>&1
 check "elsewhere, without TLS, it says where to ask" grep -q "host 'h1': .*no host certificates.*on that host" "$work/output"
 on 1 vm logs other >"$work/output" 2>&1
-check "one that is on no host gets that error" grep -q "is on no host" "$work/output"
+check "one that is on no host gets that error" grep -q "assigned to a host" "$work/output"
 
 on 1 vm stop web --wait >/dev/null
 check "its log is there after its end" answers "beat=" on 1 vm logs web
@@ -138,5 +138,5 @@ kill "$console_pid" 2>/dev/null
 on 1 vm create last --kernel "$guest" --append test=idle --memory 64M --host h1 --no-ha --wait >/dev/null
 ferryd_kill 1
 check "without ferryd, the machine's name on this host helps" \
-    refuses "'last' is a machine of a cluster.* its name is [0-9a-f-]*$" on 1 kill last
+    refuses "'last' belongs to a cluster.* as [0-9a-f-]*$" on 1 kill last
 finish

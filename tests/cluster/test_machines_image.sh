@@ -50,7 +50,7 @@ continued() { [ "$(grep -c 'qcow2 [1-9]' "$web/.requests")" = "$1" ]; }
 directory() { echo "$work/pool/$1"-????????; }
 seed() { bsdtar -xOf "$(directory "$1")/seed.iso" "$2"; }
 
-refuses_far() { create x idle --pool far 2>&1 | grep -q "'far' has the type 'nbd', but .* needs a directory"; }
+refuses_far() { create x idle --pool far 2>&1 | grep -q "'far' .* type 'nbd', but .* requires a directory"; }
 check "its disk can't be in a pool that is no directory" await refuses_far
 
 # ---- a slow download ----
@@ -58,7 +58,7 @@ echo 1000000 >"$web/.cut"
 touch "$web/.hold"
 printf '#cloud-config\npassword: secret\n' >"$work/user-data"
 check "a machine is made at once" create data "blk mode=check" --restart never --user anna --user-data "$work/user-data"
-check "while the image is downloaded, it says so" await why data "downloads the image test:1, [0-9]* %"
+check "while the image is downloaded, it says so" await why data "download[a-z]* image test:1, [0-9]* *%"
 check "it is starting" machine_is data starting
 check "another machine starts meanwhile" \
     on 1 vm create other --kernel "$guest" --append test=idle --memory 64M --wait
@@ -73,7 +73,7 @@ ferryd_start "$home"
 check "also by another ferryd" await continued 2
 ask=$((home % 3 + 1))
 power_off "$home"
-moved() { [ "$(machine_field data host "$ask")" != "h$home" ] && why data "downloads the image" "$ask"; }
+moved() { [ "$(machine_field data host "$ask")" != "h$home" ] && why data "download[a-z]* image" "$ask"; }
 check "another host does it when this one is lost" await moved
 host_boot "$home"
 await hosts_alive 3
@@ -115,9 +115,9 @@ ask_ferryd "{\"name\": \"curious\", \"image\": \"test:1\", \"start\": false,
     \"description\": {\"memory\": 67108864, \"disks\": [{\"path\": \"$web/test.qcow2\"}]}}"
 check "the answer doesn't say what a file of the host is" grep -q '"uuid"' "$work/output"
 ask_ferryd '{"name": "bad", "image": "none:1"}'
-check "an unknown image is an error with the reason" grep -q "there is no image 'none:1'" "$work/output"
+check "an unknown image is an error with the reason" grep -q "image 'none:1' not found" "$work/output"
 ask_ferryd '{"name": "bad", "description": {"cpus": 1, "memory": 67108864}, "user": "anna"}'
-check "users are for images" grep -q "is for machines from an" "$work/output"
+check "users are for images" grep -q "requires .*image" "$work/output"
 on 1 vm delete api --wait >/dev/null
 
 # ---- many at once, while the server is silent ----
@@ -234,8 +234,8 @@ check "it is deleted without its disk" await was_deleted
 check "which stays" test -s "$own/disk"
 
 # ---- what can't work ----
-check "shared folders are refused" refuses "on one host only" on "$ask" vm create m --image test:1 --share /tmp
-check "options for images need an image" refuses "say --image" on "$ask" vm create m --kernel "$guest" --user anna
+check "shared folders are refused" refuses "support shared folders" on "$ask" vm create m --image test:1 --share /tmp
+check "options for images need an image" refuses "require --image" on "$ask" vm create m --kernel "$guest" --user anna
 
 # ferry remembers what it has found out about a host's KVM.
 for i in 1 2 3; do echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/run$i/.fact-ring0"; done

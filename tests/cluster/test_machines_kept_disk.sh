@@ -30,7 +30,7 @@ check "and gets it back" await process_is paused
 check "in the same process" test "$(process_field "$uuid" 1 pid)" = "$pid"
 echo secret >"$work/password"
 check "a backup works" quiet on 1 backup only --to "$work/backups" --password-file "$work/password"
-says "a kill ends it" 0 "*data is lost*" on 1 kill only
+says "a kill ends it" 0 "*data loss*" on 1 kill only
 check "for good" await machine_is only stopped
 check "no machine ran twice" check_traces
 finish

@@ -82,5 +82,5 @@ check "another server than at the first login isn't trusted" refuses "HOST IDENT
 passing || sed 's/^/# /' "$work/sshd.log"
 on 1 vm stop web --wait >/dev/null
 check "a machine that is stopped says how to start it" refuses "ferry vm start web" log_in true
-check "an unknown one is unknown" refuses "no machine 'other'" "$ferry" vm ssh --runtime-dir "$work/run1" other
+check "an unknown one is unknown" refuses "machine 'other' not found" "$ferry" vm ssh --runtime-dir "$work/run1" other
 finish

@@ -41,7 +41,7 @@ move_writer() { on 1 migrate writer "h$(next_host writer)" --timeout 3m "$@" >"$
 for option in "--downtime 500us" "--downtime 2m" "--bandwidth 1"; do
     # shellcheck disable=SC2086 # two words
     move_writer $option
-    check "$option is refused" grep -q "must be from" "$work/writer"
+    check "$option is refused" grep -q "must be between" "$work/writer"
 done
 move_writer --bandwidth 3M --downtime 1ms --throttle 0 &
 hopeless=$!
@@ -51,7 +51,7 @@ before=$(beat) epoch=$(machine_field idle epoch)
 on "$(machine_field idle host | tr -d h)" vm logs idle --follow >"$work/followed" 2>&1 &
 await grep -q beat= "$work/followed"
 check "a machine migrates" move idle
-check "ferry logs --follow says where it went" await grep -q "'idle' is on host '$(machine_field idle host)' now" "$work/followed"
+check "ferry logs --follow says where it went" await grep -q "'idle' moved to host '$(machine_field idle host)'" "$work/followed"
 check "and on" move idle
 check "and back" move idle
 counts_on() { [ "$(beat)" -gt "$before" ]; }
@@ -64,7 +64,7 @@ check "a migration to an unknown host is refused" sh -c \
 
 wait "$hopeless"
 check "a migration that can't end fails, and says why" \
-    grep -q "writes faster than --bandwidth allows.*--downtime); 'writer' runs on" "$work/writer"
+    grep -q "faster than --bandwidth allows.*--downtime; 'writer' is still running on" "$work/writer"
 throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
 check "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
 move_writer --bandwidth 3M --downtime 1ms &
@@ -94,7 +94,7 @@ called_off() { [ "$(machine_field idle migration.stage "$ask")" = aborted ] && m
 check "and is" await called_off
 wait "$waiter"
 check "who waits for it gets an error" test $? = 1
-check "with the reason" grep -q "its migration to 'h$target' failed: .*cancelled.* 'idle' runs on" "$work/waited"
+check "with the reason" grep -q "migration to 'h$target' failed: .*canceled.* 'idle' is still running on" "$work/waited"
 passing || sed 's/^/# /' "$work/waited"
 daemons_continue "$target"
 await hosts_alive_at "$ask" 3

@@ -29,7 +29,7 @@ ferryd_kill 2
 await has_failed
 ferryd_start 2
 check "a migration fails if the source's ferryd ends while it begins" not wait $command
-says "and the error says so" 0 "*ferryd on the source's host ended while*" cat "$work/said"
+says "and the error says so" 0 "*ferryd exited on the source*" cat "$work/said"
 ip netns exec "$net-1" nft flush ruleset
 check "the next migration works" quiet on 1 migrate web h1
 check "no machine ran twice" check_traces

@@ -42,8 +42,8 @@ find_home 1
 check "a machine without a deadline runs" test "$(machine_field n ha) $(machine_field a ha)" = "false true"
 check "one whose host is alive can't be declared dead" refuses "is alive" on "$ask" vm declare-dead n --yes
 check "nor can the host" refuses "is alive" on "$ask" cluster declare-dead "h$home" --yes
-check "one that isn't there can't either" refuses "there is no machine" on "$ask" vm declare-dead nobody --yes
-check "nor a host that isn't" refuses "there is no host" on "$ask" cluster declare-dead nobody --yes
+check "one that isn't there can't either" refuses "machine 'nobody' not found" on "$ask" vm declare-dead nobody --yes
+check "nor a host that isn't" refuses "host 'nobody' not found" on "$ask" cluster declare-dead nobody --yes
 
 epoch=$(machine_field n epoch "$ask")
 isolate "$home"
@@ -51,7 +51,7 @@ check "a host that is cut off counts as dead" await host_state_is "$home" dead
 check "its machine is lost, with the reason" await sh -c \
     "'$ferry' vm show n --runtime-dir '$work/run$ask' | grep -q 'reason.*has no deadline'"
 check "and runs on there" process_runs "$home"
-check "without a terminal there is no question" refuses "say --yes" on "$ask" vm declare-dead n </dev/null
+check "without a terminal there is no question" refuses "Pass --yes" on "$ask" vm declare-dead n </dev/null
 check "nothing has changed by that" machine_is n lost "$ask"
 heal
 check "when the host is back it goes on, in the same epoch" await is_again "$epoch"
@@ -70,7 +70,7 @@ check "and is found again" await is_again "$epoch"
 # A host forgets its machines: their directories are gone, or ferryd has another runtime directory.
 # A missing file is no proof that a process has ended.
 finds_both() { # ferryd has found both processes without their directories, so many times
-    [ "$(grep -c 'runs here as process .* but has no directory' "$work/log$home")" = "$((2 * $1))" ]
+    [ "$(grep -c 'running as process .* directory or sockets are missing' "$work/log$home")" = "$((2 * $1))" ]
 }
 
 same_epochs() {
@@ -80,7 +80,7 @@ same_epochs() {
 on "$ask" vm create b --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always --host "h$home" >/dev/null
 epochs="$(machine_field n epoch "$ask") $(machine_field b epoch "$ask")"
 mkdir -m 700 "$work/other"
-check "a second ferryd can't be the same host" refuses "another .* uses" timeout 30 \
+check "a second ferryd can't be the same host" refuses "in use by another" timeout 30 \
     nsenter --target "$(cat "$work/init$home")" --net "$ferryd" --data "$work/data$home" --name "h$home" --runtime-dir "$work/other" \
     --listen-peer "$subnet.$home:7998" --listen-client "$subnet.$home:7999" --insecure
 rm "$work/run$home"/????????-*/control.sock
@@ -91,7 +91,7 @@ ferryd_kill "$home"
 ferryd_start "$home" --runtime-dir "$work/other"
 check "another runtime directory: they are found again" await finds_both 2
 check "and aren't started again either" same_epochs
-check "the reason is shown" sh -c "'$ferry' vm show b --runtime-dir '$work/run$ask' | grep -q 'reason.*no directory'"
+check "the reason is shown" sh -c "'$ferry' vm show b --runtime-dir '$work/run$ask' | grep -q 'reason.*directory or sockets are missing'"
 quietly on "$ask" vm stop b --wait
 check "one can be stopped" machine_is b stopped "$ask"
 quietly on "$ask" vm start b --wait
@@ -134,8 +134,8 @@ check "a person declares it dead" quietly on "$ask" vm declare-dead n --yes
 check "then it runs elsewhere" await is_elsewhere "$home"
 check "the event is kept" sh -c \
     "'$ferry' vm events n --once --since $since --runtime-dir '$work/run$ask' | grep -q 'declared dead by an operator'"
-check "it isn't declared a second time" refuses "alive\|nothing to declare" on "$ask" vm declare-dead n --yes
-check "one with a deadline starts by itself, says the error" refuses "by itself\|is alive\|on no host" on "$ask" vm declare-dead a --yes
+check "it isn't declared a second time" refuses "alive\|isn't assigned to a host" on "$ask" vm declare-dead n --yes
+check "one with a deadline starts by itself, says the error" refuses "fail over automatically\|is alive\|isn't assigned to a host" on "$ask" vm declare-dead a --yes
 host_boot "$home"
 check "the host comes back" await host_state_is "$home" alive
 

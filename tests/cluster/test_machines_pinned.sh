@@ -42,7 +42,7 @@ for pool in shared ssd; do
     mv "$work/$pool/old.iso" "$work/$pool/tidied.iso"
     check "until it's back" await not reports "might not restart"
     echo other >"$work/$pool/tidied.base"
-    check "it also reports a replaced base image" await reports "tidied.ov' has a changed base image"
+    check "it also reports a replaced base image" await reports "tidied.ov' has a modified backing file"
     quiet on 1 rm --force --yes tidied
 done
 
@@ -74,7 +74,7 @@ on 1 cluster undrain h2 >/dev/null
 check "a stopped machine migrates back to its files" on 1 migrate stopped h2 --offline
 check "and starts there" eval 'quiet on 1 start stopped && await runs_on stopped h2 false'
 echo old >>"$own.2/boot/kernel"
-says "a different kernel on the target is an error" 1 "*boot/kernel' on the target differs*move the target's file*" on 1 migrate booted h2
+says "a different kernel on the target is an error" 1 "*boot/kernel' differs*move the destination's copy*" on 1 migrate booted h2
 rm "$own.2/boot/kernel"
 cp "$own/isos/base" "$own.2/isos/a.iso"
 says "and so is a different ISO" 1 "*a.iso' has different contents*ferry set --remove*" on 1 migrate booted h2
@@ -82,7 +82,7 @@ check "which isn't overwritten" cmp "$own/isos/base" "$own.2/isos/a.iso"
 cp "$own/isos/a.iso" "$own.2/isos/a.iso"
 update_kernel() { cat "$1/boot/kernel" "$own/isos/b.iso" >"$1/next" && mv "$1/next" "$1/boot/kernel"; }
 update_kernel "$own"
-says "an updated kernel doesn't revert to the target's old one" 1 "*kernel' on the target differs*" on 1 migrate booted h2
+says "an updated kernel doesn't revert to the target's old one" 1 "*kernel' differs*destination*" on 1 migrate booted h2
 update_kernel "$own.2"
 check "the machine migrates once both hosts have the update" on 1 migrate booted h2
 update_kernel "$own.2" && rm "$own/boot/kernel"
@@ -104,7 +104,7 @@ quiet on 1 kill slow
 rm "$work"/near2/imports/data.img*
 require "another machine has a disk with the same name" create twin "$guest" --disk near:imports/data.img,size=1M
 quiet on 1 kill twin
-says "the error doesn't advise renaming it" 1 "*is another machine's disk: choose another host*" on 1 migrate fast h2
+says "the error doesn't advise renaming it" 1 "*belongs to another machine*a different host*" on 1 migrate fast h2
 on 1 rm --force --yes slow fast twin >/dev/null 2>&1
 
 require "a machine has a disk that only its host reaches" create alone "$guest" --disk "$own/alone.img,size=1M"
@@ -131,9 +131,9 @@ ln -s "$work/declared" "$own.2/link"
 require "a machine uses a pool through a link" create linked "$guest" --disk "$own/link/linked.img,size=1M"
 quiet on 1 kill linked
 says "the other host recognizes the disk" 0 "*unknown*linked *declared:linked.img*" on 1 disk ls
-check "and doesn't delete it" refuses "'linked' needs" on 1 disk rm declared:linked.img --host h1
+check "and doesn't delete it" refuses "'linked' is using" on 1 disk rm declared:linked.img --host h1
 quiet on 1 set linked --remove disk0 && quiet on 2 set blank --disk "$own/link/linked.img,ro"
-check "not even if a machine only reads it" refuses "'blank' needs" on 1 disk rm declared:linked.img --host h1
+check "not even if a machine only reads it" refuses "'blank' is using" on 1 disk rm declared:linked.img --host h1
 quiet on 1 vm create gold --wait --kernel "$guest" --append test=idle --memory 32M --host h1 --disk declared:1M && quiet on 1 kill gold
 volume=$(basename "$work"/declared/gold-????????)
 require "the machine reads another machine's volume through a link" quiet on 2 set blank --disk "$own/link/$volume,ro"
@@ -154,7 +154,7 @@ quiet on 1 kill guarded
 
 # ---- the loss of the host ----
 power_off 2
-check "the host isn't removed with a machine's only disk" await refuses "only disks of .*'alone'" on 1 cluster remove h2
+check "the host isn't removed with a machine's only disk" await refuses "only host with the disks.*'alone'" on 1 cluster remove h2
 quiet on 1 cluster declare-dead h2 --yes
 require "until it's declared dead" on 1 cluster remove h2
 check "the stopped machine is stuck" await status_warns "'alone' is stuck: only the lost host 'h2' had"

@@ -44,7 +44,7 @@ check "a machine gets that model later" on 1 vm set model --cpu common,-aes
 check "with its changes" test "$(machine_field model description.cpu)" = "$common,-aes"
 check "and starts" await machine_is model running
 on 1 vm delete model --wait >/dev/null
-check "a host that isn't there is an error" refuses "there is no host 'h9'" on 1 vm create lost --kernel "$guest" --host h9
+check "a host that isn't there is an error" refuses "host 'h9' not found" on 1 vm create lost --kernel "$guest" --host h9
 on 1 vm create wide --kernel "$guest" --memory 64M --cpus 4 --host h2 >/dev/null
 check "a host's own overcommit ratio counts" await pending_for wide CPU
 on 1 vm delete wide --wait >/dev/null
@@ -52,18 +52,18 @@ on 1 vm delete wide --wait >/dev/null
 create_x() {
     on 1 vm create x --kernel "$guest" --memory 64M "$@"
 }
-check "an unknown CPU model is refused" refuses "CPU model 'x86-64-v9': unknown" create_x --cpu x86-64-v9
-check "a feature that is none is too" refuses "write +FEATURE or -FEATURE" create_x --cpu x86-64-v2,gfni
+check "an unknown CPU model is refused" refuses "unknown CPU model 'x86-64-v9'" create_x --cpu x86-64-v9
+check "a feature that is none is too" refuses "expected +FEATURE, -FEATURE" create_x --cpu x86-64-v2,gfni
 on 1 vm create torn --kernel "$guest" --memory 64M --with machine:one --away machine:two --host h2 >/dev/null
 on 1 vm explain torn >"$work/output"
-check "explain names machines by their names" grep -q "^h2 .*be [a-z]* *[a-z]* 'one'\|^h2 .*'two'" "$work/output"
+check "explain names machines by their names" grep -q "^h2 .*must [a-z ]* 'one'\|^h2 .*'two'" "$work/output"
 on 1 vm stop nowhere --wait >/dev/null
 check "one that is stopped waits for nothing" test "$(machine_field nowhere 'reason')" = ""
-check "no machine migrates to a host without a name" refuses '"to" must have 1 to 40' on 1 vm migrate nowhere --to ""
-check "an unknown name has no events" refuses "there is no machine 'ghost'" on 1 vm events ghost --once --since 1
+check "no machine migrates to a host without a name" refuses '"to" must be 1 to 40' on 1 vm migrate nowhere --to ""
+check "an unknown name has no events" refuses "machine 'ghost' not found" on 1 vm events ghost --once --since 1
 once=$(create_x --stopped --request once)
 check "a request done twice makes one machine" test "$(create_x --stopped --request once)" = "$once"
-check "but not one of another name" refuses "vm.create of 'x'" \
+check "but not one of another name" refuses "vm.create on 'x'" \
     on 1 vm create y --kernel "$guest" --memory 64M --request once
 on 1 vm delete torn x --wait >/dev/null
 

@@ -37,10 +37,10 @@ on 1 vm create grows --wait --kernel "$guest" --append test=idle --memory 32M --
 truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:added", base: "data:origin"'
 rm "$work/pool/origin"
-check "a restart needs the base of a new disk" refuses "couldn't start again.*origin" on 1 restart grows
+check "a restart needs the base of a new disk" refuses "would fail to restart.*origin" on 1 restart grows
 truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:nowhere/added", base: "data:origin"'
-check "and its directory" refuses "couldn't start again.*nowhere" on 1 restart grows
+check "and its directory" refuses "would fail to restart.*nowhere" on 1 restart grows
 quiet on 1 vm delete grows --wait
 
 # A machine takes its disks along, while it writes to them and compares all that it has written.
@@ -64,7 +64,7 @@ invariant "and the machine runs on" works_on h1
 on 1 cluster undrain h1
 on 1 vm set roams --any-host >"$work/output" 2>&1
 check "drained, its host loses it" sh -c "'$ferry' cluster drain h1 --wait --runtime-dir '$work/run1' >'$work/output' 2>&1"
-check "and says how much there is to copy" grep -q "disks along: up to 16 MiB, which takes up to 1 minute" "$work/output"
+check "and says how much there is to copy" grep -q "disks .* up to 16 MiB (1 minute" "$work/output"
 on 1 cluster undrain h1
 invariant "to one where an old copy was" works_on h2
 check "and the other host still has one, too" test "$(copies | wc -w)" = 2
@@ -75,8 +75,8 @@ await on 1 vm declare-dead roams --yes
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: its disks are only on host 'h2'" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
-check "nor is that host removed, although the machine is stopped" refuses "has the only disks of 'roams'" on 1 cluster remove h2
-check "nor does its drain succeed" refuses "roams: its files can't leave 'h2'" on 1 cluster drain h2 --wait
+check "nor is that host removed, although the machine is stopped" refuses "only host with the disks.*'roams'" on 1 cluster remove h2
+check "nor does its drain succeed" refuses "roams: its files can't be moved off 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
 on 1 vm start --no-wait roams >"$work/output" 2>&1
 host_boot 2
@@ -107,9 +107,9 @@ on 1 vm create still --kernel "$guest" --append "test=blk mode=write size=1M" --
 check "a machine has written to a disk with a base, and has ended" await ends still h2
 on 1 vm set still --any-host >"$work/output" 2>&1
 on 1 cluster api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
-check "it needs --offline to migrate" refuses "doesn't run (--offline" on 1 vm migrate still --to h1
+check "it needs --offline to migrate" refuses "isn't running.*--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
-check "which fails if a file is in the way" refuses "'still.img' exists.*rename it; 'still' is on 'h2' as before" \
+check "which fails if a file is in the way" refuses "'still.img' .*exists.*Rename it; 'still' is still on 'h2'" \
     on 1 vm migrate still --offline --to h1 --wait
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"
@@ -135,7 +135,7 @@ restart_h1() { # OPTION...
 has_near() { [ "$(on 1 cluster hosts --wide 2>/dev/null | awk '$1 == "h1" && $2 == "alive" {print ($0 ~ /near/)}')" = "$1" ]; }
 restart_h1
 require "its host starts without the pool" await has_near 0
-check "a drain doesn't overlook the disk then" refuses "still: .*lacks their pool" on 1 cluster drain h1 --wait
+check "a drain doesn't overlook the disk then" refuses "still: .*their pool is missing" on 1 cluster drain h1 --wait
 on 1 cluster undrain h1
 restart_h1 --host-pool "near=$work/near1,local"
 require "the pool is back" await has_near 1
@@ -156,7 +156,7 @@ if lvm_works; then
     check "a second disk of the machine" on 1 vm set db --disk fast:4M
     check "is a volume, too" has_volumes "/dev/$group" db 2
     add_next_disk db 'path: "fast:db-0123abcd", size: 1073741824'
-    check "a restart needs space for a new volume" refuses "couldn't start again.*insufficient free space" on 1 restart db
+    check "a restart needs space for a new volume" refuses "would fail to restart.*insufficient free space" on 1 restart db
     check "it is deleted with its volumes" on 1 vm delete db --wait
     check "which frees their space" await has_volumes "/dev/$group" db 0
 fi
@@ -179,7 +179,7 @@ quiet on 1 vm delete linked --wait
 
 # ---- without TLS, hosts can't ask each other for a trial start ----
 require "a machine is bound to a host" create untried data:1M --host h1
-says "a restart from another host says so" 0 "*note: not tried*host 'h1' is unavailable*" on 2 restart untried --no-trial
+says "a restart from another host says so" 0 "*note: * trial start*host 'h1' is unavailable*" on 2 restart untried --no-trial
 
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$LVM_STAND_IN/log"

@@ -75,7 +75,7 @@ await was_pressed web
 quiet on 1 set web --any-host
 check "another one migrates during its shutdown" quiet on 1 migrate web h2
 echo '{"id": 1, "method": "power-button"}' | quiet socat -t 20 - "UNIX-CONNECT:$work/run2/$(machine_field web uuid)/control.sock"
-check "and is reported, because its policy is never to restart" await status_warns "'web' is stuck.*a signal shut it down"
+check "and is reported, because its policy is never to restart" await status_warns "'web' is stuck.*shut down by a signal"
 
 # ---- restores ----
 require "a machine has a disk" create db disks --disk data:1M
@@ -85,7 +85,7 @@ check "so the guest continues" machine_runs_with db '.memory == 33554432 and .ne
 check "and doesn't boot" not grep -q " ready" "$work/run2/$(machine_field db uuid)/console.log"
 quiet on 1 kill db && quiet on 1 set db --host h2 && quiet on 1 cluster drain h2
 restore=$(begin vm.restore name=db snapshot=good)
-says "a restore that waits keeps its snapshot" 1 "*restore of 'db' still needs*" on 1 snapshot rm db good
+says "a restore that waits keeps its snapshot" 1 "*'db' is being restored from snapshot*" on 1 snapshot rm db good
 quiet on 1 cluster api vm.restore name=db snapshot=good disks_only=true
 says "a start doesn't join a restore that ends with a stop" 1 "*being restored*" on 1 start db
 quiet on 1 stop db && quiet on 1 cluster undrain h2 && quiet on 1 start db
@@ -99,7 +99,7 @@ python3 -c 'import socket, sys
 for _ in range(100):
     client = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
     client.connect_ex(sys.argv[1])' "$work/run2/$(machine_field db uuid)/control.sock"
-says "a stop can't end a process that hangs, and says so" 1 "*doesn't answer*ferry kill*" on 1 stop db
+says "a stop can't end a process that hangs, and says so" 1 "*isn't responding*ferry kill*" on 1 stop db
 says "the host's list doesn't hang with it" 0 "*" on 2 ps
 says "another host kills a machine whose process hangs" 0 "db: killed" on 1 kill db
 check "the process is gone" await not test -s "/proc/$pid/cmdline"
@@ -111,7 +111,7 @@ rm "$work/pool/only.img"
 stop=$(begin vm.stop name=only)
 check "after the file's deletion, a stop fails" await operation_is "$stop" '.state == "failed" and (.message | test("deleted disk"))'
 says "a start says why it can't" 1 "*only copy of a deleted disk*" on 1 start only
-says "the host's shutdown names the machine" 1 "*only copy of a deleted disk*: only.*" on 2 cluster shutdown
-says "its removal says what is lost" 0 "warning: only: data is lost*" on 1 rm --force only
+says "the host's shutdown names the machine" 1 "*using deleted disks*: only.*" on 2 cluster shutdown
+says "its removal says what is lost" 0 "warning: only: *data loss*" on 1 rm --force only
 check "no machine ran twice" check_traces
 finish

@@ -63,10 +63,10 @@ else
     skip "a tap that is in use" "no right to open /dev/net/tun"
 fi
 cannot_run no-kernel "kernel '$work/no-kernel': No such file" --kernel "$work/no-kernel"
-cannot_run no-disk "disk image '$work/no-disk' can't be opened: No such file" --disk "$work/no-disk"
-cannot_run no-memory "lacks memory" --memory 100G
+cannot_run no-disk "open disk image '$work/no-disk': No such file" --disk "$work/no-disk"
+cannot_run no-memory "too little memory" --memory 100G
 # ferryd has that port
-cannot_run no-port "TCP port 7001 of this host is already in use" --net user,tcp=7001:80
+cannot_run no-port "TCP port 7001 is already in use" --net user,tcp=7001:80
 for name in $reasons; do
     check "the list says why a machine doesn't run: $name" await lists_reason "$name"
 done
@@ -117,11 +117,11 @@ waiter=$!
 ask b
 check "a migration begins" await has_begun a
 check "a second one as well" await has_begun b
-check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': the machine is running on 'h1', and waits" \
+check "a client that gives up waiting gets the reason" refuses "'c' is still migrating to 'h2': the machine is running on 'h1', waiting" \
     on 1 vm migrate c --to h2 --wait --timeout 1s
-check "the third waits for its turn" await waits c "2 migrations from or to host 'h.' are under way"
+check "the third waits for its turn" await waits c "concurrent migrations (2) for host 'h.'"
 on 1 vm migrate --no-wait d --to h3 >/dev/null
-check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 in the queue): 2 migrations"
+check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 in the queue): .*concurrent migrations (2)"
 on 1 vm migrate --no-wait c --to h2 >/dev/null # once more: it keeps its place
 check "who was first stays it" waits c "to migrate to 'h2' (1 of 2 in the queue)"
 check "a page has the places too" sh -c "'$ferry' vm ls --runtime-dir '$work/run1' | grep -q '^d .*2 of 2 in the queue'"
@@ -129,9 +129,9 @@ check "the status counts them" test "$(on 1 cluster status --format json | jq -r
 on 1 vm migrate --no-wait d --to h1 >/dev/null # where it is
 check "one that is to stay waits no more" waits d '^$'
 on 1 vm ls >"$work/output"
-check "the list says so" grep -q "^c .*to migrate to 'h2': 2 migrations" "$work/output"
+check "the list says so" grep -q "^c .*to migrate to 'h2': .*concurrent migrations (2)" "$work/output"
 on 1 vm explain c >"$work/output"
-check "explain does as well" grep -q "^it waits: to migrate to 'h2'" "$work/output"
+check "explain does as well" grep -q "^waiting: to migrate to 'h2'" "$work/output"
 check "it can be called off" sh -c "'$ferry' vm migrate c --cancel --runtime-dir '$work/run1' >/dev/null"
 check "then it waits for nothing" waits c '^$'
 check "one that waits for nothing has nothing to call off" refuses "isn't migrating" on 1 vm migrate c --cancel
@@ -145,12 +145,12 @@ moves_have_finished() {
 }
 check "the migrations end when they answer" await moves_have_finished
 wait "$waiter"
-check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|its migration to .* failed" "$work/waited"
+check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|migration to .* failed" "$work/waited"
 
 on 1 cluster drain h1 --wait >"$work/drained" 2>&1
 check "a drain that can't empty its host ends with an error" test $? = 1
 check "which says who can't leave" grep -q "pinned: it can't leave 'h1'" "$work/drained"
-check "and that it was given up" grep -q "1 machine is still on 'h1' and can't leave" "$work/drained"
+check "and that it was given up" grep -q "1 machine is still on 'h1' and can't be migrated" "$work/drained"
 check "the others have left" test "$(on 1 vm ls --format json | jq -r '[.[] | select(.host == "h1") | .name] | join(" ")')" = pinned
 check "the machine that stays runs" machine_is pinned running
 check "a drain ends when its host is empty" on 1 cluster drain h3 --wait --timeout 60s

@@ -30,7 +30,7 @@ check "a screenshot on another host" quiet on $other vm screenshot web "$work/ho
 check "is complete" is_black "$work/host.ppm"
 check "also that of a client" quiet far alice screenshot web "$work/client.ppm"
 check "is complete" is_black "$work/client.ppm"
-check "keys reach the machine" refuses "takes no keys, after 0" far alice type web secret --timeout 1
+check "keys reach the machine" refuses "stopped accepting input after 0" far alice type web secret --timeout 1
 check "also by the API" test "$(far alice cluster api vm.type name=web text=secret --format json | jq -r .rest)" = secret
 type_once() { far alice cluster api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
 check "a repeated request gets the same answer" test "$(type_once) $(type_once)" = "hunter2 hunter2"
@@ -51,7 +51,7 @@ web_screen bob
 check "but not for a client that may only read" grep -q "^403" "$work/socket"
 
 FERRY_CLUSTER=$work/alice hub sh -c 'echo $$ >"$0.pid"; exec "$1" screen web --socket "$0"' "$work/vnc" "$ferry" >"$work/screen.log" 2>&1 &
-check "a client waits for viewers" await grep -q "is at" "$work/screen.log"
+check "a client waits for viewers" await grep -q "Serving the screen" "$work/screen.log"
 check "a viewer gets the picture" views
 check "the machine migrates" quiet on 1 vm migrate web --to "h$other" --wait
 check "a viewer finds it at the same socket" await views

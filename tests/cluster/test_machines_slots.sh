@@ -31,7 +31,7 @@ quiet on 1 vm set web --disk disk0,iops=100
 check "limits of a disk don't reach its replacement" record_is '.description.disks[0].limits != null and .next.disks[0].limits == null'
 check "the old disk is unplugged" quiet on 1 vm set web --remove disk0 --force
 check "and its replacement still waits" record_is '[.description, .next | [.disks[].id]] == [["disk2"], ["disk0", "disk2"]]'
-check "the API refuses a description that can't start" refuses "2 KiB of memory" \
+check "the API refuses a description that can't start" refuses "memory size 2 KiB" \
     on 1 cluster api vm.set name=web "revision=$(machine_field web revision)" 'next={"memory": 2048}'
 says "a refused change names the part that was made" 1 "web: CPU time: now*cannot finish*" on 1 set web --cpu-weight 200 --memory 900G
 check "a disk that replaces another gets its slot" restarts_with "disk0=3 disk2=6 net0=5"

@@ -33,10 +33,10 @@ check "and has no snapshots" lists web ""
 before=$(sed -n 's/.*blk loop requests=\([0-9]*\).*/\1/p' "$(console web)" | tail -n 1)
 check "it gets one" quiet on 1 snapshot web first
 check "and runs on" works web
-check "a name is only given once" refuses "has a snapshot 'first' already" on 1 snapshot web first
+check "a name is only given once" refuses "already has a snapshot.* 'first'" on 1 snapshot web first
 check "the audit has it" sh -c "'$ferry' cluster audit --runtime-dir '$work/run1' | grep -q 'local user.*vm.snapshot.create.*web'"
-check "an unknown one doesn't stop the machine" refuses "has no snapshot 'none'" on 1 restore web none --yes
-check "nor does a restore that isn't confirmed" refuses "say --yes" on 1 restore web first </dev/null
+check "an unknown one doesn't stop the machine" refuses "has no snapshot named 'none'" on 1 restore web none --yes
+check "nor does a restore that isn't confirmed" refuses "Pass --yes" on 1 restore web first </dev/null
 check "it still runs" machine_is web running
 quiet on 1 vm set web --host h1
 check "another host restores it" quiet on 2 restore web first --yes
@@ -78,7 +78,7 @@ restore_at() { # EPOCH
 check "a request from before the last start" quiet restore_at 1
 check "changes nothing" test "$(digest)" = "$later"
 mv "$(disk).epoch" "$work/epoch"
-check "nor does one that can't find out about the last start" refuses "can't determine when" restore_at 1000
+check "nor does one that can't find out about the last start" refuses "determine when" restore_at 1000
 mv "$work/epoch" "$(disk).epoch"
 FERRY_FAILURE_POINT=restore-committed restore_at 1000 >/dev/null 2>&1
 marker=$(echo "$(disk)".ferry-*/restoring)
@@ -123,16 +123,16 @@ quiet on 1 set roams --any-host
 # Only h2 can look for the files of the machine.
 add_next_disk roams 'path: "near:later.img", size: 1048576'
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
-says "a missing disk is rejected" 1 "*typo.img': it doesn't exist on host 'h2'*" on 1 set roams --disk near:typo.img
+says "a missing disk is rejected" 1 "*typo.img': file not found on host 'h2'*" on 1 set roams --disk near:typo.img
 truncate -s 1M "$work/near2/typo.img" && add_next_disk roams 'path: "near:typo.img"' && rm "$work/near2/typo.img"
-check "a missing disk for the next start prevents a restart" refuses "couldn't start again: on host 'h2': .*typo.img" on 1 restart roams
+check "a missing disk for the next start prevents a restart" refuses "would fail to restart: on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
 mv "$work/near2/later.img" "$work/later.img"
-check "so does a disk that was deleted" refuses "couldn't start again: .*later.img" on 2 restart roams
+check "so does a disk that was deleted" refuses "would fail to restart: .*later.img" on 2 restart roams
 check "and the machine runs on" machine_is roams running
 edit_next_disks roams 'del(.[1])'
 quiet on 1 set roams --numa-node 63
-check "so does a NUMA node that the host lacks" refuses "couldn't start again: .*no NUMA node 63" on 1 restart roams
+check "so does a NUMA node that the host lacks" refuses "would fail to restart: .*node 63 doesn't exist" on 1 restart roams
 quiet on 1 set roams --remove numa-node
 check "without these, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
@@ -149,7 +149,7 @@ rm -f "$work"/near1/there.img*
 quiet on 1 cluster tenant set acme --cpus 2
 quiet on 1 vm create over --tenant acme --wait --kernel "$guest" --append test=idle --memory 32M --cpus 2
 quiet on 1 cluster tenant set acme --cpus 1
-check "a restart must fit the tenant's limits" refuses "limit of tenant 'acme' for vCPUs" on 1 restart acme/over --timeout 1s
+check "a restart must fit the tenant's limits" refuses "quota exceeded for tenant 'acme' (vCPUs" on 1 restart acme/over --timeout 1s
 quiet on 1 vm delete acme/over --wait
 
 # The disks have changed since the snapshot.
@@ -169,12 +169,12 @@ mv "$work/away" "$own"
 truncate -s 1M "$work/pool/typo.img" && add_next_disk varies 'path: "data:typo.img"' && rm "$work/pool/typo.img"
 check "a restore needs the disks of the next start" refuses "typo.img" on 1 restore varies old --yes
 quiet on 1 set varies --remove disk3 --kernel data:cd.copy
-check "and its kernel" refuses "not a kernel" on 1 restore varies old --yes
+check "and its kernel" refuses "unsupported format.*bzImage" on 1 restore varies old --yes
 quiet on 1 set varies --kernel "$guest" && add_next_disk varies "path: \"$work/pool/nowhere/new.img\", size: 1048576"
 check "a restart needs the directory of a new disk" refuses "nowhere/new.img" on 1 restart varies
 edit_next_disks varies 'del(.[1, 3])'
-check "a disk of the snapshot isn't left out silently" refuses "has disk1, which is no longer.*--force" on 1 restore varies old --yes
-check "no new disk gets the ID of one that is still plugged in" refuses "ID of disk1" on 1 set varies --disk data:3M
+check "a disk of the snapshot isn't left out silently" refuses "includes disk1, which is no longer.*--force" on 1 restore varies old --yes
+check "no new disk gets the ID of one that is still plugged in" refuses "ID disk1 is still in use" on 1 set varies --disk data:3M
 check "nothing of this has stopped the machine" test "$(machine_field varies state) $(machine_field varies epoch)" = "running $epoch"
 check "the other disks can be restored" quiet on 1 restore varies old --yes --force
 quiet on 1 start varies && quiet on 1 snapshot varies newer
@@ -184,7 +184,7 @@ says "a machine whose read-only disk has changed boots from the snapshot" 0 "*no
     on 1 restore varies newer --yes
 quiet on 1 kill varies
 quiet on 1 set varies --disk data:2M
-check "a snapshot needs all disks" refuses "start the machine first" on 1 snapshot varies early
+check "a snapshot needs all disks" refuses "Start the machine first" on 1 snapshot varies early
 quiet on 1 vm delete varies --wait --all-disks
 rm -f "$work"/pool/cd.*
 
@@ -203,10 +203,10 @@ find_worker() {
 }
 check "a long snapshot goes on in the background" \
     test "$(on 1 cluster api vm.snapshot.create name=roams snapshot=slow --format json | jq .done)" = false
-check "which the list says" test "$(job busy)" = "making the snapshot 'slow'"
-check "no other one begins meanwhile" refuses "another command is working" on 1 snapshot roams other
+check "which the list says" test "$(job busy)" = "creating snapshot 'slow'"
+check "no other one begins meanwhile" refuses "another snapshot operation" on 1 snapshot roams other
 await find_worker && kill -KILL "$worker"
-is_interrupted() { [ "$(job failure)" = "making the snapshot 'slow' was interrupted" ]; }
+is_interrupted() { [ "$(job failure)" = "interrupted while creating snapshot 'slow'" ]; }
 check "the list says if it was killed" await is_interrupted
 check "and doesn't have it" lists roams home
 ferryd_kill 2

@@ -77,6 +77,6 @@ check "when it is deleted, all its months are summed up" await all_are_summed_up
 check "with the same hours" shows_past
 check "older months than asked for are gone" test \
     "$(store get "ferry/months/$(month 3 %Y-%m)" --prefix --count) $(store get "ferry/months/$(month 2 %Y-%m)" --prefix --count)" = "0 1"
-check "a wrong month is refused" refuses "'2026-13' is not a month such as 2026-11" on "$ask" cluster usage --month 2026-13
+check "a wrong month is refused" refuses "invalid month '2026-13'.*such as 2026-11" on "$ask" cluster usage --month 2026-13
 
 finish

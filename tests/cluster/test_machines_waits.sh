@@ -13,13 +13,13 @@ require "a machine runs" quiet on 1 vm create web --wait --kernel "$guest" --app
 quiet on 1 vm set web --any-host
 
 says "a migration prints its result" 0 "*web migrated to h2: *" on 1 migrate web h2
-says "one to the machine's present host says so" 0 "*'web' is on 'h2' already*" on 1 migrate web h2
+says "one to the machine's present host says so" 0 "*'web' is already on 'h2'*" on 1 migrate web h2
 check "and doesn't repeat that result" [ "${says_output#*migrated to}" = "$says_output" ]
 
 long=$(printf %0150d 0).img
 quiet on 1 vm create wordy --wait --kernel "$guest" --append test=idle --memory 32M --host h1 --disk "near:$long,size=1M"
 quiet on 1 vm set wordy --any-host && touch "$work/near2/$long"
-says "a long error is complete" 1 "*'$long' exists on this host, and *: rename it; 'wordy' runs on 'h1'*" on 1 migrate wordy h2
+says "a long error is complete" 1 "*'$long' exists on this host and *. Rename it; 'wordy' is still running on 'h1'*" on 1 migrate wordy h2
 
 if [ "$1" = long ]; then
     quiet on 1 kill web

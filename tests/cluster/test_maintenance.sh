@@ -18,7 +18,7 @@ quiet on 1 vm set web --any-host
 
 # ---- the voter reboots ----
 
-says "the status knows that room doesn't help without the voter" 0 "*if h1 fails, the store has no majority*" on 1 cluster status
+says "the status knows that room doesn't help without the voter" 0 "*if h1 fails, the store loses quorum*" on 1 cluster status
 says "a drain of the only voter needs no warning" 0 "" on 1 cluster drain h1 --wait
 check "because the other host has the vote" has_the_vote 2
 await machine_runs_with web '.deadline and .host == "h2"' 2
@@ -61,7 +61,7 @@ check "and counts the machines" await eval 'on 1 cluster status | grep -q "^mach
 check "a restart says what it waits for" await grep -q "the cluster was stopped" "$work/waiting"
 kill $!
 quiet on 1 cluster set --keep-room on
-check "room can't be promised meanwhile" refuses "while it is stopped" create late
+check "room can't be promised meanwhile" refuses "while the cluster is stopped" create late
 quiet on 1 cluster set --keep-room off
 daemons_stop 2
 await second_host_is dead
@@ -86,7 +86,7 @@ ferryd_stop 1
 cp -a "$work/data1" "$work/snapshot"
 ferryd_continue 1
 quiet on 1 cluster voter add h1
-says "a drain warns if the host keeps a vote that the store needs" 0 "*warning: host 'h1' is drained, but the store needs its vote*" \
+says "a drain warns if the host keeps a vote that the store needs" 0 "*warning: host 'h1' is drained*needed for quorum*" \
     on 1 cluster drain h1 --wait
 
 # ---- a host shuts down without the store ----
@@ -97,7 +97,7 @@ await console_says 2 "$db" "power ready"
 power_off 1
 is_paused() { [ "$(process_field "$web" 2 state)" = lease-lost ]; }
 await is_paused
-says "without the store, a shutdown says what is left" 1 "*without the cluster*0 ignored*1 stay paused*" on 2 cluster shutdown
+says "without the store, a shutdown says what is left" 1 "*bypassing the cluster*0 ignored*1 still paused*" on 2 cluster shutdown
 check "it has shut the running guest down" console_says 2 "$db" "presses=1"
 invariant "a guest that is paused at its deadline stays paused" is_paused
 
@@ -108,7 +108,7 @@ mv "$work/snapshot" "$work/data1"
 : >"$work/log1"
 host_boot 1
 check "a voter that was rolled back stops" await not ferryd_runs 1
-check "because the other member reminds it" grep -q "its disk has forgotten entries" "$work/log1"
+check "because the other member reminds it" grep -q "member lost entries" "$work/log1"
 invariant "before it has started a machine" not grep -q "starting, epoch" "$work/log1"
 check "no machine ran twice" check_traces
 finish

@@ -79,7 +79,7 @@ has_problems() { # JQ-CONDITION
     on 1 cluster status --format json | jq -e ".verdicts | map(select(.name == \"h2\").verdict_reason) | join(\"\") | $1" >/dev/null
 }
 check "a port in use and a wrong key are reported by the cluster" \
-    await has_problems 'test("metrics doesn.t run.*in use") and test("web server doesn.t run.*doesn.t belong")'
+    await has_problems 'test("metrics server isn.t running.*in use") and test("web server isn.t running.*doesn.t match")'
 # The state is unknown until the restarted ferryd has reported it.
 is_same_run() { [ "$(machine_field stays state) $(machine_field stays epoch)" = "running $epoch" ]; }
 check "while the host's machine runs on" await is_same_run

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# What guests notice of lost links and lost hosts (docs/guide/mishaps.md). The argument is the length of the outage, in
+# What guests notice of lost links and lost hosts (docs/guide/cluster-operations.md). The argument is the length of the outage, in
 # seconds.
 . tests/lib/hosts.sh
 lease_times="--lease 5s --deadline 4s --stop 500ms --renew 400ms"
@@ -13,7 +13,7 @@ require "three hosts form a cluster" hosts_start 3
 
 create() { on 1 vm create "$@" --wait --kernel "$guest" --append "test=idle pulse=500" --memory 32M; }
 unbind() { quiet on 1 vm set "$1" --any-host && await machine_runs_with "$1" ".deadline == $2"; }
-is_lifted() { grep -q "machine $1: .* has no deadline" "$work/log3"; }
+is_lifted() { grep -q "machine $1: deadline disabled" "$work/log3"; }
 process_is() { [ "$(process_field "$1" "$2" state)" = "$3" ]; }
 both_run() { process_is "$with_disk" 3 running && process_is "$bound" 3 running; }
 
@@ -24,7 +24,7 @@ ask=$((lead % 3 + 1))
 free=$(create free --host "h$lead")
 require "a machine can run anywhere" unbind free true
 power_off "$lead"
-is_braked() { status_warns "aren't fenced" "$ask" && braked=yes; }
+is_braked() { status_warns "fencing is on hold" "$ask" && braked=yes; }
 has_failed_over() { ! is_braked && machine_runs_off free "h$lead" "$ask"; }
 check "when the leader loses power, its machine starts elsewhere" await has_failed_over
 check "and the election has delayed no fence" test -z "$braked"
@@ -69,7 +69,7 @@ check "the one with a local disk runs on" process_is "$with_disk" 3 running
 for i in 1 2; do
     ip netns exec "$net-$i" nft "flush table inet cut; add rule inet cut in ip saddr $subnet.3 drop"
 done
-check "a host whose link returns late isn't fenced after its lease" await status_warns "aren't fenced (1: h3).*outage"
+check "a host whose link returns late isn't fenced after its lease" await status_warns "fencing is on hold .*(1: h3).*outage"
 heal
 check "its machines resume" await both_run
 check "like the others" await process_is "$free" "$home" running

@@ -13,12 +13,12 @@ require "a cluster" hosts_start 1
 create() { on 1 net create --cluster --no-encryption "$@"; }
 stopped() { on 1 vm create --kernel /dev/null --stopped "$@"; }
 if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
-    says "without WireGuard, a network is refused" 1 "*no WireGuard*--no-encryption*" on 1 net create shop --cluster
+    says "without WireGuard, a network is refused" 1 "*WireGuard is not available*--no-encryption*" on 1 net create shop --cluster
 fi
 require "a network" create shop --nat --subnet 10.5.0.0/24
-says "exists once" 1 "*exists already*" create shop
+says "exists once" 1 "*already exists*" create shop
 says "and so does its subnet" 1 "*overlaps*'shop'*" create more --subnet 10.5.0.128/25
-says "the hosts keep their addresses" 2 "*'h1' has its address*" create more --subnet 10.77.0.0/25
+says "the hosts keep their addresses" 2 "*address of host 'h1'*" create more --subnet 10.77.0.0/25
 check "no host sets it up without a machine" not inside 1 ip link show br-shop
 
 # ---- addresses ----
@@ -31,13 +31,13 @@ done
 wait $jobs
 addresses() { on 1 net inspect tiny --format json | jq -r '[.machines[].ip[7:]] | sort | join(" ")'; }
 says "simultaneous requests get different addresses" 0 "2 3 4 5 6" addresses
-check "until none is left" grep -q "all addresses of 10.6.0.0/29 are in use" "$work/tiny"
-says "a network with machines stays" 1 "*has a card*" on 1 net rm tiny
+check "until none is left" grep -q "no free addresses in 10.6.0.0/29" "$work/tiny"
+says "a network with machines stays" 1 "*has a NIC*" on 1 net rm tiny
 require "a machine" net_guest shop_db shop,ip=10.5.0.9 "ip=dhcp mode=echo" --host h1
 check "gets its address and the MTU" await prints shop_db "net ready.* ip=10.5.0.9 .*mtu=1450"
-says "two names can't become one host name" 1 "*same host name*'shop_db'*" stopped shop-db --net shop
-says "an address has one owner" 1 "*'shop_db' has the address 10.5.0.9*" stopped thief --net shop,ip=10.5.0.9
-says "also a MAC address" 1 "*'shop_db' has the address*" stopped thief --net "shop,mac=$(machine_field shop_db 'cards[0].mac')"
+says "two names can't become one host name" 1 "*same hostname*'shop_db'*" stopped shop-db --net shop
+says "an address has one owner" 1 "*address 10.5.0.9 is in use by machine 'shop_db'*" stopped thief --net shop,ip=10.5.0.9
+says "also a MAC address" 1 "*address * is in use by machine 'shop_db'*" stopped thief --net "shop,mac=$(machine_field shop_db 'cards[0].mac')"
 
 # ---- a client host joins later ----
 FERRY_DATA_DIR=$work/ferry1 python3 -B tests/cluster/guest_ports.py guest "$build/tests/machine/devices/user_wire" \
@@ -59,13 +59,13 @@ says "a machine could restart there, although that host has no part of its netwo
 check "the trial sets nothing up" not inside 2 ip link show br-shop
 require "it starts a machine" net_guest evil shop "ip=dhcp mode=echo" --host h2 --wait
 check "its machines reach those of the other host by name" pings client shop 2 shop-db.shop.internal
-says "the check passes" 0 "*1450 bytes pass*(2)" on 1 net check shop
+says "the check passes" 0 "*1450-byte frames can be sent*(2)" on 1 net check shop
 says "no forged frame arrives" 0 "own-arp own-dhcp" sends forged evil shop_db
 has_ports() { [ "$(sends ports evil shop_db)" = "$1" ]; }
 check "ports are closed" on 1 set shop_db --net "net0,open=tcp:22@$(address_of evil),open=udp:53@10.5.0.3"
 check "while the machine runs" await has_ports "tcp22 tcp-answer"
 says "no fragment replaces the flags of TCP" 0 "offset1400" sends fragments evil shop_db
-says "a wrong rule is refused" 2 "*is not a rule*" on 1 set shop_db --net net0,open=ssh
+says "a wrong rule is refused" 2 "*invalid open= rule*" on 1 set shop_db --net net0,open=ssh
 
 # ---- the cluster's own ports ----
 as_guest() { nsenter --net="$(cat "$work/early")" python3 -B tests/cluster/guest_ports.py "$@"; }
@@ -78,7 +78,7 @@ says "so is one whose name only its own host can resolve" 0 7006 as_guest closed
 check "but a client host can't close other public addresses" jq -e 'has("198.51.100.2") | not' "$work/ferry1/closed-ports-v1.json"
 require "a machine sends to its host's heartbeat port" net_guest mover user,allow=private,allow=host \
     "mode=rtt peer=10.77.0.1 port=7001 seconds=3600 interval_us=100000" --host h1 --wait
-is_rejected_on() { grep -q "may not reach 10.77.0.1" "$work/run$1/$(machine_field mover uuid)/log"; }
+is_rejected_on() { grep -q "blocked guest access to 10.77.0.1" "$work/run$1/$(machine_field mover uuid)/log"; }
 check "a broad allow= doesn't open that port" await is_rejected_on 1
 quiet on 1 vm set mover --any-host
 as_guest flood 10.77.0.2 7200 "$work/migrated" >"$work/flood" &
@@ -98,12 +98,12 @@ quiet on 1 cluster client-certificate tess --tenant acme --out "$work/tess"
 tenant() { hub env FERRY_CLUSTER="$work/tess" "$ferry" "$@"; }
 require "a tenant's network" create acme --nat --tenant acme --subnet 10.7.0.0/24
 says "keeps its tenant" 1 "*still has networks*" on 1 cluster tenant remove acme
-says "takes no other machines" 1 "*only machines of the tenant*" stopped spy --net acme
+says "takes no other machines" 1 "*reserved for tenant*" stopped spy --net acme
 check "the tenant sees only its own" test "$(tenant net ls --format json | jq -r '.[].name')" = acme
-says "and can't use another" 1 "*no network named 'shop'*" tenant vm create spy --image own --stopped --net shop
-says "or make a router" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme,router
-says "or publish a port" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net acme -p 8080:80
-says "or use the LAN" 1 "*a tenant can't choose*" tenant vm create spy --image own --stopped --net macvtap=eth0
+says "and can't use another" 1 "*network 'shop' not found*" tenant vm create spy --image own --stopped --net shop
+says "or make a router" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net acme,router
+says "or publish a port" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net acme -p 8080:80
+says "or use the LAN" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net macvtap=eth0
 check "it creates a machine in its network" tenant vm create own --image own --stopped --net acme,open=none
 check "and opens a port" tenant set own --net net0,open=tcp:22
 require "a tenant's guest" net_guest app acme "ip=dhcp mode=echo" --tenant acme --host h1
@@ -164,12 +164,12 @@ check "which replaces the network's rules" await eval '[ "$(table_handle)" != "$
 says "but keeps the count" 0 "*0x000003ff ct count*" inside 1 nft list set ip ferry_flows-acme flows
 inside 1 nft delete table ip ferry_flows-acme
 check "the limit is restored if its table is deleted" await quiet inside 1 nft list chain ip ferry_flows-acme new_flows
-says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' refuses*10.77.0.254/32*'h2' refuses*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
+says "a subnet can't hide a host's gateway, or its LAN" 1 "*'h1' rejected*10.77.0.254/32*'h2' rejected*10.77.0.0/24*" create hiding --subnet 10.77.0.128/25
 says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
 # ---- an uplink ----
 require "the hosts have a second interface" office_start
-says "the hosts' own interface is refused" 1 "*uses 'eth0' itself*no host accepts*" on 1 net create own --cluster --uplink eth0
+says "the hosts' own interface is refused" 1 "*'eth0' is in use by the host*no host accepted*" on 1 net create own --cluster --uplink eth0
 check "that network is removed" on 1 net rm own
 require "a network on the other one" on 1 net create office --cluster --uplink eth1
 require "its machine" net_guest desk office "ip=10.8.0.5 mode=echo" --host h1

@@ -23,7 +23,7 @@ for i in 1 2 3; do
     check "the host removes its part of the network" await not inside "$i" ip link show br-shop
     quiet on 1 cluster undrain "h$i"
 done
-says "a migration warns of connections through NAT" 0 "*NAT of 'shop' break*" on 1 vm migrate web --to h3 --wait
+says "a migration warns of connections through NAT" 0 "*drop*NAT connections*'shop'*" on 1 vm migrate web --to h3 --wait
 has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has ended
 check "the rules have come along" await has_rules
 publishes() { [ "$(echo hello | hub socat -t 1 - "udp:10.77.0.$1:5007")" = hello ]; }
@@ -34,8 +34,8 @@ check "rules that a firewall has removed come back" await inside 3 nft list tabl
 
 inside 2 nft 'table ip fault { chain in { type filter hook input priority 0
     ip saddr 10.77.0.1 udp dport 4789 drop; ip saddr 10.77.0.3 udp dport 4789 ip length 1500 drop; }; }'
-says "the check says which frames are lost where" 1 "h1 to h2: no frame arrives*
-h3 to h2: small frames arrive, but none with 1450 bytes: check the MTU between the hosts" on 1 net check shop
+says "the check says which frames are lost where" 1 "h1 to h2: no frames received*
+h3 to h2: small frames get through, but 1450-byte frames are dropped. Check the MTU between the hosts" on 1 net check shop
 inside 2 nft delete table ip fault
 inside 2 nft 'table inet own { chain in { type filter hook input priority 0; policy drop; iifname { lo, eth0 } accept; }; }'
 says "and names a firewall that drops the guests' packets" 1 "*h2: *DHCP*'inet own in'*" on 1 net check shop

@@ -27,7 +27,7 @@ says "a binding to another host warns that the machine has to migrate" 0 "*must 
 quiet on 1 vm set web --host h2
 await has_deadline web false
 ferryd_stop 2
-says "a change that the machine's host doesn't confirm says so" 0 "*'web' is not protected*hasn't confirmed yet*" on 1 vm set web --any-host
+says "a change that the machine's host doesn't confirm says so" 0 "*'web' is not protected*hasn't yet confirmed*" on 1 vm set web --any-host
 ferryd_continue 2
 await has_deadline web true
 cat /dev/zero >"$work/all/filler" 2>/dev/null
@@ -58,9 +58,9 @@ id_of() { awk -v key="$1:" '$1 == key { print $2 }' "/proc/$process/status"; }
 limit_files() { setpriv --reuid "$(id_of Uid)" --regid "$(id_of Gid)" --keep-groups prlimit --pid "$process" "--fsize=$1:"; }
 require "its process can write no file" limit_files 0
 daemons_stop 2
-await status_warns "'mail' is stuck: it has no host"
+await status_warns "'mail' is stuck: it isn't assigned to a host"
 daemons_continue 2
-check "it returns to its host, and the status says why it stays paused" await status_warns "'mail'.*cannot resume.*: writing"
+check "it returns to its host, and the status says why it stays paused" await status_warns "'mail'.*cannot resume.* write '"
 limit_files unlimited
 check "it resumes when it can write" await machine_is mail running
 check "in the same process" kill -0 "$process"
@@ -110,8 +110,8 @@ check "the next start removes that copy" eval 'quiet on 1 start files && not has
 # ---- ferryd without the local pool ----
 facts 2 --host-pool "all=$work/all"
 restart_ferryd 2
-check "the status names a machine whose pool is missing" await status_warns "'files' is stuck.*lacks the local pool"
-says "and promises no failover" 3 "*if h2 fails, these stay down: files*" on 1 cluster status
+check "the status names a machine whose pool is missing" await status_warns "'files' is stuck.*local pool that is missing"
+says "and promises no failover" 3 "*if h2 fails, failover isn't possible for: files*" on 1 cluster status
 check "the machine gets no deadline" await has_deadline files false
 pools 2
 restart_ferryd 2
@@ -120,11 +120,11 @@ check "with the pool, the warning is gone" await eval 'quiet on 1 cluster status
 # ---- drains of hosts that can't be asked ----
 ferryd_kill 2
 await status_warns "'files' is unknown"
-says "a drain says why it waits for an unmanaged host" 1 "*files: it can't leave yet: ferryd on its host*" \
+says "a drain says why it waits for an unmanaged host" 1 "*files: cannot migrate yet: ferryd on host*" \
     on 1 cluster drain h2 --timeout 2s
 power_off 2
 await machine_is files lost
-says "and fails for a lost machine" 1 "*files: *declare-dead*can't leave*" on 1 cluster drain h2 --wait
+says "and fails for a lost machine" 1 "*files: *declare-dead*can't be migrated*" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2
 
 # ---- a pool that has become read-only ----

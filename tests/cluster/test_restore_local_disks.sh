@@ -47,7 +47,7 @@ check "the status says how the lost host's machine can start" await status_warns
 check "an operator adopts its pool" on 1 cluster adopt-storage h1 all
 is_adopted() { on 1 cluster storage --host h1 | grep "all: *shared"; }
 await is_adopted
-invariant "which says nothing about its other pool" eval 'on 1 vm explain mail | grep -q "^h1.*proved to share"'
+invariant "which says nothing about its other pool" eval 'on 1 vm explain mail | grep -q "^h1.*not verified to share"'
 check "and that pool" on 1 cluster adopt-storage h1 shared
 check "then the machine starts" await machine_is mail running
 
@@ -55,20 +55,20 @@ check "the status says how to find the disk" status_warns "'db'.*ferry disk chec
 says "and that command names the host" 1 "*db/disk0 on h1: the machine may have migrated here*" on 1 disk check --cluster
 state_on() { on 1 disk ls --cluster --format json | jq -r ".[] | select(.name == \"db/disk0\" and .host == \"$1\") | .state"; }
 check "the copy that was left behind isn't called current" test "$(state_on h2)" = old
-check "the real disk can't be removed" refuses "'db' may need" on 1 disk rm db/disk0 --host h1
-check "nor its snapshots" refuses "'db' may need" on 1 disk rm db/snapshots --host h1
-check "nor the old copy, which the records name" refuses "'db' needs" on 1 disk rm db/disk0 --host h2
-check "the host of the stopped machine isn't called lost" not eval 'on 1 why spare 2>&1 | grep "is lost"'
+check "the real disk can't be removed" refuses "'db' may still need" on 1 disk rm db/disk0 --host h1
+check "nor its snapshots" refuses "'db' may still need" on 1 disk rm db/snapshots --host h1
+check "nor the old copy, which the records name" refuses "'db' is using" on 1 disk rm db/disk0 --host h2
+check "the host of the stopped machine isn't called lost" not eval 'on 1 why spare 2>&1 | grep "was lost"'
 check "the machine starts where its disk is" eval 'quiet on 1 stop db && quiet on 1 set db --host h1 && quiet on 1 start db'
 invariant "with its newest data" test "$(head -c 6 "$disk")" = newest
 
 require "a stopped machine has its disk in the pool that the hosts share" eval 'create web nfs && quiet on 1 kill web'
-says "the check doubts the other host's copy" 1 "*web/disk0 on h1: *may be the machine's disk itself*" on 1 disk check --cluster
-check "which can't be outdated" refuses "'web' may need" on 1 disk outdate web/disk0 --host h1
-check "or removed" refuses "'web' may need" on 1 disk rm web/disk0 --host h1
+says "the check doubts the other host's copy" 1 "*web/disk0 on h1: *may be the machine's actual disk*" on 1 disk check --cluster
+check "which can't be outdated" refuses "'web' may still need" on 1 disk outdate web/disk0 --host h1
+check "or removed" refuses "'web' may still need" on 1 disk rm web/disk0 --host h1
 invariant "so the machine still starts" quiet on 1 start web
 ferryd_kill 1 && ferryd_start 1 # which examines the pools at once
-check "the status names the pool" await status_warns "'h1' and 'h2' share their local pool 'nfs'"
-check "a migration doesn't call the disk a copy" refuses "may be the disk itself" on 1 migrate web h1
+check "the status names the pool" await status_warns "'h1' and 'h2' share pool 'nfs'.* local"
+check "a migration doesn't call the disk a copy" refuses "may be the source disk itself" on 1 migrate web h1
 check "no machine ran twice" check_traces
 finish

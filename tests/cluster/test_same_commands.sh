@@ -23,14 +23,14 @@ rows() {
 0|M: stopped|off|kill M; kill M
 0|M: stopped|off|willing; pause M; stop M --timeout 5m
 0|M|running|willing; restart M --timeout 5m
-0|warning: 'M' was killed*|running|restart M --timeout 100ms
+0|warning: 'M' *was killed*|running|restart M --timeout 100ms
 0|M|running|kill M; restart M
 1|M: *|off|kill M; wait M
 0|M: *|off|willing; stop M --timeout 5m; wait M
-1|*is running: stop it first*|running|rm M
+1|*is running. Stop it first*|running|rm M
 0|*|gone|rm M --force
 0|*|gone|kill M; rm M
-0|*deleting the snapshot s*|gone|snapshot M s; kill M; rm M
+0|*deleting snapshot s*|gone|snapshot M s; kill M; rm M
 0|*M *running*|running|ps
 0|*M *|off|kill M; ps --all
 0|*"name": "M"*|running|top --once --interval 10ms --format json
@@ -45,12 +45,12 @@ rows() {
 0|*|running|set M --restart unless-stopped
 1|*missing.img*|off|kill M; set M --disk D/missing.img
 0|*State:*running*disk0*|running|info M
-1|*publish this guest port*|running|port M 80
+1|*guest port '80' isn't published*|running|port M 80
 0|*|running|set M --disk D/more.img,size=1M
 0|*|running|set M --disk disk0,size=2M
 0|*2 MiB*|off|kill M; set M --disk-size +1M
-1|*only be made larger*|off|kill M; set M --disk-size 512K
-1|*only be made larger*|running|set M --disk-size 512K
+1|*shrinking isn't supported*|off|kill M; set M --disk-size 512K
+1|*shrinking isn't supported*|running|set M --disk-size 512K
 1|ferry: set: cannot change 'M'*|running|set M --cpus 2 --disk-size 512K
 0|s|running|snapshot M s
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
@@ -118,7 +118,7 @@ says "so does restore --name" 1 "*cluster*ferry clone web s --name copy*" on 1 r
 says "and commit" 1 "*cluster*ferry disk export*" on 1 commit web image
 says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work/moved.img"
 quiet on 1 clone web --name later --no-start 2>/dev/null
-says "a clone that hasn't started keeps its original" 1 "*'later' gets its disks from 'web'*" on 1 rm --force --yes web
+says "a clone that hasn't started keeps its original" 1 "*'later' depends on disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
 says "ps only speaks for this host" 0 "*web *stopped here*" on 1 ps --all
 says "vm ls -q prints only names" 0 "later?web" eval 'on 1 vm ls -q | sort'
@@ -133,9 +133,9 @@ quiet on 1 rm --force --yes grown 2>/dev/null
 name=rival
 require "another machine runs" create disks vm create rival --wait
 says "it can't take that disk" 1 "*another machine*" on 1 set rival --disk "$work/web/disk.img,size=8M"
-says "nor can a new local machine" 1 "*a cluster manages*" on 1 create "$guest" --disk "$work/web/disk.img,size=8M"
+says "nor can a new local machine" 1 "*belongs to a cluster machine*" on 1 create "$guest" --disk "$work/web/disk.img,size=8M"
 says "and neither grew it" 0 1048576 stat -c %s "$work/web/disk.img"
-says "a mistyped network gets a warning" 0 "*warning: *lacks a network*" on 1 vm create typo --kernel "$guest" --memory 32M --net lna --stopped
+says "a mistyped network gets a warning" 0 "*warning: *missing a network*" on 1 vm create typo --kernel "$guest" --memory 32M --net lna --stopped
 says "so does a mistyped pool" 0 "*warning: *missing a pool*" on 1 set typo --remove net0 --disk dta:1M
 require "the host limits file sizes" prlimit --pid "$(ferryd_pid 1)" --fsize=$((1 << 30))
 require "a disk is set to grow beyond that limit" quiet on 1 set web --disk-size 2G
@@ -144,6 +144,6 @@ says "a restart warns too" 0 "*warning: *ferry set web --disk disk0,size=2147483
 says "the suggested command shows the reason" 1 "*too large*" on 1 set web --disk disk0,size=2147483648
 says "and the growth remains pending" 0 "*grow disk0: 2 GiB*" on 1 info web
 says "a local machine with the same name gets a warning" 0 "warning: the cluster also has*" on 1 create "$guest" --name web
-says "every command that the ambiguity error suggests exists" 1 "*can't be renamed*" on 1 vm rename web other
+says "every command that the ambiguity error suggests exists" 1 "*not supported for cluster machines*" on 1 vm rename web other
 check "including disk export" on 1 vm disk export web/disk0 "$work/web.raw" --snapshot s
 finish

@@ -45,12 +45,12 @@ at_exit stop_copying
 await test -s "$work/copy/.ferry-storage"
 restart_ferryd 1
 check "a copy with the marker proves nothing" await has_states data: "unshared shared shared"
-says "placement knows that" 0 "*h1*hasn't proved to share the storage*" on 1 vm explain db
+says "placement knows that" 0 "*h1*not verified to share*" on 1 vm explain db
 power_off 2
 check "the machine fails over to the host that shares its storage" await runs_on db h3
 check "where the status says that it has no other host" await eval 'on 1 cluster status | grep -q "h3 fails.* db "'
 power_off 3
-waits() { on 1 vm ls | grep -q "^db .*no host fits.*hasn't proved to share"; }
+waits() { on 1 vm ls | grep -q "^db .*no host fits.*hasn't been proved to share"; }
 check "without that host, the machine waits" await waits
 invariant "and has never started from the copy" never_ran_on_1
 host_boot 2
@@ -67,7 +67,7 @@ restart_ferryd 2
 has_proved_again() { [ "$(proof h2)" != "$old" ] && [ "$(proof h2)" = "$(proof h3)" ]; }
 [ "$(stat -c %W "$work/pool/.ferry-storage")" != 0 ] ||
     check "without a time of birth, the hosts prove the pool again after a chmod" await has_proved_again
-check "after a chmod, the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq proved'
+check "after a chmod, the machine keeps its failover" await eval 'on 1 vm explain db | grep "^h3" | grep -vq "to share"'
 
 # ---- the last host of a machine gets a copy, under another path ----
 quiet on 1 vm stop db --wait
@@ -92,8 +92,8 @@ for name in link mount inner; do
 done
 mv "$shared/link" "$work/srv" && ln -s "$work/srv" "$shared/link"
 restart_ferryd 3
-check "a link that leaves the pool isn't covered" await is_tied link "behind a link"
-check "nor is another mount" await is_tied mount "another mount"
+check "a link that leaves the pool isn't covered" await is_tied link "behind a symlink"
+check "nor is another mount" await is_tied mount "separate mount"
 check "and the innermost pool counts" await is_tied inner "local pool"
 quiet on 1 rm --force --yes web link mount inner
 
@@ -116,7 +116,7 @@ check "then the machine starts there, without a deadline" await runs_on db h1 fa
 cp -a "$work/copy" "$work/older"
 quiet on 1 vm stop db --wait
 mv "$work/copy" "$work/newer" && mv "$work/older" "$work/copy"
-says "the machine doesn't start from it" 1 "*is a copy of the cluster's storage*" on 1 vm start db --timeout 5s
+says "the machine doesn't start from it" 1 "*copy of the cluster's storage*" on 1 vm start db --timeout 5s
 restart_ferryd 1
 check "the host reports the storage as missing" await eval 'states data: | grep -q ^missing'
 invariant "and the machine still waits" eval '! runs_on db h1 false'
@@ -127,7 +127,7 @@ cp -a "$work/copy" "$work/moved"
 sed -i "s|=$work/copy|=$work/moved|" "$work/facts1"
 restart_ferryd 1
 check "a new path doesn't make a host accept a copy" await eval 'states data: | grep -q ^missing'
-says "so its machine doesn't restart from it" 1 "*is a copy of the cluster's storage*" on 1 restart db
+says "so its machine doesn't restart from it" 1 "*copy of the cluster's storage*" on 1 restart db
 says "and it can't be adopted while the machine runs" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
 rm "$work/moved/.ferry-storage" # as after `cp old/* new`
 restart_ferryd 1

@@ -57,7 +57,7 @@ dd if=/dev/zero of="$work/data3/filler" bs=1M 2>/dev/null
 history_start 300 2
 check "a member says that its disk is full" await is_full
 check "and passes the leadership on" await leads_not 3
-names_the_disk() { store members --format json | jq -e '.[] | select(.name == "m3") | .problems[0] | test("disk.*full")' >/dev/null; }
+names_the_disk() { store members --format json | jq -e '.[] | select(.name == "m3") | .problems[0] | test("out of disk space")' >/dev/null; }
 check "the new leader names the disk" await names_the_disk
 check "and accepts writes" await store_works 5
 sleep 4
@@ -96,10 +96,10 @@ cp -a "$work/older/." "$work/data$one"
 await leads "$other"
 member_start "$one"
 check "a member with an older copy of its disk stops" await gone "$one"
-check "and says what to do" grep -q "forgotten entries.*ferry cluster store members remove $id.*join again" "$work/log$one"
+check "and says what to do" grep -q "lost entries.*ferry cluster store members remove $id.*rejoin" "$work/log$one"
 member_start "$one"
 check "it doesn't start again" await gone "$one"
-check "and says why" grep -q "must not start again" "$work/log$one"
+check "and says why" grep -q "its disk lost data" "$work/log$one"
 
 # A lost disk: nothing comes back under the old id, a new member takes its place.
 find "$work/data$one" -type f -delete
@@ -142,7 +142,7 @@ fill() {
     while [ "$count" -lt 300 ] && alone_store put big "$big" >/dev/null 2>"$work/output"; do
         count=$((count + 1))
     done
-    grep -q "the disk of the leader is full" "$work/output" || { sed 's/^/# /' "$work/output" && return 1; }
+    grep -q "the leader's disk is full" "$work/output" || { sed 's/^/# /' "$work/output" && return 1; }
 }
 check "a client gets the error that the disk is full" fill
 still_reads() {

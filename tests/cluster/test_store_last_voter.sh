@@ -13,9 +13,9 @@ join() { # HOST ROLE ASKED
 }
 join 2 learner 1
 check "the voter stays, because a learner never votes" \
-    refuses "removing 'h1': no voter would be left" store members remove h1
-check "nor can its host leave" refuses "'h1' can't leave: no voter would be left" on 1 cluster leave
-check "which changes nothing" test "$(grep -c "this host is 'h1'" "$work/log1")" = 1
+    refuses "remove 'h1': no voters would remain" store members remove h1
+check "nor can its host leave" refuses "'h1' can't leave the cluster: no voters would remain" on 1 cluster leave
+check "which changes nothing" test "$(grep -c "registered as host 'h1'" "$work/log1")" = 1
 check "the store goes on" await store put after refusal
 join 3 member 1
 check "it leaves when a member can take over" await on 1 cluster leave
@@ -58,9 +58,9 @@ on 3 cluster leave >"$work/leave3" 2>&1 &
 first=$!
 on 6 cluster leave >"$work/leave6" 2>&1
 wait "$first"
-check "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "has left")" = 1
-check "and the other one is refused" grep -q "can't leave: too few of the remaining voters" "$work"/leave?
-grep -q "has left" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
+check "if both voters leave at once, one of them does" test "$(cat "$work"/leave? | grep -c "host left the cluster")" = 1
+check "and the other one is refused" grep -q "can't leave the cluster: .*remaining voters are down" "$work"/leave?
+grep -q "host left the cluster" "$work/leave3" && gone=3 stays=6 || gone=6 stays=3
 check "the dead one doesn't delay that" await has_exited "$gone"
 check "the last voter stays in the cluster" await is_alive "$stays" "$stays"
 desires_vote() { store members --format json | jq -e ".[] | select(.name == \"h$stays\") | .desired_role != \"learner\"" >/dev/null; }

@@ -21,7 +21,7 @@ check "and others are served" store put crowd slow
 crowd_end
 # Otherwise votes would wait on it after the cut, until TCP tries again: for as long as the cut took.
 cut_is_noticed() {
-    grep -q "connection lost: connection timed out" "$work/log$lead"
+    grep -q "lost connection to member .*: connection timed out" "$work/log$lead"
 }
 lead=$(leader)
 isolate "$lead"
@@ -72,7 +72,7 @@ check "and its member goes" await voters_are 5
 rm -rf "$work/dataX"
 used "$token"
 wait "$pidX"
-check "and no second one" grep -q "token is wrong, used already, or expired" "$work/logX"
+check "and no second one" grep -q "token is invalid, expired or already used" "$work/logX"
 
 lease=$(store lease grant --ttl 3s --format json | jq .lease)
 store put leased value --lease "$lease" >/dev/null
@@ -138,6 +138,6 @@ export FERRY_TEST_COMMANDS=1
 member_kill 5
 member_start 5
 check "a member that is too old says so and stops" await gone 5
-check "in words" grep -q "install the version that the other members run" "$work/log5"
+check "in words" grep -q "same version as the other members" "$work/log5"
 unset FERRY_TEST_COMMANDS
 finish

@@ -71,26 +71,26 @@ weak_out() {
     ! client_in 2>/dev/null
 }
 check "a key that is too short isn't" weak_out
-check "one of another CA isn't, and gets that error" refuses "TLS: the other side refused" as unknown get key
-check "nor is plain text, which gets the reason" refuses "the member speaks TLS: give --tls-cert" \
+check "one of another CA isn't, and gets that error" refuses "TLS.*: the peer rejected" as unknown get key
+check "nor is plain text, which gets the reason" refuses "requires TLS.*--tls-cert" \
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s
-check "also if its length looks like a header of SSL 2" refuses "the member speaks TLS: give --tls-cert" \
+check "also if its length looks like a header of SSL 2" refuses "requires TLS.*--tls-cert" \
     hub "$ferry" cluster store put key "$(printf '%120s' x)" --store "$(member_address 1)" --timeout 10s
 # A member may refer to an address that leads to another program from the client's network.
 hub timeout 60 python3 -c 'import socket
 client, _ = socket.create_server(("10.77.0.254", 7001)).accept()
 client.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 while client.recv(4096): pass' 2>/dev/null &
-check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*check that a member" \
+check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*reaches a store member" \
     hub "$ferry" cluster store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
-check "nor one that has expired" refuses "TLS: the other side refused" as expired get key
+check "nor one that has expired" refuses "TLS.*: the peer rejected" as expired get key
 with_ca() { # CA file that the client trusts
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
         "$work/member.pem" --tls-key "$work/member.key" --tls-ca "$work/$1.pem"
 }
-check "a client refuses a member of another CA" refuses "another CA has signed it" with_ca other
-check "a client that asks for a name refuses another one" refuses "it is for another host" \
+check "a client refuses a member of another CA" refuses "untrusted CA" with_ca other
+check "a client that asks for a name refuses another one" refuses "doesn't match --tls-name" \
     as member get key --tls-name somebody.else
 right_name() {
     [ "$(as member get key --tls-name store.example)" = value ]
@@ -100,7 +100,7 @@ plain_member() { # a client with TLS at a member without
     ip netns exec "$net-2" "$ferryd" --store-only --data "$work/plain" --name plain --listen-peer \
         127.0.0.1:7800 --listen-client 127.0.0.1:7801 --insecure --bootstrap >"$work/plain.log" 2>&1 &
     plain=$!
-    await grep -q "clients at" "$work/plain.log"
+    await grep -q "listening for clients" "$work/plain.log"
     # shellcheck disable=SC2046
     refuses "TLS" ip netns exec "$net-2" "$ferry" cluster store get key --store 127.0.0.1:7801 --timeout 2s \
         $(tls member)
@@ -110,7 +110,7 @@ plain_member() { # a client with TLS at a member without
     return "$said"
 }
 check "a client with TLS says so at a member without" plain_member
-check "the member's log says who was turned away" grep -q "a client at .* was turned away: TLS" "$work/log1"
+check "the member's log says who was turned away" grep -q "rejected a client connection from .*: TLS" "$work/log1"
 still_there() {
     [ "$(as member get key)" = value ]
 }
@@ -124,7 +124,7 @@ wrong_ca() {
         --tls-cert "$work/unknown.pem" --tls-key "$work/unknown.key" --tls-ca "$work/other.pem"
 }
 check "joining with another CA's files is refused by the token" \
-    refuses "isn't that of the cluster which made the token" wrong_ca
+    refuses "doesn't match the cluster that issued the token" wrong_ca
 # shellcheck disable=SC2046
 member_start 2 --join "$token@$(member_address 1)" $(tls member)
 joined() {

@@ -25,13 +25,13 @@ stopped() { # NAME [OPTION...]: a machine that needs no guest
 }
 
 # ---- names ----
-check "a machine needs a tenant that exists" refuses "no tenant 'acme'" stopped web --tenant acme
+check "a machine needs a tenant that exists" refuses "tenant 'acme' not found" stopped web --tenant acme
 check "a tenant is created" quiet on 1 cluster tenant set acme
 check "and another one" quiet on 2 cluster tenant set zeta --machines 5
 check "both can have a machine of the same name" quiet stopped web --tenant acme
 check "each its own" quiet stopped web --tenant zeta
 check "and a machine without a tenant, too" quiet stopped web
-check "but once" refuses "there is a machine named 'web'" stopped web --tenant acme
+check "but once" refuses "machine 'web' already exists" stopped web --tenant acme
 names() {
     [ "$(on 2 vm ls | awk 'NR > 1 {print $1}' | sort | tr '\n' ' ')" = "acme/web web zeta/web " ]
 }
@@ -83,7 +83,7 @@ check "the audit has these changes" answers "tess.*pause" on 1 cluster audit
 check "it lists the devices" answers "^net0 " tess info reach
 has_no_sources() { tess info reach --format json | jq -e 'all(.devices[]; (.disk // .net // {}) == {})'; }
 check "without what they use of the host" has_no_sources
-check "what is closed to tenants says so" refuses "tenant's certificate" tess screenshot reach "$work/picture"
+check "what is closed to tenants says so" refuses "tenant certificate" tess screenshot reach "$work/picture"
 on 1 cluster client-certificate vera --tenant apart --read-only --out "$work/vera" >/dev/null
 check "a tenant's viewer pauses nothing" refuses "" hub env FERRY_CLUSTER="$work/vera" "$ferry" pause reach
 quiet on 1 cluster client-revoke vera
@@ -107,7 +107,7 @@ says "its migration fails on the target" 1 "*canary*" on 1 vm migrate apart/stra
     --to "$(machine_field apart/stranded host | tr 12 21)"
 quiet on 1 vm create large --tenant apart --kernel "$guest" --memory 900G --stopped
 quiet on 1 vm start --no-wait apart/large
-check "another machine fits nowhere" await eval 'machine_field apart/large reason | grep -q lack'
+check "another machine fits nowhere" await eval 'machine_field apart/large reason | grep -q "too little memory"'
 on 1 cluster token create --role admin --tenant apart --name curious >"$work/apart"
 check "no method or event reveals a host's paths or capacity" hub tests/cluster/lying_tenant.py canaries "$work"
 says "the tenant learns that its disk is too small" 1 "*smaller than the image*" \
@@ -122,17 +122,17 @@ require "the tenant is removed once its machines are deleted" await quiet on 1 c
 
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null
-check "a machine can't have more vCPUs than its tenant" refuses "limit of tenant 'acme' for vCPUs is 4" \
+check "a machine can't have more vCPUs than its tenant" refuses "tenant 'acme' (vCPUs: limit 4" \
     on 1 vm create big --kernel /dev/null --tenant acme --cpus 5
 check "which counts only while it runs" quiet stopped big --tenant acme --cpus 5
-check "so it can't start" refuses "limit of tenant 'acme' for vCPUs" on 1 vm start acme/big
+check "so it can't start" refuses "tenant 'acme' (vCPUs: limit" on 1 vm start acme/big
 check "until it is smaller" quiet on 1 vm set acme/big --cpus 3
-check "disks need a size" refuses "the size of each disk must be known" stopped d --tenant acme --disk /nowhere
-check "and have to fit" refuses "limit of tenant 'acme' for disk is 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
+check "disks need a size" refuses "needs a known size" stopped d --tenant acme --disk /nowhere
+check "and have to fit" refuses "tenant 'acme' (disk: limit 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
 require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
-check "it can't grow beyond the limit" refuses "limit of tenant 'acme' for disk is 3 GiB" on 1 set acme/d --disk-size +3G
+check "it can't grow beyond the limit" refuses "tenant 'acme' (disk: limit 3 GiB" on 1 set acme/d --disk-size +3G
 check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
-check "which counts" refuses "its other machines have 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
+check "which counts" refuses "other machines use 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
 # Many at once want the last vCPUs, from both hosts.
@@ -152,19 +152,19 @@ race() { # NUMBER
 on 1 cluster tenant set race --cpus 7 >/dev/null
 race 12
 check "of many simultaneous requests as many succeed as fit" test "$won" = 3
-check "and the others get the reason" test "$(grep -l "limit of tenant 'race' for vCPUs" "$work"/race* | wc -l)" = 9
+check "and the others get the reason" test "$(grep -l "tenant 'race' (vCPUs: limit" "$work"/race* | wc -l)" = 9
 check "the use is shown" answers "race *cpus *6 *7" on 2 cluster tenant show race
 
 check "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /dev/null --tenant acme --label license:sql
-check "so another one can't" refuses "for license:sql is 1" on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
+check "so another one can't" refuses "license:sql: limit 1" on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
 quiet on 1 vm stop acme/sql1 --wait
 check "until that is free" quiet on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
-check "and the first one waits now" refuses "for license:sql is 1" on 1 vm start acme/sql1
+check "and the first one waits now" refuses "license:sql: limit 1" on 1 vm start acme/sql1
 check "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
 check "and then it starts" quiet on 1 vm start --no-wait acme/sql1
 
 # ---- networks ----
-check "a tenant's rule must name networks" refuses "'lan' is not a network" on 1 cluster tenant set acme --networks lan
+check "a tenant's rule must name networks" refuses "invalid network 'lan'" on 1 cluster tenant set acme --networks lan
 check "an administrator says what its machines reach" quiet on 1 cluster tenant set acme --networks internet,10.1.0.0/16
 check "which is shown" answers "acme *networks *internet,10.1.0.0/16" on 2 cluster tenant show acme
 
@@ -173,7 +173,7 @@ web() { # TOKEN VERB PATH [BODY]: the answer, and then its status
     hub curl -sk --max-time 20 -X "$2" -H "Authorization: Bearer $1" ${4:+-H "Content-Type: application/json" -d "$4"} \
         -w '%{http_code}' "https://10.77.0.1:8443$3"
 }
-check "a token needs a role" refuses "role viewer.operator.admin is missing" on 1 cluster token create
+check "a token needs a role" refuses "role viewer.operator.admin is required" on 1 cluster token create
 check "a token for hosts is still made without a subcommand" answers "^ferry cluster join " on 1 cluster token
 viewer=$(on 1 cluster token create --role viewer --tenant acme --name eva)
 operator=$(on 2 cluster token create --role operator --tenant acme --name otto)
@@ -201,13 +201,13 @@ check "by its full name, too" same_answer zeta%2Fsecret zeta%2Fnothing
 check "and by its UUID" same_answer "$(machine_field zeta/secret uuid)" 11111111-2222-4333-8444-555555555555
 check "a viewer changes nothing" answers "403$" web "$viewer" POST /v1/machines/web/start
 check "an operator does" answers "20[02]$" web "$operator" POST /v1/machines/sql1/stop
-check "but not to hosts" answers "belongs to the tenant 'acme'.*403$" web "$operator" POST /v1/hosts/h1/drain
+check "but not to hosts" answers "belongs to tenant 'acme'.*403$" web "$operator" POST /v1/hosts/h1/drain
 check "of which a tenant sees only the names" test "$(web "$operator" GET /v1/hosts | sed 's/...$//' | jq -c '.hosts[0] | keys')" = '["name","pools","state"]'
-check "files of hosts aren't for tenants" answers 'creates machines from an .*403$' \
+check "files of hosts aren't for tenants" answers 'only create machines from an .*403$' \
     web "$operator" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/etc/shadow"}}'
-check "nor later" answers "a tenant can't choose .*403$" \
+check "nor later" answers "a tenant isn't allowed to set .*403$" \
     web "$operator" PATCH /v1/machines/web '{"revision": 1, "next": {"disks": [{"path": "/etc/shadow"}]}}'
-check "nor in a machine from an image" answers "a tenant can't choose .*403$" \
+check "nor in a machine from an image" answers "a tenant isn't allowed to set .*403$" \
     web "$operator" POST /v1/machines '{"name": "x", "image": "debian:12", "description": {"nets": [{"kind": "tap", "interface": "eth0"}]}}'
 check "its share of CPU time isn't its own choice" answers "403$" \
     web "$operator" POST /v1/machines/web/cpu '{"cpu_time": {"weight": 1000}}'
@@ -215,7 +215,7 @@ head -c 1M /dev/zero >"$work/unnamed"
 "$ferry" image import "$work/unnamed" --image-dir "$work/images1" --quiet >/dev/null
 unnamed=$(sha256sum <"$work/unnamed" | awk '{print $1}')
 for digits in "$unnamed" "$(printf %.8s "$unnamed")" 00000000; do
-    check "a tenant can't name an image by ${#digits} digits" answers "only use images that have a name.*403$" \
+    check "a tenant can't name an image by ${#digits} digits" answers "only use named images.*403$" \
         web "$operator" POST /v1/machines "{\"name\": \"x\", \"image\": \"$digits\", \"description\": {}, \"disk_size\": 1073741824}"
 done
 check "nor import one" answers "403$" web "$operator" POST /v1/images/x/import \
@@ -281,10 +281,10 @@ far() {
 check "a certificate can be a tenant's, too" test "$(far vm ls --format json | jq -r '.[].name' | sort | tr '\n' ' ')" = "big sql1 sql2 web "
 check "it creates machines from images" quiet far vm create mine --image own --disk-size 1G --memory 64M --stopped
 check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json | jq -r '"\(.tenant) \(.memory)"')" = "acme 67108864"
-check "and from nothing else" refuses "say --image" far vm create other --kernel /etc/shadow
-check "without files of the hosts" refuses "a tenant can't choose \"kernel\"" far vm create other --image own --kernel /etc/shadow
+check "and from nothing else" refuses "image is required" far vm create other --kernel /etc/shadow
+check "without files of the hosts" refuses "a tenant isn't allowed to set .*\"kernel\"" far vm create other --image own --kernel /etc/shadow
 check "it deletes them" quiet far vm delete --no-wait mine
-check "and not more" refuses "may not do this" far cluster drain h1
+check "and not more" refuses "not allowed to call" far cluster drain h1
 check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 
 # ---- the audit ----
@@ -296,7 +296,7 @@ check "once for each request" test "$(entries '.method == "vm.create" and .targe
 check "also over HTTPS, with the address" \
     test "$(entries '.who == "token '"'otto'"'" and .method == "vm.stop" and .target == "sql1" and (.origin | startswith("10.77.0.254"))')" = 1
 check "also refused attempts" test "$(entries '.who == "token '"'eva'"'" and .method == "vm.start" and .result == "refused"')" = 1
-check "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("limit of tenant .race."))')" = 9
+check "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("quota exceeded for tenant .race."))')" = 9
 check "what has several steps is there once, too" test "$(entries '.method == "cluster.token_create" and .target == "eva"')" = 1
 check "reading isn't" test "$(entries '.method == "cluster.tokens" or .method == "vm.list"')" = 0
 check "it is printed as a table" answers "otto.*vm.stop *sql1 *done" on 1 cluster audit --since 1h
@@ -305,7 +305,7 @@ quiet web "$admin" POST /v1/tokens '{"role": "viewer"}'
 check "a tenant's admin sees what the tenant has done" \
     test "$(web "$admin" GET /v1/audit | sed 's/...$//' | jq -c '[.entries[] | .method]')" = '["cluster.token_create"]'
 check "and only its tokens" test "$(web "$admin" GET /v1/tokens | sed 's/...$//' | jq -r '[.tokens[].tenant] | unique[]')" = zeta
-check "it can't make one for others" answers "you belong to the tenant 'zeta'.*403$" \
+check "it can't make one for others" answers "limited to tenant 'zeta'.*403$" \
     web "$admin" POST /v1/tokens '{"role": "viewer", "tenant": "acme"}'
 
 finish

@@ -52,8 +52,8 @@ check "the new version removes the first one" quiet with_new vm set slots --remo
 check "the old host starts the machine again" quiet with_new restart slots --no-trial
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
 says "it is killed" 0 "slots: killed" with_new kill slots
-says "old hosts couldn't grow its disk" 1 "*older version*" with_new set slots --disk disk1,size=2M
-says "or read a link state" 1 "*older version*" with_new set slots --net user,link=down
+says "old hosts couldn't grow its disk" 1 "*running version*doesn't support*" with_new set slots --disk disk1,size=2M
+says "or read a link state" 1 "*running version*doesn't support*" with_new set slots --net user,link=down
 quiet with_new vm delete slots --wait
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
@@ -123,7 +123,7 @@ check "and have the new version" await versions_are "$new_ferry"
 is_proved() { on 1 cluster storage --format json | jq -e --arg key shared: '[.[] | select(.storage == $key).state] == ["shared", "shared", "shared", "shared"]'; }
 check "the hosts have proved the pool by themselves" await is_proved
 check "so the machine that migrated keeps its failover" await machine_runs_with mover .deadline
-check "on all of them" eval '! on 1 vm explain mover | grep proved'
+check "on all of them" eval '! on 1 vm explain mover | grep "to share"'
 
 # ---- machines of the old version meet the new one ----
 check "a machine still runs with the old version" runs_with late "$old/ferry"

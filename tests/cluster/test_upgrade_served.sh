@@ -77,7 +77,7 @@ for i in 1 2; do
     ferryd_kill "$i" && ferryd_start "$i"
 done
 check "ferryd starts with a served pool, and reports it" await status_warns "pools.*far"
-says "as unusable" 0 "*unusable*" on 1 cluster hosts --wide
+says "as unusable" 0 "*isn't supported*" on 1 cluster hosts --wide
 for name in kept moved; do
     check "'$name' still migrates" quiet on 1 migrate "$name"
 done

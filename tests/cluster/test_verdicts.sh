@@ -54,7 +54,7 @@ quiet on 1 vm stop once
 check "until a stop accepts that" await last_event_is machine once fine
 
 quiet on 1 vm create huge --kernel "$guest" --memory 900G
-check "a machine without a host is stuck" await all_say machine huge stuck "it has no host"
+check "a machine without a host is stuck" await all_say machine huge stuck "isn't assigned to a host"
 quiet on 1 vm delete huge --wait
 
 # ---- a host without ferryd ----
@@ -64,8 +64,8 @@ quiet on 1 vm set web --any-host
 quiet create plain --host h2 --no-ha
 require "a machine with a deadline runs on h2" await machine_runs_with web .deadline
 ferryd_kill 2
-check "a host without ferryd is stuck" await all_say host h2 stuck "ferryd is dead"
-check "its machines are unknown" await all_say machine web unknown "ferryd on its host"
+check "a host without ferryd is stuck" await all_say host h2 stuck "ferryd is down"
+check "its machines are unknown" await all_say machine web unknown "ferryd on host"
 check "also in their state" machine_is web unknown
 signal KILL web
 sleep 12 # the heartbeat's patience, and a lease
@@ -84,7 +84,7 @@ quiet on 1 rm --force --yes reader
 # ---- a process that hangs ----
 
 check "a process that hangs has a state of its own" await machine_is frozen hung
-check "and is stuck" await all_say machine frozen stuck "doesn't answer"
+check "and is stuck" await all_say machine frozen stuck "isn't responding"
 signal CONT frozen
 check "until it answers again" await machine_is frozen running
 
@@ -110,7 +110,7 @@ if command -v restic >/dev/null; then
     quiet on 1 backup repository add "$work/backups"
     mv "$work/backups" "$work/unmounted"
     quiet on 1 backup schedule web --every hour --to "$work/backups"
-    check "a schedule whose backups fail is stuck" await all_say schedule "web to $work/backups" stuck "has failed"
+    check "a schedule whose backups fail is stuck" await all_say schedule "web to $work/backups" stuck "backup of 'web' failed"
 else
     skip "a schedule whose backups fail" "restic is missing"
 fi

@@ -62,7 +62,7 @@ field() { # NAME: of the last answer's body
 # ---- who gets in ----
 
 check "without a token there is no access" answers 401 none /v1/cluster
-check "which the answer explains" grep -q "this needs a token" "$work/body"
+check "which the answer explains" grep -q "a token is required" "$work/body"
 check "as RFC 9457 wants" test "$(header content-type) $(field status) $(field title)" = "application/problem+json 401 Unauthorized"
 check "a wrong token is refused" answers 401 none /v1/cluster -H "Authorization: Bearer abc"
 check "an operator has access" answers 200 alice /v1/hosts
@@ -78,7 +78,7 @@ check "whatever it says" \
     answers 403 none /v1/hosts/h2/drain -X POST -b "__Host-ferry=$(cat "$work/alice/token")" -H "Origin: https://h1:8443" -H "Sec-Fetch-Site: same-site"
 
 # Host 2 refers to the leader, which speaks TLS.
-check "the local store says which options are missing" refuses "the member speaks TLS: give --tls-cert" \
+check "the local store says which options are missing" refuses "requires TLS.*--tls-cert" \
     ip netns exec "$net-2" "$ferry" cluster store members --store "unix:$work/run2/.store.sock"
 
 # ---- machines ----
@@ -98,7 +98,7 @@ check "it changes if it is as the client saw it" \
 check "and else not" answers 412 alice /v1/machines/web -X PATCH -H "If-Match: $tag" -d '{"next": {"cpus": 3}}'
 check "which the log tells" grep -q "token 'alice' at 10.77.0.254:.*vm.set web" "$work/log1"
 check "a machine that isn't there is 404" answers 404 alice /v1/machines/other
-check "with the words of the command line" grep -q "there is no machine 'other'" "$work/body"
+check "with the words of the command line" grep -q "machine 'other' not found" "$work/body"
 check "a path that isn't there, too" answers 404 alice /v1/nothing
 check "other verbs are named" answers 405 alice /v1/machines/web -X PUT
 check "as RFC 9110 wants" test "$(header allow)" = "GET, DELETE, PATCH"
@@ -189,7 +189,7 @@ check "a new one is taken over" await shown new.example
 cp "$work/own.key" "$work/good.key"
 openssl genpkey -algorithm ed25519 -out "$work/own.key" 2>/dev/null
 check "with a wrong key, the good one stays" shown new.example
-check "and that is reported" await grep -q "the key '$work/own.key' doesn't belong to the certificate" "$work/log2"
+check "and that is reported" await grep -q "key '$work/own.key' doesn't match certificate" "$work/log2"
 shakes_hands() { # HOST OPTION...
     address=10.77.0.$1:8443
     shift
@@ -204,7 +204,7 @@ openssl req -x509 -key "$work/data2/tls/host.key" -days 2 -subj /CN=copy -out "$
 cp "$work/data2/tls/host.key" "$work/own.key"
 check "a copy of the host's key works" shown copy
 shakes_hands 2 -tls1_2
-check "but only with TLS 1.3, as the log says" await grep -q "needs TLS 1.3" "$work/log2"
+check "but only with TLS 1.3, as the log says" await grep -q "require TLS 1.3" "$work/log2"
 check "the host's key signs with either hash" shakes_hands 1 -ciphersuites TLS_AES_128_GCM_SHA256
 check "and after a HelloRetryRequest" shakes_hands 1 -groups ffdhe2048:X25519
 
@@ -328,7 +328,7 @@ can_not_check() {
     answers 503 none /v1/session -k -H "Authorization: Bearer $unknown" >/dev/null
 }
 check "without a majority, unknown tokens can't be checked" await can_not_check
-check "which the answer says" grep -q "can't be checked now" "$work/body"
+check "which the answer says" grep -q "verify the token" "$work/body"
 # If each had to wait for the store, they would take minutes.
 for one in $(seq 40); do
     request none /v1/session -k -H "Authorization: Bearer $unknown" -o /dev/null -w '%{http_code}\n' >"$work/unknown$one" 2>&1 &

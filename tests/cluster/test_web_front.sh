@@ -47,7 +47,7 @@ are_gone() { # PID...
 # shellcheck disable=SC2086
 kill -KILL $first && await are_gone $first
 check "killed processes start again" await serves
-check "which the log says" grep -q "the web server at 10.77.0.1:8443 starts again" "$work/log1"
+check "which the log says" grep -q "restarting the web server on 10.77.0.1:8443" "$work/log1"
 require "a process leaves its sockets in a channel" attack 8443 lingers
 require "the next one gets the port all the same" await serves
 check "ferryd ends the console of a revoked token" attack 8443 revoked

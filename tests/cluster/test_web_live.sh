@@ -72,13 +72,13 @@ check "a number comes with the last event of its revision" numbered_last
 says_status() { # STATUS WORDS HOST PATH
     [ "$(web "$3" "$4" --output "$work/answer" --write-out '%{http_code}' --max-time 20 2>/dev/null)" = "$1" ] && grep -q "$2" "$work/answer"
 }
-check "a revision of the future is an error" says_status 400 "has no revision 99999999 yet" 1 "/v1/events?since=99999999"
-check "so is a word" says_status 400 "is no revision" 1 "/v1/events?since=now"
+check "a revision of the future is an error" says_status 400 "revision 99999999 is in the future" 1 "/v1/events?since=99999999"
+check "so is a word" says_status 400 "invalid store revision" 1 "/v1/events?since=now"
 host_store compact "$from" >/dev/null
 ferryd_kill 2
 ferryd_start 2
 is_compacted() {
-    says_status 410 "aren't available any more" 2 "/v1/events?since=$((from - 1))"
+    says_status 410 "no longer available" 2 "/v1/events?since=$((from - 1))"
 }
 check "a revision that is compacted gets a clear answer" await is_compacted
 follow rest 2 "/v1/events?since=$from"
@@ -98,7 +98,7 @@ grows() {
 check "a machine has a history" await grows
 last=$(web 2 /v1/machines/web/stats | jq '.samples.time_ms[-1]')
 check "of which later calls get the rest" test "$(web 2 "/v1/machines/web/stats?since_ms=$last" | jq ".samples.time_ms | all(. > $last)")" = true
-check "an unknown host has none" says_status 404 "no host 'h9'" 1 /v1/hosts/h9/stats
+check "an unknown host has none" says_status 404 "host 'h9' not found" 1 /v1/hosts/h9/stats
 beats() {
     web 2 "/v1/machines/web/log?tail=1" | jq -e '.text | test("beat=.*\n$") and (split("\n") | length) == 2' >/dev/null
 }

@@ -20,7 +20,7 @@ def call(client, procedure, body):
     while True:
         length, _, _, _, kind, _, status = struct.unpack(">7I", client.recv(28, socket.MSG_WAITALL))
         reply = client.recv(length - 28, socket.MSG_WAITALL)
-        assert b"without a result" not in reply, (procedure, body)
+        assert b"without returning a result" not in reply, (procedure, body)
         if kind == 1:
             return status and int.from_bytes(reply[:4], "big")
 

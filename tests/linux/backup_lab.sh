@@ -61,5 +61,5 @@ for freeze in on off; do
     passing || finish
     ferry kill db && ferry rm --yes db
 done
-says "verify waits for the guest's agent" 0 "*is intact, and boots" ferry backup verify db --from /backup/repository --boot
+says "verify waits for the guest's agent" 0 "*is intact and bootable" ferry backup verify db --from /backup/repository --boot
 finish

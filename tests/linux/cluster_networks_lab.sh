@@ -21,7 +21,7 @@ for members in 2 3; do
     require "host $members joins" await has_joined "$members"
 done
 require "an encrypted network" on 1 net create shop --cluster --nat
-says "carries its largest frame between all hosts" 0 "*1350 bytes pass*(3)" on 1 net check shop
+says "carries its largest frame between all hosts" 0 "*1350-byte frames can be sent*(3)" on 1 net check shop
 
 # ---- a VLAN ----
 require "the hosts have a second interface" office_start
@@ -33,7 +33,7 @@ check "is reached in that VLAN" await inside office ping -c 1 -W 1 10.8.0.5
 check "it migrates" on 1 vm migrate desk --wait
 check "and is still reached" await inside office ping -c 1 -W 1 10.8.0.5
 check "but not without the tag" not inside office ping -c 2 -W 1 -I br0 10.8.0.5
-says "the check passes there, too" 0 "*1500 bytes pass*(3)" on 1 net check office
+says "the check passes there, too" 0 "*1500-byte frames can be sent*(3)" on 1 net check office
 quiet on 1 vm delete desk --wait
 
 # ---- Linux ----

@@ -2,25 +2,24 @@
 # test[readme]: check kvm namespaces -- README.md
 # test[backup-schedules]: check kvm namespaces -- docs/guide/backup-schedules.md
 # test[backup]: check kvm namespaces -- docs/guide/backup.md
-# test[bad-day]: check kvm namespaces -- docs/guide/bad-day.md
+# test[disaster-recovery]: check kvm namespaces -- docs/guide/disaster-recovery.md
 # test[benchmarks]: check kvm namespaces -- docs/guide/benchmarks.md
 # test[between-clusters]: check kvm namespaces -- docs/guide/between-clusters.md
 # test[clones]: check kvm namespaces -- docs/guide/clones.md
 # test[cluster]: check kvm namespaces -- docs/guide/cluster.md
 # test[commands]: check kvm namespaces -- docs/guide/commands.md
 # test[cpu-time]: check kvm namespaces -- docs/guide/cpu-time.md
-# test[disk-states]: check kvm namespaces -- docs/guide/disk-states.md
+# test[disk-lifecycle]: check kvm namespaces -- docs/guide/disk-lifecycle.md
 # test[disks]: check kvm namespaces -- docs/guide/disks.md
 # test[etcd]: check kvm namespaces -- docs/guide/etcd.md etcd-server etcd-client
 # test[first-machine]: check kvm namespaces -- docs/guide/first-machine.md
-# test[healthy-cluster]: check kvm namespaces leases LEASE=short -- docs/guide/healthy-cluster.md
+# test[cluster-operations]: check kvm namespaces leases LEASE=short -- docs/guide/cluster-operations.md
 # test[hosts]: check kvm namespaces -- docs/guide/hosts.md
 # test[images]: check kvm namespaces -- docs/guide/images.md
 # test[install]: check kvm namespaces -- docs/guide/install.md
 # test[libvirt]: check kvm namespaces -- docs/guide/libvirt.md
 # test[login]: check kvm namespaces GUESTS=debian -- docs/guide/login.md
 # test[migration]: check kvm namespaces -- docs/guide/migration.md
-# test[mishaps]: check kvm namespaces leases LEASE=short -- docs/guide/mishaps.md
 # test[monitoring]: check kvm namespaces -- docs/guide/monitoring.md
 # test[networks]: check kvm namespaces -- docs/guide/networks.md
 # test[screen]: check kvm namespaces -- docs/guide/screen.md
@@ -28,7 +27,6 @@
 # test[snapshots]: check kvm namespaces leases LEASE=short -- docs/guide/snapshots.md
 # test[tenants]: check kvm namespaces -- docs/guide/tenants.md
 # test[troubleshooting]: check kvm namespaces -- docs/guide/troubleshooting.md
-# test[usage]: check kvm namespaces -- docs/guide/usage.md
 # test[web]: check kvm namespaces -- docs/guide/web.md
 # guide.sh PAGE.md [PACKAGE]...: runs the commands of a page as a reader would paste them. The hosts are Debian servers in
 # containers (tests/lib/debian_hosts.sh). The test guest boots in place of Linux, and its commands run in a container
@@ -162,7 +160,7 @@ run_step() { # HOST HOW STEP
         "${world}_login" "$1" "bash $script </dev/null >$inner_page/background 2>&1 &"
         return
         ;;
-    type=*) { await grep -q "opens a menu" "$page/new" && printf '%s\n\035q' "${2#type=}"; } | "${world}_login" "$1" "$terminal" >>"$page/new" ;;
+    type=*) { await grep -q "To detach from the console" "$page/new" && printf '%s\n\035q' "${2#type=}"; } | "${world}_login" "$1" "$terminal" >>"$page/new" ;;
     guest=*) sed 1d "$3" >"$work/block" && "${world}_login" "$1" "ferry exec -i ${2#guest=} -- sh -e" <"$work/block" >"$page/new" 2>&1; return ;;
     enter=*) echo "${2#enter=}" | "${world}_login" "$1" "$terminal" >>"$page/new" ;;
     *) "${world}_login" "$1" "$limit bash $script </dev/null >$inner_page/new 2>&1" ;;

@@ -81,7 +81,7 @@ socat -u TCP-LISTEN:7000 /dev/null
 ferry wait debian
 sync
 END
-says "ferry runs it with its data and variables" 0 "*Secure Boot is off*disk: QEMU ferry variable: QEMU,ferry,.*" \
+says "ferry runs it with its data and variables" 0 "*Secure Boot is disabled*disk: QEMU ferry variable: QEMU,ferry,.*" \
     scripts/lab --cpus 1 --memory 4G --timeout 4000 --qemu=-drive --qemu="file=$work/lab.img,format=raw,if=virtio" \
     --file "$work/in-lab:in-lab" --file /usr/bin/virsh --file /usr/bin/qemu-nbd --file /usr/bin/qemu-img --file /usr/share/OVMF \
     --file "$(command -v dnsmasq)" --file /etc/passwd --file /etc/group -- sh in-lab || finish

@@ -22,7 +22,7 @@ check "anna is logged out" await logged_out
 require "logind ends processes" configure KillUserProcesses=yes
 check "root has a machine" "${new[@]}" shop
 says "a migration to anna is refused" 1 "*loginctl enable-linger anna*" ferry migrate shop anna@127.0.0.1
-says "a start warns" 0 "*warning: systemd will end the machine*loginctl enable-linger anna*" anna "${new[@]}" lost
+says "a start warns" 0 "*warning: systemd will kill the machine*loginctl enable-linger anna*" anna "${new[@]}" lost
 check "anna is logged out" await logged_out
 says "the warning was right" 0 "" anna ferry ps -q
 

@@ -116,7 +116,7 @@ after_reboot() {
     done
     check "the machine with a restart policy is back" runs auto
     says "in a scope" 0 "/machine.slice/ferry-machine-auto-*.scope" scope_of auto
-    explains() { ferry ps -a | grep "late hasn't started: .*/srv/storage/disk"; }
+    explains() { ferry ps -a | grep "late failed to start: .*/srv/storage/disk"; }
     check "ps says why the other one isn't" await explains
     mv /srv/unmounted /srv/storage
     check "it starts when its storage has come" await runs late

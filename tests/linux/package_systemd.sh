@@ -18,7 +18,7 @@ if [ "$LAB_BOOT" = 2 ]; then
     check "the machine of the host is back" await is_back
     cluster_is_back() { ferry vm ls | grep -q "^web *running *running"; }
     check "that of the cluster, too" await cluster_is_back
-    has_drained() { ferry vm events --since 1h --once | grep -q "host host1 is drained"; }
+    has_drained() { ferry vm events --since 1h --once | grep -q "host host1 is draining"; }
     check "which the host had stopped by itself before it shut down" has_drained
     check "and takes machines again" await alive
     check "the package can go" dpkg -P ferry
@@ -35,7 +35,7 @@ done
 require "the package installs" dpkg -i "$package"
 check "the self-test needs no other package" ferry doctor --self-test
 check "local machines have a service" systemctl is-active ferry-machines
-says "ferryd waits for its configuration" 2 "*--name NAME is missing*" ferryd --check
+says "ferryd waits for its configuration" 2 "*--name NAME is required*" ferryd --check
 printf 'name = host1\nlisten-peer = 127.0.0.1:7000\nlisten-client = 127.0.0.1:7001\n' >>/etc/ferry/ferryd.conf
 check "ferryd starts" systemctl enable --now ferryd
 check "a cluster" ferry cluster init

@@ -53,9 +53,9 @@ check "without virtiofsd it gets errors" wait_line share 'Transport endpoint is 
 check "and works on" wait_line share '^all done'
 says_why() { ferry logs --vmm share | grep -q 'share0: virtiofsd'; }
 check "the log says so" says_why
-is_lost() { ferry ps | grep -q 'running (share0 is lost)'; }
+is_lost() { ferry ps | grep -q 'running (share0 lost)'; }
 check "ferry ps, too" is_lost
-explains() { ferry why --interval 100ms share | grep -q 'shared folder share0 has lost its server: virtiofsd'; }
+explains() { ferry why --interval 100ms share | grep -q "shared folder 'share0' disconnected: virtiofsd"; }
 check "and ferry why" explains
 no_virtiofsd() { ! virtiofsd >/dev/null; }
 ferry kill share >/dev/null 2>&1

@@ -33,7 +33,7 @@ check "a service with Type=forking starts it" on systemctl start forking
 check "and stays active" on systemctl is-active forking
 check "with its machine" runs own
 says "a restart that the service would undo is refused" 1 "*systemctl restart forking.service*" on ferry restart own
-says "and so is a restore" 1 "*stop the service first*" on ferry restore own early --yes
+says "and so is a restore" 1 "*Stop the service first*" on ferry restore own early --yes
 check "the machine runs on" runs own
 check "it gets a restart policy" on "ferry set own --restart always && systemctl restart forking"
 pid_of_own() { on ferry ps --format json | jq '.[] | select(.name == "own" and .state == "running").pid'; }

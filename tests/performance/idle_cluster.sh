@@ -114,7 +114,7 @@ sample() {
     done
 }
 count_fences() {
-    cat "$work"/log* | grep -v "no host is fenced" | grep -c "is fenced"
+    cat "$work"/log* | grep -c "manager: fenced host"
 }
 # What each host has used between two samples, divided by a number.
 report_use() { # DIVISOR UNIT

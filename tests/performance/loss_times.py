@@ -69,11 +69,11 @@ def measure(hosts, count, leader):
             with open(f"{hosts.work}/log{host}", encoding="utf-8") as file:
                 lines += [line for line in file if re.match(r"\S+Z ", line)]
     lines.sort(key=when)
-    fenced = first(lines, f"host 'h{VICTIM}' was silent", lost)
+    fenced = first(lines, f"fenced host 'h{VICTIM}'", lost)
     print(f"# load {os.getloadavg()[0]:.0f}; {'with' if leader else 'without'} the leader; seconds since the power went")
     print("# machine  fenced  given  start-committed  runs")
     for name, uuid in uuids.items():
-        times = (fenced, first(lines, f"machine {uuid} is assigned to", lost), first(lines, f"({uuid}): starting", lost),
+        times = (fenced, first(lines, f"assigned machine {uuid} to", lost), first(lines, f"({uuid}): starting", lost),
                  first_run(hosts, uuid))
         print(f"{name:9}" + "".join(f"{time_of - lost:8.2f}" for time_of in times))
         rows.append(times)

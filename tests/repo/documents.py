@@ -1,11 +1,9 @@
 #!/usr/bin/env python3
 # test: quick
-"""check.py: the documents say what is so. Prints TAP.
+"""Checks the documentation against the code, and prints TAP.
 
-Links lead to files and headings that exist, and so do the sources' mentions of pages.
-Each page of docs/ is in its index, each option of a `ferry` or `ferryd` command
-in the guide is one that --help-all has, each of its blocks of shell commands has a test, each message in the guide's page about errors is one that the sources have, so are the code in CONTRIBUTING.md and
-the functions that architecture.md follows, each promise of the threat model names a test, and the reference of methods is up to date.
+It verifies links, the index, the options and test marks of shell examples, quoted messages and code, the tests that the threat model
+cites, and the generated pages. It also lints the vocabulary of the documentation and of C string literals.
 """
 
 import functools
@@ -21,6 +19,28 @@ FOR_USERS = [ROOT / "README.md", *sorted((ROOT / "docs/guide").glob("*.md"))]
 WIDTH = 105  # of text; tables, links and code may be wider
 # What a skipped block needs. The last three are programs that `make check` doesn't install.
 SKIP_REASONS = ("internet", "hardware", "person", "ceph", "libguestfs", "libvirtd")
+PRODUCT = ("base", "devices", "vmm", "migrate", "host", "cluster", "programs")
+# Phrases to avoid, and their replacements. See "Writing" in CONTRIBUTING.md.
+VOCABULARY = {
+    r"ha(s|ve)(n't)? ended": "stopped, exited, finished or closed",
+    r"(?<!graphics\s)(?<!sound\s)(?<!VGA\s)cards?": "NIC, or network interface for a host",
+    r"goes on(?=[.,:;]|\Z)": "continues",
+    r"at once": "immediately, or at the same time",
+    r"can be repeated": "(repeatable)",
+    r"listen(s|ing)? at": "listen on",
+    r"leave it out": "omit it",
+    r"any more": "no longer",
+    r"(?<=,\s)also (if|when|while|after)": "even if, even when, even while or even after",
+    r"root rights": "root privileges",
+    r"say `?--\w+": "pass --OPTION",
+    r"switch(es|ed)? off": "power off, shut down or disable",
+    r"guests suffer": "the host is overloaded",
+    r"enlarg\w+": "grow or resize",
+    r"the present": "the current",
+    r"behind the colon": "after the colon",
+    r"catalogues?": "catalog",
+    r"virtualis\w+": "virtualize or virtualization",
+}
 faults = []
 
 
@@ -86,6 +106,46 @@ def check_width():
             if len(line) > WIDTH and not re.match(r"\|| *<!--|!\[|`", line):
                 faults.append(f"{page.relative_to(ROOT)}: a line has {len(line)} characters: {line[:50]}...")
     return report("lines of the guide are short")
+
+
+def passages_in(name, text):
+    """Yields the offset and text of a document's prose, or of each C string literal that contains a space."""
+    if name.endswith((".c", ".h")):
+        literal = r'"(?:\\.|[^"\\\n])*"'
+        for token in re.finditer(rf"""//.*|'(?:\\.|[^'\\\n])*'|((?:{literal}[\s\\]*)+)""", text):
+            joined = "".join(part[1:-1] for part in re.findall(literal, token[1] or ""))
+            if " " in joined:
+                yield token.start(), joined.replace("\\n", " ")
+    else:
+        code_or_link = r"^( *)```.*?^\1```$|`(?!--)[^`\n]*`|(`--\w+)[^`\n]*`|\]\([^)\s]*\)|<!--.*?-->"
+        yield 0, re.sub(code_or_link, lambda match: match[2] or re.sub(".+", "*", match[0]), text, flags=re.M | re.S)
+
+
+def vocabulary_faults(name, text):
+    """A line that contains "vocabulary: allow" exempts itself and the next line."""
+    lines = ["", *text.split("\n")]
+    for offset, passage in passages_in(name, text):
+        for phrase, replacement in VOCABULARY.items():
+            for match in re.finditer(r"\b" + phrase.replace(" ", r"\s+") + r"\b", passage, re.I):
+                line = text.count("\n", 0, offset) + passage.count("\n", 0, match.start()) + 1
+                if "vocabulary: allow" not in lines[line - 1] + lines[line]:
+                    yield f"{name}:{line}: instead of '{' '.join(match[0].split())}', write {replacement}"
+
+
+def check_vocabulary():
+    samples = {
+        "a.c": 'f("cards"); // a card\n// vocabulary: allow\nf("a card");\nf("stop at "\n  "once");\n',
+        "a.md": "```\na card\n```\nA graphics card, `a card` and a [link](card.md) stop at\nonce.\n",
+    }
+    for name, text in samples.items():
+        if [fault.split(",")[0] for fault in vocabulary_faults(name, text)] != [f"{name}:4: instead of 'at once'"]:
+            faults.append(f"the check misreads its sample {name}")
+    old_notes = sorted((ROOT / "docs/releases").glob("*.md"), key=lambda page: [*map(int, page.stem.split("."))])[:-1]
+    sources = [path for top in PRODUCT for path in (ROOT / top).rglob("*.[ch]") if "node_modules" not in path.parts]
+    for path in [*PAGES, *(ROOT / "docs/man").iterdir(), *sources]:
+        if path not in old_notes:
+            faults.extend(vocabulary_faults(str(path.relative_to(ROOT)), path.read_text()))
+    return report("documents and messages use the standard vocabulary")
 
 
 @functools.lru_cache(None)
@@ -192,7 +252,7 @@ def check_examples():
 def check_walks():
     """The functions in the table "Follow a request" are in the files that it names."""
     table = (ROOT / "docs/internals/architecture.md").read_text().split("## Follow a request")[1].split("\n## ")[0]
-    places = re.findall(r"((?:`\w+\(\)`(?:, | and )?)+) in `([\w/]+\.c)`", table)
+    places = re.findall(r"((?:`\w+\(\)`(?:, | and )?)+) in `([\w/-]+\.c)`", table)
     for functions, file in places:
         source = (ROOT / file).read_text() if (ROOT / file).exists() else ""
         for function in re.findall(r"\w+(?=\()", functions):
@@ -246,4 +306,4 @@ def check_figures():
 
 os.chdir(ROOT)
 sys.exit(any([check_links(), check_mentions(), check_index(), check_width(), check_options(), check_blocks(), check_messages(),
-              check_examples(), check_walks(), check_promises(), check_methods(), check_figures()]))
+              check_examples(), check_walks(), check_promises(), check_methods(), check_figures(), check_vocabulary()]))

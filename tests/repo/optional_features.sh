@@ -18,7 +18,7 @@ check "LDFLAGS reach the linker" grep -q /from/ldflags "$work/build/ferry"
 PATH=$work/build:$PATH
 
 says "so does ferry version" 0 "ferry 0.*built without: ceph sanlock vnc" ferry version
-says "and ferry doctor" 0 "*built without vnc*built without sanlock*" sh -c 'ferry doctor; true'
+says "and ferry doctor" 0 "*built without VNC*built without sanlock*" sh -c 'ferry doctor; true'
 says "a Ceph disk is refused" 1 "*built without ceph*librbd-dev*" run ceph idle --disk rbd:pool/one
 truncate -s 1M "$work/pool/disk" "$work/pool/ferry-lockspace"
 says "a shared disk isn't used without its lease" 1 "*built without sanlock*libsanlock-dev*" run shared idle \

@@ -411,7 +411,7 @@ START_TEST(test_what_cant_be_looked_at_is_not_gone)
     report = (struct local_report){0};
     local_query(&machines, UUID, &report);
     ck_assert_int_eq(report.view.process, LOCAL_STARTING);
-    ck_assert_ptr_nonnull(strstr(report.reason, "can't tell whether"));
+    ck_assert_ptr_nonnull(strstr(report.reason, "cannot check whether its process exited"));
     limit.rlim_cur = before;
     ck_assert_int_eq(setrlimit(RLIMIT_NOFILE, &limit), 0);
     local_query(&machines, UUID, &report);

@@ -108,9 +108,9 @@ START_TEST(wrong_answers)
 {
     expect_error("{\"error\": {\"desc\": \"no \\u001b[31m\"}}\n", EREMOTEIO,
                  "guest-ping: no ?[31m");
-    expect_error("{\"error\": 7}\n", EPROTO, "is invalid");
-    expect_error("[]\n", EPROTO, "is invalid");
-    expect_error("{\"return\": [[[[\n", EPROTO, "not JSON");
+    expect_error("{\"error\": 7}\n", EPROTO, "invalid response");
+    expect_error("[]\n", EPROTO, "invalid response");
+    expect_error("{\"return\": [[[[\n", EPROTO, "invalid JSON");
 }
 END_TEST
 

@@ -349,7 +349,8 @@ START_TEST(test_one_move_ends_the_suffering)
 {
     overload_a();
     ck_assert_str_eq(moves(NULL), "x>b");
-    ck_assert_str_eq(plan.moves[0].reason, "guests on host 'a' wait for a CPU 20 % of the time");
+    ck_assert_str_eq(plan.moves[0].reason,
+                     "guests on host 'a' are waiting for a CPU 20% of the time");
     reports[0].load.suffered_ms--;
     ck_assert_str_eq(moves(NULL), "");
 }
@@ -398,7 +399,7 @@ START_TEST(test_a_machine_rests)
     ck_assert_str_eq(moves(NULL), "x>b");
     x.requested_to = "b";
     set(x);
-    assert_stays("is leaving already");
+    assert_stays("already migrating");
 }
 END_TEST
 
@@ -444,7 +445,7 @@ START_TEST(test_a_group_moves_as_a_whole)
     ck_assert_str_eq(moves(NULL), "x>b idle>b");
     follower.only_on = "a";
     set(follower);
-    assert_stays("placement allows no other host");
+    assert_stays("no other eligible host");
 }
 END_TEST
 
@@ -475,7 +476,7 @@ START_TEST(test_no_move_takes_capacity)
 {
     overload_a();
     set(running("z", "c", 32)); // only fits on b while that is empty
-    assert_stays("room for a failure");
+    assert_stays("failover capacity");
 }
 END_TEST
 

@@ -143,7 +143,7 @@ START_TEST(helpers_reasons_are_told)
     ck_assert_int_eq(send(control[1], "no server there", 15, 0), 15);
     fails_with(NULL, "no server there");
     shutdown(control[1], SHUT_RDWR);
-    fails_with(NULL, "can't be reached");
+    fails_with(NULL, "unreachable");
 }
 END_TEST
 
@@ -183,9 +183,9 @@ END_TEST
 START_TEST(nobody_waits_any_more)
 {
     const atomic_bool cancelled = true;
-    fails_with(&cancelled, "can't be reached");
+    fails_with(&cancelled, "unreachable");
     int fd = connect_to("", 0);
-    fails_with(&cancelled, "can't be reached");
+    fails_with(&cancelled, "unreachable");
     close(fd);
 }
 END_TEST

@@ -444,7 +444,7 @@ START_TEST(its_file)
         FILE *out = fopen(path, "w");
         ck_assert(out && fputs(damaged[i], out) >= 0 && fclose(out) == 0);
         ck_assert_msg(client_host_file_load(&back, directory, &err) < 0, "%zu", i);
-        ck_assert_ptr_nonnull(strstr(err.message, "join again"));
+        ck_assert_ptr_nonnull(strstr(err.message, "rejoin"));
     }
     unlink(path);
     rmdir(directory);

@@ -108,7 +108,7 @@ static const struct {
     {"{\"memory\": \"12Q\"}", "memory: must be a size"},
     {"{\"memory\": -5}", "memory: must be a size"},
     {"{\"memory\": 1.5}", "memory: must be a size"},
-    {"{\"name\": \"Web\"}", "name: 'Web' is not a machine name"},
+    {"{\"name\": \"Web\"}", "name: invalid machine name 'Web'"},
     {"{\"name\": \"../x\"}", "name: "},
     {"{\"name\": 5}", "name: must be a string"},
     {"{\"uuid\": \"xyz\"}", "uuid: must be a UUID"},
@@ -118,23 +118,25 @@ static const struct {
     {"{\"on_reboot\": \"reset\"}", "on_reboot: must be \"restart\" or \"exit\""},
     {"{\"on_panic\": 1}", "on_panic: must be \"crash\", \"reset\", \"pause\" or \"ignore\""},
     {"{\"disks\": {}}", "disks: must be an array"},
-    {"{\"disks\": [1]}", "disks: number 0: must be an object"},
-    {"{\"disks\": [{}]}", "disks: number 0: no path"},
-    {"{\"disks\": [{\"path\": \"/a\"}, {\"path\": \"/b\", \"ro\": true}]}", "number 1: 'ro'"},
+    {"{\"disks\": [1]}", "disks: item 0: must be an object"},
+    {"{\"disks\": [{}]}", "disks: item 0: missing path"},
+    {"{\"disks\": [{\"path\": \"/a\"}, {\"path\": \"/b\", \"ro\": true}]}",
+     "item 1: unknown key 'ro'"},
     {"{\"disks\": [{\"path\": \"/a\", \"read_only\": 1}]}", "read_only: must be"},
     {"{\"nets\": [{\"kind\": \"users\"}]}", "kind: must be \"named\""},
     {"{\"nets\": [{\"kind\": \"user\", \"forward\": [\"80\"]}]}", "forward: each entry must be"},
     {"{\"nets\": [{\"kind\": \"user\", \"interface\": \"a\"}]}", "'interface'"},
-    {"{\"nets\": [{\"kind\": \"socket\"}]}", "no path"},
+    {"{\"nets\": [{\"kind\": \"socket\"}]}", "missing path"},
     {"{\"nets\": [{\"kind\": \"socket\", \"path\": \"a\", \"listen\": 1}]}", "listen: must be"},
-    {"{\"nets\": [{\"kind\": \"tap\"}]}", "no interface"},
-    {"{\"nets\": [{\"kind\": \"named\"}]}", "no network"},
-    {"{\"nets\": [{\"kind\": \"named\", \"network\": \"../x\"}]}", "'../x' is not the name"},
+    {"{\"nets\": [{\"kind\": \"tap\"}]}", "missing interface"},
+    {"{\"nets\": [{\"kind\": \"named\"}]}", "missing network"},
+    {"{\"nets\": [{\"kind\": \"named\", \"network\": \"../x\"}]}", "invalid network name '../x'"},
     {"{\"nets\": [{\"kind\": \"none\", \"interface\": \"a\"}]}", "'interface'"},
     // Parts of keys, which others would overlook that read the description.
     {"{\"nets\": [{\"kind\": \"tap\", \"nterface\": \"a\"}]}", "'nterface'"},
     {"{\"nets\": [{\"kind\": \"socket\", \"ath\": \"/run/a\"}]}", "'ath'"},
-    {"{\"nets\": [{\"kind\": \"tap\", \"interface\": \"a\", \"mac\": \"1\"}]}", "mac: '1'"},
+    {"{\"nets\": [{\"kind\": \"tap\", \"interface\": \"a\", \"mac\": \"1\"}]}",
+     "mac: invalid MAC address '1'"},
     {"{\"nets\": [{\"kind\": 5}]}", "kind: must be a string"},
     {"{\"nets\": [{\"kind\": \"tap\", \"interface\": \"a\", \"queues\": 9}]}", "queues: must be"},
     {"{\"disks\": [{\"path\": \"/a\", \"cache\": \"fast\"}]}", "cache: must be"},
@@ -315,7 +317,7 @@ START_TEST(too_many_disks_in_json)
         json_array_append_new(disks, json_pack("{s:s}", "path", "/x"));
     json_t *object = json_pack("{s:o}", "disks", disks);
     ck_assert_int_eq(machine_config_from_json(&config, object, ORIGIN_USER, &err), -EINVAL);
-    ck_assert_ptr_nonnull(strstr(err.message, "more than 16 disks"));
+    ck_assert_ptr_nonnull(strstr(err.message, "disks (maximum: 16)"));
     json_decref(object);
 }
 END_TEST
@@ -415,11 +417,11 @@ END_TEST
 static const struct {
     const char *disk, *complaint;
 } bad_bases[] = {
-    {"/a,base=/a", "must be another image"},
+    {"/a,base=/a", "a different image"},
     {"/a,size=1000", "a multiple of 512"},
-    {"/a,ro,size=1G", "keeps its size"},
-    {"nbd://host,size=1G", "only disks that are files"},
-    {"/a,base=nbd://host", "only disks that are files"},
+    {"/a,ro,size=1G", "size= and ro"},
+    {"nbd://host,size=1G", "only supported for files"},
+    {"/a,base=nbd://host", "only supported for files"},
 };
 
 START_TEST(bad_sizes_and_bases)
@@ -513,12 +515,12 @@ static void expect_refusal(const char *part)
 START_TEST(check_numbers)
 {
     config.cpus = 65;
-    expect_refusal("65 CPUs");
+    expect_refusal("vCPU count 65");
     config.cpus = 64;
     config.memory = (16 << 20) - 4096;
     expect_refusal("16 MiB to 64 TiB");
     config.memory = (16 << 20) + 1;
-    expect_refusal("whole pages");
+    expect_refusal("multiple of 4096");
     config.memory = (UINT64_C(1) << 46) + 4096;
     expect_refusal("64 TiB");
     config.memory = UINT64_C(1) << 46;
@@ -530,17 +532,17 @@ START_TEST(check_texts)
 {
     free(config.kernel);
     config.kernel = NULL;
-    expect_refusal("no kernel given");
+    expect_refusal("nothing to boot");
     config.kernel = strdup("k");
     free(config.append);
     config.append = malloc(65537);
     memset(config.append, 'x', 65536);
     config.append[65536] = 0;
-    expect_refusal("command line is longer");
+    expect_refusal("command line is too long");
     config.append[65535] = 0;
     ck_assert_int_eq(machine_config_check(&config, &err), 0);
     strcpy(config.name, "");
-    expect_refusal("not a machine name");
+    expect_refusal("invalid machine name");
 }
 END_TEST
 
@@ -597,11 +599,11 @@ START_TEST(shares)
     for (size_t i = 0; i < sizeof(bad) / sizeof(bad[0]); i++)
         ck_assert_msg(machine_config_add_share(&config, bad[i], &err) == -EINVAL, "%s", bad[i]);
     ck_assert_int_eq(machine_config_add_share(&config, "/c:/mnt/share0", &err), 0);
-    expect_refusal("have the same mount point");
+    expect_refusal("have the same guest mount point");
     overlay("{\"shares\": [{\"path\": \"/a\", \"tag\": \"a b\"}]}");
-    expect_refusal("the tag 'a b'");
+    expect_refusal("invalid tag 'a b'");
     overlay("{\"shares\": [{\"path\": \"/a\", \"mount\": \"/a\\nb\"}]}");
-    expect_refusal("not a valid mount point");
+    expect_refusal("invalid guest mount point");
     ck_assert_int_eq(overlay("{\"shares\": [{\"tag\": \"a\"}]}"), -EINVAL);
     ck_assert_int_eq(overlay("{\"shares\": []}"), 0);
     ck_assert_int_eq(machine_config_check_no_shares(&config, "no", &err), 0);
@@ -611,14 +613,14 @@ END_TEST
 START_TEST(firmware_checks)
 {
     config.firmware = FIRMWARE_UEFI;
-    expect_refusal("exclude each other");
+    expect_refusal("kernel and firmware cannot be used together");
     free(config.kernel);
     config.kernel = NULL;
     machine_config_add_disk(&config, "/a", &err);
     ck_assert_int_eq(machine_config_set_boot(&config, "disk0,disk7", &err), 0);
-    expect_refusal("has no disk7");
+    expect_refusal("disk7 not found");
     ck_assert_int_eq(machine_config_set_boot(&config, "disk0,disk0", &err), 0);
-    expect_refusal("disk0 is given twice");
+    expect_refusal("disk0 is listed twice");
     ck_assert_int_eq(machine_config_set_boot(&config, "disk0,", &err), -EINVAL);
     ck_assert_int_eq(machine_config_set_boot(&config, "net0", &err), -EINVAL);
     ck_assert_int_eq(machine_config_set_boot(&config, "disk0", &err), 0);
@@ -627,7 +629,7 @@ START_TEST(firmware_checks)
     ck_assert_int_eq(overlay("{\"oem_strings\": []}"), 0);
     config.firmware_vars = strdup("/v");
     config.firmware = FIRMWARE_BIOS;
-    expect_refusal("only UEFI has variables");
+    expect_refusal("requires UEFI firmware");
     config.firmware = FIRMWARE_NONE; // to be chosen by the disks
     ck_assert_int_eq(machine_config_check(&config, &err), 0);
 }
@@ -639,23 +641,23 @@ START_TEST(check_duplicates)
     machine_config_add_disk(&config, "/a,ro", &err);
     ck_assert_int_eq(machine_config_check(&config, &err), 0);
     machine_config_add_disk(&config, "/a", &err);
-    expect_refusal("given twice");
+    expect_refusal("duplicate disk '/a'");
     overlay("{\"disks\": []}");
     machine_config_add_net(&config, "tap=a", &err);
     machine_config_add_net(&config, "tap=a", &err);
-    expect_refusal("tap 'a' is given twice");
+    expect_refusal("duplicate tap device 'a'");
     overlay("{\"nets\": []}");
     machine_config_add_net(&config, "tap=a,mac=02:00:00:00:00:01", &err);
     machine_config_add_net(&config, "tap=b,mac=02:00:00:00:00:01", &err);
-    expect_refusal("the same address");
+    expect_refusal("same MAC address");
     overlay("{\"nets\": []}");
     machine_config_add_net(&config, "none", &err);
     ck_assert_int_eq(machine_config_check(&config, &err), 0);
     machine_config_add_net(&config, "tap=b", &err);
-    expect_refusal("can't be combined");
+    expect_refusal("cannot be combined");
     overlay("{\"nets\": []}");
     machine_config_add_net(&config, "tap=an-interface-with-a-long-name", &err);
-    expect_refusal("not the name of a network interface");
+    expect_refusal("invalid network interface name");
 }
 END_TEST
 

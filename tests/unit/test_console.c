@@ -233,7 +233,7 @@ START_TEST(slow_client_is_told_what_it_missed)
     got[length] = 0;
     size_t seen = strspn(got, "x");
     unsigned long long dropped;
-    ck_assert_int_eq(sscanf(got + seen, "\r\n[ferry: %llu bytes were dropped here]", &dropped), 1);
+    ck_assert_int_eq(sscanf(got + seen, "\r\n[ferry: %llu bytes dropped]", &dropped), 1);
     ck_assert_uint_eq(seen + dropped, total);
     say("after");
     expect(slow, "after");
@@ -301,7 +301,7 @@ START_TEST(clients_are_bounded)
     for (int i = 0; i < CONSOLE_CLIENTS_LIMIT; i++)
         fds[i] = join();
     int extra = join();
-    expect(extra, "[ferry: too many clients at this console]\r\n");
+    expect(extra, "[ferry: too many console clients]\r\n");
     ck_assert_int_eq(recv(extra, (char[1]){0}, 1, 0), 0);
     close(extra);
     // Clients that only listened and went away give their places free, with no output to notice by.

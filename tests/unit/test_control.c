@@ -323,7 +323,7 @@ START_TEST(others_can_be_adopted)
     send_text(pair[1], "{\"id\": 1, \"method\": \"echo\"}\n{\"id\": 2, \"method\": \"huge\"}\n");
     expect_line(pair[1], "{\"id\": 1, \"result\": {}}");
     expect_line(pair[1], "{\"id\": 2, \"error\": {\"code\": \"unknown-method\", \"message\": "
-                         "\"there is no method 'huge'\"}}");
+                         "\"unknown method 'huge'\"}}");
     ck_assert(!gone);
     close(pair[1]);
     run_loop();
@@ -509,7 +509,7 @@ START_TEST(client_calls)
     ck_assert_int_eq(
         control_client_call(client, "nope", NULL, NULL, 0, 5000, NULL, &control_place.err),
         -EREMOTEIO);
-    ck_assert_str_eq(control_place.err.message, "there is no method 'nope'");
+    ck_assert_str_eq(control_place.err.message, "unknown method 'nope'");
     ck_assert_int_eq(
         control_client_call(client, "keep", NULL, NULL, 0, 50, NULL, &control_place.err),
         -ETIMEDOUT);
@@ -575,7 +575,7 @@ START_TEST(outdated_machine_can_be_reached_by_a_proxy)
     ck_assert_int_eq(control_client_call(client, "hello", NULL, NULL, 0, 5000, NULL, &why), 0);
     ck_assert_int_eq(control_client_call(client, "snapshot", NULL, NULL, 0, 5000, NULL, &why),
                      -EPROTONOSUPPORT);
-    ck_assert_ptr_nonnull(strstr(why.message, "restart the machine"));
+    ck_assert_ptr_nonnull(strstr(why.message, "`ferry restart`"));
     control_client_close(client);
     close(ends[1]);
 }

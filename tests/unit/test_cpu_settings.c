@@ -27,16 +27,16 @@ static const struct {
     {"weight", "0", "a weight from 1 to 10000"},
     {"weight", "10001", "a weight from 1 to 10000"},
     {"weight", "", "a weight"},
-    {"weight", "64=1", "not a vCPU's number"},
-    {"weight", "x=1", "not a vCPU's number"},
-    {"weight", "=1", "not a vCPU's number"},
+    {"weight", "64=1", "invalid vCPU number"},
+    {"weight", "x=1", "invalid vCPU number"},
+    {"weight", "=1", "invalid vCPU number"},
     {"weight", "0=", "a weight"},
     {"cap", "150%", NULL},
     {"cap", "0.5", NULL},
     {"cap", "1=25%", NULL},
-    {"cap", "0%", "a share of a CPU"},
-    {"cap", "30000%", "a share of a CPU"},
-    {"cap", "much", "a share of a CPU"},
+    {"cap", "0%", "a CPU percentage"},
+    {"cap", "30000%", "a CPU percentage"},
+    {"cap", "much", "a CPU percentage"},
     {"cap", "50", "such as 50%"},
     {"slice", "100us", NULL},
     {"slice", "100ms", NULL},
@@ -292,19 +292,19 @@ static const struct {
     int rc;
     const char *message;
 } broken_files[] = {
-    {1, "vcpu0/cpu.shares", NULL, -ENOENT, "control group of vCPU 0"},
-    {1, "vcpu1/cpu.cfs_quota_us", "/dev/full", -ENOSPC, "control group of vCPU 1"},
-    {1, "vcpu1/tasks", "/dev/full", -ENOSPC, "control group of vCPU 1"},
-    {1, "cpu.shares", "/dev/full", -ENOSPC, "the machine's control group"},
-    {1, "cpu.cfs_period_us", NULL, -ENOENT, "the machine's control group"},
+    {1, "vcpu0/cpu.shares", NULL, -ENOENT, "cgroup for vCPU 0"},
+    {1, "vcpu1/cpu.cfs_quota_us", "/dev/full", -ENOSPC, "cgroup for vCPU 1"},
+    {1, "vcpu1/tasks", "/dev/full", -ENOSPC, "cgroup for vCPU 1"},
+    {1, "cpu.shares", "/dev/full", -ENOSPC, "the machine's cgroup"},
+    {1, "cpu.cfs_period_us", NULL, -ENOENT, "the machine's cgroup"},
     {2, "cpu.weight", NULL, -ENOTSUP, "other processes"}, // the group has no cpu controller
-    {2, "cgroup.procs", "/dev/full", -ENOSPC, "preparing the control group"},
-    {2, "vcpu1/cgroup.type", NULL, -ENOENT, "control groups of the vCPUs"},
-    {2, "cgroup.subtree_control", "/dev/full", -ENOSPC, "control groups of the vCPUs"},
-    {2, "vcpu0/cpu.max", "/dev/full", -ENOSPC, "control group of vCPU 0"},
-    {2, "vcpu0/cgroup.threads", "/dev/full", -ENOSPC, "control group of vCPU 0"},
-    {2, "vcpu1/cpuset.cpus", NULL, -ENOENT, "control group of vCPU 1"},
-    {2, "cpu.max", "/dev/full", -ENOSPC, "the machine's control group"},
+    {2, "cgroup.procs", "/dev/full", -ENOSPC, "set up cgroup"},
+    {2, "vcpu1/cgroup.type", NULL, -ENOENT, "vCPU cgroups"},
+    {2, "cgroup.subtree_control", "/dev/full", -ENOSPC, "vCPU cgroups"},
+    {2, "vcpu0/cpu.max", "/dev/full", -ENOSPC, "cgroup for vCPU 0"},
+    {2, "vcpu0/cgroup.threads", "/dev/full", -ENOSPC, "cgroup for vCPU 0"},
+    {2, "vcpu1/cpuset.cpus", NULL, -ENOENT, "cgroup for vCPU 1"},
+    {2, "cpu.max", "/dev/full", -ENOSPC, "the machine's cgroup"},
 };
 
 START_TEST(groups_whose_files_refuse)
@@ -356,7 +356,7 @@ START_TEST(groups_without_the_right_to_make_them)
     }
     unsigned before = open_files();
     ck_assert_int_eq(cpu_cgroup_create_at(&cgroup, 1, 2, &places, &err), -EACCES);
-    ck_assert(strstr(err.message, "making the control group") != NULL);
+    ck_assert(strstr(err.message, "create cgroup") != NULL);
     ck_assert(strstr(err.message, place) != NULL);
     ck_assert_uint_eq(open_files(), before);
     if (getuid() == 0)

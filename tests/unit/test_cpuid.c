@@ -90,7 +90,7 @@ START_TEST(model_text)
         {"host,phys-bits=53", -EINVAL, "36 to 52"},
         {"host,tsc-khz=", -EINVAL, "tsc-khz"},
         {"host,vendor=intel", -EINVAL, "GenuineIntel"},
-        {"host,+avx,,", -EINVAL, "write"},
+        {"host,+avx,,", -EINVAL, "expected +FEATURE"},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct cpu_model model;
@@ -312,9 +312,10 @@ static const struct {
 } refusals[] = {
     {ICE_LAKE, HASWELL, "host", "feature 'avx512f'"},
     {SKYLAKE, ICE_LAKE, "host", "feature 'hle'"},
-    {HASWELL, SKYLAKE, "host", "vulnerability 'rsba'"},
-    {ICE_LAKE, HASWELL, "x86-64-v3,+arch_capabilities,+mds_no", "protection 'mds_no'"},
-    {SKYLAKE, HASWELL, "x86-64-v3,phys-bits=46", "46 bits, and this host's only of 39"},
+    {HASWELL, SKYLAKE, "host", "vulnerable to 'rsba'"},
+    {ICE_LAKE, HASWELL, "x86-64-v3,+arch_capabilities,+mds_no", "mitigation 'mds_no'"},
+    {SKYLAKE, HASWELL, "x86-64-v3,phys-bits=46",
+     "46 physical address bits, but this host only supports 39"},
 };
 
 START_TEST(a_refusal_has_a_model_that_works)

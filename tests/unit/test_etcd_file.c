@@ -54,7 +54,7 @@ START_TEST(test_no_password_in_messages)
         {HEAD "\"user\": \"root\", \"password\": \"my\\\"secret\"secret\"}", "line 3"},
         {HEAD "\"password\": secret}", "line 3"},
         {HEAD "\"endpoints\": [\"http://root:secret@a:2379\"], \"prefix\": \"/f/\"}",
-         "has a login"},
+         "can't contain credentials"},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct error err;

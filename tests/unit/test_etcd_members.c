@@ -38,11 +38,11 @@ START_TEST(test_answers)
         {"{\"header\": {\"member_id\": \"5\"}, \"leader\": \"6\", \"raftIndex\": \"9\"}", "voter",
          NULL},
         {"{\"header\": {\"member_id\": \"5\"}, \"errors\": [\"etcdserver: no leader\"]}", "voter",
-         "can't reach the majority"},
+         "can't reach a majority"},
         {"{\"leader\": \"6\", \"errors\": [\"memberID:5 alarm:NOSPACE \"]}", "voter",
          "etcdctl alarm disarm"},
         {"{\"leader\": \"6\", \"errors\": [\"memberID:5 alarm:CORRUPT \"]}", "voter",
-         "its data differs"},
+         "data is inconsistent"},
     };
     for (size_t i = 0; i < sizeof(cases) / sizeof(cases[0]); i++) {
         struct etcd_member member = {0};
@@ -62,7 +62,7 @@ START_TEST(test_no_answer)
     has(etcd_members_list(&member, 1), 0, "voter", false, "connection refused");
     result.code = ETCD_UNAUTHENTICATED;
     etcd_member_take(&member, "http://a:2379", &result);
-    has(etcd_members_list(&member, 1), 0, "voter", true, "refuses the login");
+    has(etcd_members_list(&member, 1), 0, "voter", true, "rejected the credentials");
     json_decref(member.text);
 }
 END_TEST

@@ -60,11 +60,11 @@ struct way {
 
 static const struct way ways[] = {
     {touch_nothing, SIGSEGV, true, "SIGSEGV at address (nil) in thread 'ends', code at "},
-    {touch_a_cut_file, SIGBUS, true, "become shorter"},
+    {touch_a_cut_file, SIGBUS, true, "file was truncated"},
     {give_up, SIGABRT, true, "SIGABRT raised in thread 'ends', code at "},
     {run_out_of_time, SIGXCPU, false, "SIGXCPU raised in thread 'ends'"},
-    {real_time, 0, false, "a real-time signal (3) raised in thread 'ends'"},
-    {by_force, SIGKILL, false, "died without a message: it was killed"},
+    {real_time, 0, false, "real-time signal 3 raised in thread 'ends'"},
+    {by_force, SIGKILL, false, "died without a message: either it was killed"},
 };
 
 static void *thread_main(void *opaque)
@@ -136,7 +136,7 @@ START_TEST(sender_is_named)
     ck_assert_int_eq(AWAIT_CALL(waitpid(child, &status, 0)), child);
     ck_assert(WIFSIGNALED(status) && WTERMSIG(status) == SIGALRM);
     runtime_dir_read_death(&dir, "dies", death);
-    snprintf(expected, sizeof(expected), "died: SIGALRM was sent by process %d of user %u",
+    snprintf(expected, sizeof(expected), "died: received SIGALRM from PID %d (UID %u)",
              (int)getpid(), (unsigned)getuid());
     ck_assert_str_eq(death, expected);
 }

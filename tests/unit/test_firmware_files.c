@@ -99,7 +99,7 @@ START_TEST(own_variables)
     config.firmware_vars = strdup(in_root("vars"));
     if (firmware_files_open(&config, true, &code, &vars, &err) < 0) {
         // Without the package, the message names it.
-        ck_assert_msg(strstr(err.message, "package ovmf") != NULL, "%s", err.message);
+        ck_assert_msg(strstr(err.message, "ovmf package") != NULL, "%s", err.message);
         return;
     }
     ck_assert_int_eq(fstat(vars, &own), 0);
@@ -118,7 +118,7 @@ START_TEST(own_variables)
     close(code);
     close(vars);
     ck_assert_int_eq(firmware_files_open(&config, true, &code, &vars, &err), -EINVAL);
-    ck_assert_ptr_nonnull(strstr(err.message, "size is wrong"));
+    ck_assert_ptr_nonnull(strstr(err.message, "wrong size"));
 }
 END_TEST
 

@@ -144,7 +144,7 @@ START_TEST(a_machine_starts_with_something)
     describe("{\"name\": \"web\", \"disks\": [{\"path\": \"/theirs\"}]}");
     ck_assert_int_eq(grants_add_disk(&options, "disk0=/srv/mine", &err), 0);
     ck_assert_int_eq(apply(), -EINVAL);
-    ck_assert_ptr_nonnull(strstr(err.message, "neither a kernel nor firmware"));
+    ck_assert_ptr_nonnull(strstr(err.message, "doesn't specify a kernel or firmware"));
 }
 END_TEST
 

@@ -224,7 +224,7 @@ START_TEST(test_a_lost_start_gets_no_deadline)
         next_deadline();
         return;
     }
-    AWAIT_WHILE (!strstr(trouble, "has lost the start"))
+    AWAIT_WHILE (!strstr(trouble, "lost the record that machine"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_int_eq(fcntl(machine, F_SETFL, O_NONBLOCK), 0);
     ck_assert_int_eq(local_socket_accept(machine), -EAGAIN);
@@ -267,7 +267,7 @@ START_TEST(test_a_start_knows_the_last_renewal)
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
     store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
     start();
-    AWAIT_WHILE (!self.incarnation && !strstr(trouble, "must not exist twice"))
+    AWAIT_WHILE (!self.incarnation && !strstr(trouble, "Duplicate hosts"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_uint_eq(self.incarnation, _i ? 0 : 4);
 }
@@ -498,7 +498,7 @@ START_TEST(test_a_copy_stays_out)
     AWAIT_WHILE (!copy.mod)
         store_server_get(&server, RECORD_HOST_COPY, "a", &copy);
     ck_assert_str_eq(copy.host_copy.address, "10.0.0.1:7001");
-    AWAIT_WHILE (!strstr(trouble, "must not exist twice"))
+    AWAIT_WHILE (!strstr(trouble, "Duplicate hosts"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_int_eq(host_copy_check(server.directory, &err), -ENOTUNIQ);
     // Also when another host could register.
@@ -520,7 +520,7 @@ START_TEST(test_a_copy_of_the_memory_is_found)
     next_deadline();
     self_when(1);
     host_starts_read(&starts, server.directory);
-    AWAIT_WHILE (!strstr(trouble, "must not exist twice")) {
+    AWAIT_WHILE (!strstr(trouble, "Duplicate hosts")) {
         store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
         ck_assert_uint_eq(renewal.renewal.start, starts.numbers[0]);
         renewal.renewal.count += 1000;

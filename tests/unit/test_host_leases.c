@@ -35,7 +35,7 @@ START_TEST(test_settings)
     s.renew_ns = 3 * NSEC_PER_SEC;
     ck_assert_int_eq(settings_check(&s, NSEC_PER_SEC, &err), 0);
     ck_assert_int_ne(settings_check_new(&s, NSEC_PER_SEC, &err), 0);
-    ck_assert_ptr_nonnull(strstr(err.message, "at most 2466 ms"));
+    ck_assert_ptr_nonnull(strstr(err.message, "2466 ms or less"));
     ck_assert_ptr_nonnull(strstr(err.message, "at least 9600 ms"));
     s.renew_ns = UINT64_C(2466000000);
     ck_assert_int_eq(settings_check_new(&s, NSEC_PER_SEC, &err), 0);

@@ -179,7 +179,8 @@ START_TEST(test_a_lie_gives_no_wrong_image)
 {
     lie = _i;
     ck_assert_int_eq(fetch(), lie < LIE_OFFER_OUTSIDE ? -EHOSTUNREACH : 0);
-    ck_assert(lie >= LIE_OFFER_OUTSIDE || strstr(err.message, "has sent a wrong"));
+    ck_assert(lie >= LIE_OFFER_OUTSIDE || strstr(err.message, "corrupt image piece") ||
+              strstr(err.message, "invalid piece list"));
 }
 END_TEST
 

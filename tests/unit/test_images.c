@@ -383,7 +383,7 @@ START_TEST(it_keeps_images_that_machines_use)
     image_release(&one);
     image_release(&two);
     ck_assert_int_eq(image_store_remove(&store, one.digest, &err), -EBUSY);
-    ck_assert_ptr_nonnull(strstr(err.message, "remove 'web' first"));
+    ck_assert_ptr_nonnull(strstr(err.message, "ferry rm web"));
     prune();
     ck_assert_int_eq(count_images(), 1);
     // A new machine in the same directory doesn't use it.
@@ -445,7 +445,7 @@ START_TEST(a_damaged_image_is_replaced_for_the_machines_that_use_it)
     close(disk);
     ck_assert_int_eq(image_store_find(&store, "one", &found, &err), -EIO);
     ck_assert_int_eq(image_store_remove(&store, "one", &err), -EBUSY);
-    ck_assert_ptr_nonnull(strstr(err.message, "remove 'web' first"));
+    ck_assert_ptr_nonnull(strstr(err.message, "ferry rm web"));
     image = import("one", "one"); // repairs it
     image_release(&image);
     ck_assert_uint_eq(image.users, 1);

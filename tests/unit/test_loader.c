@@ -335,12 +335,12 @@ struct refusal {
 enum { PHDR64 = 64, PHDR32 = 52, MB = TEST_ELF_TEXT + TEST_ELF_MULTIBOOT };
 
 static const struct refusal refusals[] = {
-    {"not a kernel this version knows (Linux bzImage, ELF with PVH note, multiboot)", BZIMAGE,
-     0x202, 4, 0, 24},
-    {"protocol 2.09; 2.10 or later is needed", BZIMAGE, 0x206, 2, 0x209, 24},
-    {"a bzImage is needed", BZIMAGE, 0x211, 1, 0, 24},
-    {"invalid length", BZIMAGE, 0x201, 1, 0x10, 24},
-    {"invalid length", BZIMAGE, 0x201, 1, 0xff, 24},
+    {"expected a Linux bzImage, an ELF file with a PVH note, or multiboot", BZIMAGE, 0x202, 4, 0,
+     24},
+    {"protocol 2.09: version 2.10", BZIMAGE, 0x206, 2, 0x209, 24},
+    {"Use a bzImage", BZIMAGE, 0x211, 1, 0, 24},
+    {"setup header length", BZIMAGE, 0x201, 1, 0x10, 24},
+    {"setup header length", BZIMAGE, 0x201, 1, 0xff, 24},
     {"truncated", BZIMAGE, 0x1f1, 1, 9, 24},
     {"truncated", BZIMAGE, 0x1f4, 4, 0x81, 24},
     {"truncated", BZIMAGE, 0x1f4, 4, 0xffffffff, 24},
@@ -350,9 +350,9 @@ static const struct refusal refusals[] = {
     {"invalid load address", BZIMAGE, 0x230, 4, 0x300000, 24},
     {"invalid load address", BZIMAGE, 0x258, 8, 0x1000001, 24},
     {"invalid load address", BZIMAGE, 0x258, 8, UINT64_C(0xfffffffffffff000), 24},
-    {"memory of 16 MiB; give it more with --memory", BZIMAGE, 0x234, 1, 0, 16},
-    {"needs the addresses", BZIMAGE, 0x260, 4, 0x7fffffff, 24},
-    {"the command line has 19 characters; this kernel takes 4", BZIMAGE, 0x238, 4, 4, 24},
+    {"16 MiB of guest memory. Increase --memory", BZIMAGE, 0x234, 1, 0, 16},
+    {"must be loaded at", BZIMAGE, 0x260, 4, 0x7fffffff, 24},
+    {"(19 characters); this kernel's limit is 4", BZIMAGE, 0x238, 4, 4, 24},
     {"not an x86 executable", ELF64_PVH, 18, 2, EM_AARCH64, 24},
     {"not an x86 executable", ELF64_PVH, 16, 2, ET_REL, 24},
     {"not an x86 executable", ELF64_PVH, EI_DATA, 1, ELFDATA2MSB, 24},
@@ -360,27 +360,28 @@ static const struct refusal refusals[] = {
     {"program headers", ELF64_PVH, 54, 2, 55, 24},
     {"program headers", ELF64_PVH, 56, 2, 0xffff, 24},
     {"program headers", ELF64_PVH, 56, 2, 0, 24},
-    {"nothing to load", ELF64_PVH, PHDR64, 4, PT_NULL, 24},
-    {"outside of the file", ELF64_PVH, PHDR64 + 8, 8, 0x1001, 24},
-    {"outside of the file", ELF64_PVH, PHDR64 + 8, 8, UINT64_MAX, 24},
-    {"longer in the file than in memory", ELF64_PVH, PHDR64 + 40, 8, 0x2ff, 24},
+    {"no loadable segments", ELF64_PVH, PHDR64, 4, PT_NULL, 24},
+    {"past the end of the file", ELF64_PVH, PHDR64 + 8, 8, 0x1001, 24},
+    {"past the end of the file", ELF64_PVH, PHDR64 + 8, 8, UINT64_MAX, 24},
+    {"file size exceeds its memory size", ELF64_PVH, PHDR64 + 40, 8, 0x2ff, 24},
     {"wraps around", ELF64_PVH, PHDR64 + 40, 8, UINT64_MAX, 24},
-    {"PVH entry 0x200040 is in no ELF segment", ELF64_PVH, PHDR64 + 24, 8, 0x300000, 24},
-    {"needs the addresses", ELF64_PVH, PHDR64 + 40, 8, UINT64_C(0x100000000), 24},
-    {"not a kernel this version knows", ELF64_PVH, TEST_ELF_NOTES + 8, 4, 17, 24},
+    {"PVH entry point 0x200040 is outside all ELF segments", ELF64_PVH, PHDR64 + 24, 8, 0x300000,
+     24},
+    {"must be loaded at", ELF64_PVH, PHDR64 + 40, 8, UINT64_C(0x100000000), 24},
+    {"unsupported format", ELF64_PVH, TEST_ELF_NOTES + 8, 4, 17, 24},
     {"program headers", ELF32_MULTIBOOT, 28, 4, 0xfffffff0, 24},
-    {"is in no ELF segment", ELF32_MULTIBOOT, 24, 4, 0x1000, 24},
+    {"outside all ELF segments", ELF32_MULTIBOOT, 24, 4, 0x1000, 24},
     {"overlaps the descriptor table", ELF32_MULTIBOOT, PHDR32 + 12, 4, 0x1000, 24},
-    {"aren't all in the guest's memory", ELF32_MULTIBOOT, PHDR32 + 12, 4, 0x9f000, 24},
-    {"aren't all in the guest's memory", ELF32_MULTIBOOT, PHDR32 + 12, 4, 0xfffff000, 24},
-    {"not a kernel this version knows", ELF32_MULTIBOOT, MB + 8, 4, 0, 24},
+    {"isn't entirely within guest memory", ELF32_MULTIBOOT, PHDR32 + 12, 4, 0x9f000, 24},
+    {"isn't entirely within guest memory", ELF32_MULTIBOOT, PHDR32 + 12, 4, 0xfffff000, 24},
+    {"unsupported format", ELF32_MULTIBOOT, MB + 8, 4, 0, 24},
     {"invalid addresses", ELF64_MULTIBOOT, MB + 12, 4, TEST_ELF_BASE - 1, 24},
     {"invalid addresses", ELF64_MULTIBOOT, MB + 12, 4, TEST_ELF_BASE + 0x10000, 24},
     {"invalid addresses", ELF64_MULTIBOOT, MB + 20, 4, TEST_ELF_BASE - 1, 24},
     {"truncated", ELF64_MULTIBOOT, MB + 20, 4, TEST_ELF_BASE + 0x10000, 24},
     {"invalid addresses", ELF64_MULTIBOOT, MB + 24, 4, TEST_ELF_BASE + 1, 24},
-    {"outside of what it loads", ELF64_MULTIBOOT, MB + 28, 4, TEST_ELF_BASE - 1, 24},
-    {"aren't all in the guest's memory", FLAT, TEST_ELF_MULTIBOOT + 24, 4, 0xffffffff, 24},
+    {"outside the loaded image", ELF64_MULTIBOOT, MB + 28, 4, TEST_ELF_BASE - 1, 24},
+    {"isn't entirely within guest memory", FLAT, TEST_ELF_MULTIBOOT + 24, 4, 0xffffffff, 24},
 };
 
 static struct test_image make(int kind)
@@ -421,8 +422,8 @@ START_TEST(refusals_say_why_and_write_nothing)
     int rc = boot_image_load(&images, &ram.memory, 0xe0000, &entry, &err);
     ck_assert_msg(rc < 0 && rc == -err.code, "case %d: %d, %s", _i, rc, err.message);
     ck_assert_msg(strstr(err.message, r->words), "case %d: %s", _i, err.message);
-    ck_assert_msg(strncmp(err.message, "kernel '/some/where/a kernel': ", 31) == 0, "case %d: %s",
-                  _i, err.message);
+    ck_assert_msg(strstr(err.message, "cannot load kernel '/some/where/a kernel': ") == err.message,
+                  "case %d: %s", _i, err.message);
     ck_assert(is_untouched(&ram));
     free(image.bytes);
     ram_close(&ram);
@@ -437,12 +438,12 @@ START_TEST(features_that_are_not_offered)
     struct boot_image_info info;
     struct error err = {0};
     ck_assert_int_eq(boot_image_probe(&images, &info, &err), -ENOEXEC);
-    ck_assert_ptr_nonnull(strstr(err.message, "demands features (0x8)"));
+    ck_assert_ptr_nonnull(strstr(err.message, "unsupported multiboot features 0x8"));
     free(image.bytes);
     image = test_elf(&(struct test_elf_options){.is_64 = true, .multiboot = true});
     images = images_of(&image);
     ck_assert_int_eq(boot_image_probe(&images, &info, &err), -ENOEXEC);
-    ck_assert_ptr_nonnull(strstr(err.message, "64-bit ELF needs address fields"));
+    ck_assert_ptr_nonnull(strstr(err.message, "64-bit ELF kernel requires"));
     free(image.bytes);
 }
 END_TEST
@@ -463,7 +464,7 @@ START_TEST(initrd_that_does_not_fit)
         struct boot_entry entry;
         struct error err = {0};
         ck_assert_int_eq(boot_image_load(&images, &ram.memory, 0xe0000, &entry, &err), -ENOMEM);
-        ck_assert_ptr_nonnull(strstr(err.message, "give it more with --memory"));
+        ck_assert_ptr_nonnull(strstr(err.message, "Increase --memory"));
         ck_assert(is_untouched(&ram));
         free(image.bytes);
         ram_close(&ram);
@@ -613,7 +614,7 @@ START_TEST(sizes_that_no_guest_can_use)
     ck_assert_int_eq(boot_image_check_sizes((UINT64_C(1) << 30) + 1, 0, UINT64_MAX, &err),
                      -ENOEXEC);
     ck_assert_int_eq(boot_image_check_sizes(1, 64 * MIB + 1, 64 * MIB, &err), -ENOMEM);
-    ck_assert_ptr_nonnull(strstr(err.message, "give it more with --memory"));
+    ck_assert_ptr_nonnull(strstr(err.message, "Increase --memory"));
 }
 END_TEST
 

@@ -45,7 +45,7 @@ START_TEST(a_served_socket_stays)
     int first = local_socket_listen(path, &err);
     ck_assert_int_ge(first, 0);
     ck_assert_int_eq(local_socket_listen(path, &err), -EADDRINUSE);
-    ck_assert_ptr_nonnull(strstr(err.message, "another process listens there"));
+    ck_assert_ptr_nonnull(strstr(err.message, "in use by another process"));
     int client = local_socket_connect(path, -1, &err);
     ck_assert_int_ge(client, 0);
     ck_assert_int_ge(local_socket_accept(first), 0);

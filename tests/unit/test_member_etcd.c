@@ -460,7 +460,7 @@ static void refuses_for_good(void)
     ck_assert_int_eq(atomic_load(&test.stopped), EUCLEAN);
     stop_member();
     ck_assert_int_eq(try_start(&err), -EUCLEAN);
-    ck_assert_ptr_nonnull(strstr(err.message, "has lost changes"));
+    ck_assert_ptr_nonnull(strstr(err.message, "etcd lost changes"));
     ck_assert_int_eq(uv_loop_close(&test.loop), 0);
     char path[100];
     snprintf(path, sizeof(path), "%s/etcd-revision", test.directory);

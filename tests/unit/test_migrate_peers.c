@@ -381,11 +381,11 @@ static const struct {
     {hostile_early_state, ""},
     {hostile_state, ""},
     {hostile_short_state, ""},
-    {hostile_huge_state, "communicating with the source: it sent a longer message than"},
+    {hostile_huge_state, "communicate with the source: received an oversized message"},
     {hostile_commit, ""},
     {hostile_abort, ""},
-    {hostile_close_data, "receiving RAM from the source: it closed the connection"},
-    {hostile_close_control, "communicating with the source: it closed the connection"},
+    {hostile_close_data, "receive RAM from the source: the peer or a network device closed"},
+    {hostile_close_control, "communicate with the source: the peer or a network device closed"},
 };
 
 START_TEST(test_hostile_source)
@@ -438,8 +438,8 @@ START_TEST(test_greedy_description)
     const struct {
         uint64_t memory, kernel;
         const char *message;
-    } cases[] = {{UINT64_C(64) << 40, 6, "the machine's RAM needs 64 TiB"},
-                 {host, host, "the machine's kernel and initrd need"}};
+    } cases[] = {{UINT64_C(64) << 40, 6, "the machine's RAM: 64 TiB required"},
+                 {host, host, "memory for the machine's kernel and initrd"}};
     struct target_side target;
     struct channel channel;
     struct byte_writer w;
@@ -735,7 +735,7 @@ START_TEST(test_old_source_is_rejected)
     hello_minor = MIGRATE_MINOR_OLDEST - 1;
     say_hello(&old, &s.data_address, s.id, MIGRATE_ROLE_CONTROL);
     ck_assert_uint_eq(next_frame(&old, &w), MIGRATE_REFUSE);
-    ck_assert_ptr_nonnull(memmem(w.data, w.length, "version 1.6", 11));
+    ck_assert_ptr_nonnull(memmem(w.data, w.length, "source: 1.6", 11));
     channel_close(&old);
     byte_writer_free(&w);
     end_script(&s);

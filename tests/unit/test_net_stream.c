@@ -138,7 +138,7 @@ START_TEST(lost_connections_have_a_reason)
     close(peer);
     peer = -1;
     ck_assert_int_eq(receive(), -EAGAIN);
-    expect_state(false, "the other end hung up", 2);
+    expect_state(false, "connection closed by peer", 2);
     for (int i = 0; i < 2; i++) { // an attempt that fails as the one before is no news
         ck_assert_int_eq(send(control, reason, strlen(reason), 0), (ssize_t)strlen(reason));
         ck_assert_int_eq(receive(), -EAGAIN);

@@ -74,15 +74,18 @@ static const struct {
      OPERATION_CANCELLED,
      "is now running"},
     {"vm.delete", {RUNS, ON_A}, OPERATION_RUNNING, "deleting"},
-    {"vm.migrate", {RUNS, ON_A, .migrate_to = "b"}, OPERATION_RUNNING, "waits"},
+    {"vm.migrate", {RUNS, ON_A, .migrate_to = "b"}, OPERATION_RUNNING, "waiting to migrate"},
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_INCOMING},
      OPERATION_RUNNING,
-     "target waits"},
-    {"vm.migrate", {RUNS, ON_A, .migration = MIGRATION_SWITCHING}, OPERATION_RUNNING, "copied"},
+     "destination is ready"},
+    {"vm.migrate",
+     {RUNS, ON_A, .migration = MIGRATION_SWITCHING},
+     OPERATION_RUNNING,
+     "transferring"},
     {"vm.migrate", {RUNS, ON_B, .migration = MIGRATION_DONE}, OPERATION_DONE, NULL},
     {"vm.migrate", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
-    {"vm.migrate", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_FAILED, "boots again"},
+    {"vm.migrate", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_FAILED, "rebooting"},
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_ABORTED, .migration_id = "new"},
      OPERATION_FAILED,
@@ -91,13 +94,13 @@ static const struct {
     {"vm.migrate",
      {RUNS, ON_A, .migration = MIGRATION_ABORTED, .migration_id = "old"},
      OPERATION_CANCELLED,
-     "withdrawn"},
+     "request was canceled"},
     {"cluster.drain", {RUNS, ON_A}, OPERATION_RUNNING, "1 of 4 machines"},
     {"cluster.drain", {RUNS, ON_B}, OPERATION_DONE, NULL},
     {"cluster.drain", {ON_B, .offline = true}, OPERATION_RUNNING, "1 of 4 machines"},
     {"cluster.drain", {RUNS, ON_B, .kept_epoch = 1}, OPERATION_DONE, NULL},
-    {"cluster.drain", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_DONE, "boot again: web"},
-    {"cluster.drain", {RUNS, .host = "", .state = "pending"}, OPERATION_DONE, "boot again: web"},
+    {"cluster.drain", {RUNS, ON_B, .kept_epoch = 2}, OPERATION_DONE, "rebooting: web"},
+    {"cluster.drain", {RUNS, .host = "", .state = "pending"}, OPERATION_DONE, "rebooting: web"},
     {"vm.set", {RUNS, ON_A}, OPERATION_DONE, NULL},
 };
 
@@ -155,7 +158,7 @@ START_TEST(test_long_failure_keeps_its_cause_and_whole_characters)
     snprintf(reason, sizeof(reason), "connecting%*s: Connection refused", 300, "");
     migration_abort(&migration, reason);
     migration_describe_failure(&migration, text, sizeof(text));
-    ck_assert_ptr_eq(strstr(text, "its migration to 'b' failed: connecting"), text);
+    ck_assert_ptr_eq(strstr(text, "migration to 'b' failed: connecting"), text);
     ck_assert_ptr_nonnull(strstr(text, ": Connection refused"));
 }
 END_TEST

@@ -117,26 +117,27 @@ START_TEST(test_filters)
     m.processor.profile.features = features, m.host_labels = labels, m.pools = pools, m.nets = nets;
     placement_set_machine(p, &m);
     ck_assert_str_eq(decide("m"), "good");
-    check_reason("m", "dead", PLACEMENT_UNHEALTHY, "doesn't answer");
+    check_reason("m", "dead", PLACEMENT_UNHEALTHY, "isn't responding");
     check_reason("m", "leaving", PLACEMENT_DRAINING, "draining");
-    check_reason("m", "plain", PLACEMENT_LABELS, "lacks the label 'disk=ssd'");
-    check_reason("m", "poolless", PLACEMENT_POOLS, "lacks the pool 'fast'");
-    check_reason("m", "netless", PLACEMENT_NETS, "lacks the net 'br0'");
-    check_reason("m", "old", PLACEMENT_CPU_MODEL, "of 36 bits, and the machine needs 39");
+    check_reason("m", "plain", PLACEMENT_LABELS, "missing label 'disk=ssd'");
+    check_reason("m", "poolless", PLACEMENT_POOLS, "missing pool 'fast'");
+    check_reason("m", "netless", PLACEMENT_NETS, "missing net 'br0'");
+    check_reason("m", "old", PLACEMENT_CPU_MODEL,
+                 "36 physical address bits, but the machine requires 39");
     check_reason("m", "bare", PLACEMENT_CPU_MODEL, "avx512f");
     check_reason("m", "other", PLACEMENT_CPU_MODEL, "differs");
-    check_reason("m", "small", PLACEMENT_CPUS, "needs 2, the host has 1");
-    check_reason("m", "tight", PLACEMENT_MEMORY, "needs 4 GiB, 2 GiB of 2 GiB is free");
+    check_reason("m", "small", PLACEMENT_CPUS, "needs 2, host has 1");
+    check_reason("m", "tight", PLACEMENT_MEMORY, "needs 4 GiB, 2 GiB of 2 GiB free");
     m.only_on = "plain";
     placement_set_machine(p, &m);
-    check_reason("m", "good", PLACEMENT_OTHER_HOST, "may only be on plain");
+    check_reason("m", "good", PLACEMENT_OTHER_HOST, "can only run on plain");
     struct placement_decision d;
     char text[300];
     placement_decide(p, "m", &d);
     ck_assert_ptr_null(d.host);
     placement_summary(&d, text, sizeof(text));
     ck_assert_ptr_nonnull(strstr(text, "no host fits: "));
-    ck_assert_ptr_nonnull(strstr(text, "1 lacks a label"));
+    ck_assert_ptr_nonnull(strstr(text, "1 is missing a label"));
     ck_assert_ptr_nonnull(strstr(text, "1 is draining"));
 }
 END_TEST
@@ -153,15 +154,15 @@ START_TEST(test_copies_of_disks)
     struct placement_machine m = machine("m");
     m.host = m.disks_on = "home";
     placement_set_machine(p, &m);
-    check_reason("m", "target", PLACEMENT_DISKS, "only on home, and can't be copied now");
+    check_reason("m", "target", PLACEMENT_DISKS, "only on home and can't be copied");
     m.copies = &needs, m.copy_count = 1;
     placement_set_machine(p, &m);
     ck_assert_str_eq(decide("m"), "target");
-    check_reason("m", "plain", PLACEMENT_DISKS, "the pool 'fast' here takes no copies");
+    check_reason("m", "plain", PLACEMENT_DISKS, "can't be copied to pool 'fast'");
     // The space is promised to another machine, until that has arrived.
     m.id = "other", m.migrating_to = "target";
     placement_set_machine(p, &m);
-    check_reason("m", "target", PLACEMENT_SPACE, "need 3 GiB in the pool 'fast', 2 GiB is free");
+    check_reason("m", "target", PLACEMENT_SPACE, "needs 3 GiB in pool 'fast', 2 GiB free");
     placement_set_machine_host(p, "other", "target", NULL);
     ck_assert_str_eq(decide("m"), "target");
 }
@@ -180,7 +181,7 @@ START_TEST(test_capacity_and_reservations)
         add_machine(id, "a");
     }
     add_machine("new", NULL);
-    check_reason("new", "a", PLACEMENT_CPUS, "needs 1, 0.000 of 16 are free");
+    check_reason("new", "a", PLACEMENT_CPUS, "needs 1, 0.000 of 16 free");
     ck_assert_int_eq(placement_remove_machine(p, "m03"), 0);
     struct placement_decision d;
     placement_decide(p, "new", &d);
@@ -194,7 +195,7 @@ START_TEST(test_capacity_and_reservations)
     // A host that comes after its machines has given already.
     ck_assert_int_eq(placement_set_machine_host(p, "big", "d", NULL), 0);
     add_host("d");
-    check_reason("new", "d", PLACEMENT_CPUS, "needs 1, 0.000 of 8 are free");
+    check_reason("new", "d", PLACEMENT_CPUS, "needs 1, 0.000 of 8 free");
 }
 END_TEST
 
@@ -252,7 +253,7 @@ START_TEST(test_rules)
     const struct placement_rule with = {PLACEMENT_MACHINE, "web1", .strict = true};
     add_ruled("m", NULL, &with, 1);
     ck_assert_str_eq(decide("m"), "a");
-    check_reason("m", "b", PLACEMENT_WITH, "must be with web1");
+    check_reason("m", "b", PLACEMENT_WITH, "must run with web1");
     const struct placement_rule away = {PLACEMENT_LABEL, "app=web", .away = true, .strict = true};
     add_ruled("m", NULL, &away, 1);
     check_reason("m", "a", PLACEMENT_AWAY, "web1");
@@ -294,7 +295,7 @@ START_TEST(test_rules_of_others)
     add_ruled("friend", "a", &with, 1);
     placement_remove_machine(p, "hermit");
     ck_assert_str_eq(decide("new"), "a");
-    check_reason("new", "b", PLACEMENT_WITH, "must be with friend");
+    check_reason("new", "b", PLACEMENT_WITH, "must run with friend");
 }
 END_TEST
 
@@ -322,7 +323,7 @@ START_TEST(test_companions)
     h = host("a");
     h.draining = true;
     placement_set_host(p, &h);
-    check_reason("y", "b", PLACEMENT_COMPANIONS, "4 GiB in all");
+    check_reason("y", "b", PLACEMENT_COMPANIONS, "4 GiB in total");
     ck_assert_str_eq(decide("y"), "c");
     placement_set_machine_host(p, "x", "a", "c");
     add_host("d"); // it is emptier
@@ -349,7 +350,7 @@ START_TEST(test_evacuation_says_why_it_stops)
     char text[300];
     ck_assert_int_eq(placement_decide(p, "z", &d), 0);
     ck_assert_ptr_null(d.host);
-    ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 lacks CPUs"));
+    ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 has too few CPUs"));
 }
 END_TEST
 
@@ -561,14 +562,14 @@ START_TEST(test_several_strict_rules)
     add_machine("y", "a");
     add_ruled("m", NULL, with, 2);
     ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
-    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must run with x, which isn't here");
     add_machine("y", "b");
-    check_reason("m", "a", PLACEMENT_WITH, "must be with y, which isn't here");
-    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    check_reason("m", "a", PLACEMENT_WITH, "must run with y, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must run with x, which isn't here");
     // The first rule of "y" doesn't meet the first one of "m".
     add_ruled("y", "b", &to_m, 1);
     add_ruled("m", NULL, with, 1);
-    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must run with x, which isn't here");
     // Rules about others, or about a label with the machine's name.
     add_machine("m", NULL);
     add_ruled("y", "b", with, 1);
@@ -579,8 +580,8 @@ START_TEST(test_several_strict_rules)
     add_ruled("x", "a", &to_m, 1);
     add_ruled("y", "b", &to_m, 1);
     add_ruled("z", "b", &to_m, 1);
-    check_reason("m", "a", PLACEMENT_WITH, "must be with y, which isn't here");
-    check_reason("m", "b", PLACEMENT_WITH, "must be with x, which isn't here");
+    check_reason("m", "a", PLACEMENT_WITH, "must run with y, which isn't here");
+    check_reason("m", "b", PLACEMENT_WITH, "must run with x, which isn't here");
 }
 END_TEST
 
@@ -616,7 +617,7 @@ START_TEST(test_explanations_of_capacity)
     ck_assert_int_eq(placement_set_host(p, &a), 0);
     add_sized("x", "a", 2, 1);
     add_sized("m", NULL, 3, 1);
-    check_reason("m", "a", PLACEMENT_CPUS, "CPUs: needs 3, 2.500 of 4 are free");
+    check_reason("m", "a", PLACEMENT_CPUS, "CPUs: needs 3, 2.500 of 4 free");
     add_sized("m", NULL, 2, 31); // all that is left
     ck_assert_int_eq(reason_at("m", "a"), PLACEMENT_FITS);
     add_ruled("y", NULL, &with, 1);
@@ -624,9 +625,9 @@ START_TEST(test_explanations_of_capacity)
     check_reason("m", "a", PLACEMENT_FITS, "its whole group doesn't fit");
     add_ruled("y", "gone", &with, 1);
     add_ruled("z", "gone", &with, 1);
-    check_reason("m", "a", PLACEMENT_COMPANIONS, "its companions: 4 CPUs and 33 GiB in all");
+    check_reason("m", "a", PLACEMENT_COMPANIONS, "group: needs 4 CPUs and 33 GiB in total");
     add_sized("m", "a", 1, 1);
-    check_reason("m", "a", PLACEMENT_OTHER_HOST, "it is here");
+    check_reason("m", "a", PLACEMENT_OTHER_HOST, "already on this host");
 }
 END_TEST
 

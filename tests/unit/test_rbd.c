@@ -382,7 +382,7 @@ END_TEST
 START_TEST(first_claim)
 {
     ck_assert_int_eq(rbd_image_claim(&image, &ours, 5, 5, false, &err), -EPERM);
-    ck_assert_ptr_nonnull(strstr(err.message, "belongs to no machine yet"));
+    ck_assert_ptr_nonnull(strstr(err.message, "isn't assigned to a machine"));
     rbd_image_unlock(&image);
     ck_assert_int_eq(rbd_image_claim(&image, &ours, 5, 5, true, &err), 0);
     ck_assert_ptr_nonnull(strstr(ceph.owner, " 5 client.1"));

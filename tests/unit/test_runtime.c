@@ -68,7 +68,7 @@ START_TEST(names_are_exclusive_while_held)
     ck_assert_str_eq(first.name, "web");
     ck_assert_int_eq(runtime_dir_is_alive(&dir, "web"), 1);
     ck_assert_int_eq(runtime_machine_claim(&dir, "web", &second, &err), -EEXIST);
-    ck_assert_ptr_nonnull(strstr(err.message, "a machine named 'web' is running"));
+    ck_assert_ptr_nonnull(strstr(err.message, "'web' is already running"));
     ck_assert_int_eq(runtime_dir_remove(&dir, "web", &err), -EBUSY);
     put(&first, "control.sock");
     put(&first, "console.log");
@@ -125,7 +125,7 @@ START_TEST(run_queue_of_another_user_is_refused)
     ck_assert_int_ge(fd, 0);
     if (geteuid() == 0 && fchown(fd, 65533, 65533) == 0) {
         ck_assert_int_eq(runtime_dir_open_run_queue(&dir, &err), -EPERM);
-        ck_assert_ptr_nonnull(strstr(err.message, "belongs to another user"));
+        ck_assert_ptr_nonnull(strstr(err.message, "owned by another user"));
     }
     close(fd);
     unlinkat(dir.fd, ".cpu-board", 0);
@@ -310,7 +310,7 @@ START_TEST(directory_must_be_ours_alone)
     mkdir(path, 0777);
     chmod(path, 0777);
     ck_assert_int_eq(runtime_dir_open(&other, path, &err), -EPERM);
-    ck_assert_ptr_nonnull(strstr(err.message, "written to by others"));
+    ck_assert_ptr_nonnull(strstr(err.message, "writable by other users"));
     snprintf(path, sizeof(path), "%s/link", root);
     ck_assert_int_eq(symlink(root, path), 0);
     ck_assert_int_eq(runtime_dir_open(&other, path, &err), -ENOTDIR);
@@ -319,7 +319,7 @@ START_TEST(directory_must_be_ours_alone)
     if (geteuid() == 0) {
         ck_assert_int_eq(chown(path, 12345, 12345), 0);
         ck_assert_int_eq(runtime_dir_open(&other, path, &err), -EPERM);
-        ck_assert_ptr_nonnull(strstr(err.message, "belongs to user 12345"));
+        ck_assert_ptr_nonnull(strstr(err.message, "owned by user 12345"));
     }
     ck_assert_int_eq(runtime_dir_open(&other, "", &err), -EINVAL);
     ck_assert_int_eq(runtime_dir_open(&other, "/nonexistent/a/b", &err), -ENOENT);

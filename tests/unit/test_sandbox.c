@@ -483,7 +483,7 @@ START_TEST(each_thread_gets_what_it_needs)
                       e->what, (int)kind, outcome, e->outcome, said);
         // A process that dies says why.
         ck_assert(outcome != DIES ||
-                  strstr(said, "sandbox: thread 'attempt' tried the system call"));
+                  strstr(said, "sandbox: thread 'attempt' attempted blocked system call"));
     }
 }
 END_TEST

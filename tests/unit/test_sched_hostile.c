@@ -72,7 +72,7 @@ START_TEST(no_regular_file)
     ck_assert_int_eq(mkfifo(path, 0600), 0);
     ck_assert_int_eq(try_to_open(&run_queue, &err), -EPERM);
     ck_assert(strstr(err.message, "not a regular file") != NULL);
-    ck_assert(strstr(err.message, "remove it") != NULL);
+    ck_assert(strstr(err.message, "Remove it") != NULL);
 }
 END_TEST
 
@@ -110,7 +110,7 @@ START_TEST(a_lock_that_is_never_released)
     int fd = open_file();
     ck_assert_int_eq(fcntl(fd, F_OFD_SETLK, &joining), 0);
     ck_assert_int_eq(try_to_open(&run_queue, &err), -EBUSY);
-    ck_assert(strstr(err.message, "stopped") != NULL);
+    ck_assert(strstr(err.message, "suspended") != NULL);
     close(fd);
 }
 END_TEST

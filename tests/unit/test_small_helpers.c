@@ -20,7 +20,7 @@ START_TEST(a_library_that_is_too_old_names_the_function_and_the_package)
     ck_assert_uint_gt(zstd.version(), 10000);
     const char *names = LIBRARY_NAME(ZSTD_versionNumber) LIBRARY_NAME(ZSTD_missing);
     ck_assert_int_eq(library_load(LIBRARY_ZSTD, names, &zstd, &err), -ENOSYS);
-    ck_assert_ptr_nonnull(strstr(err.message, "ZSTD_missing(): upgrade the package libzstd1"));
+    ck_assert_ptr_nonnull(strstr(err.message, "ZSTD_missing(). Upgrade the libzstd1 package"));
 }
 END_TEST
 

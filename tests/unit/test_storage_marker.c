@@ -76,10 +76,10 @@ static const struct {
     {0},
     {"marker", "0123456789abcdef", .refusal = "storage marker"},
     {"directory", "/", .refusal = "storage marker"},
-    {"accepted", "1 0 9.1", .refusal = "is a copy"},
-    {"stamp", "1 0 9.1", .refusal = "hasn't proved"},
-    {"stamp", "", .refusal = "hasn't proved"},
-    {.disk = "/proc/version", .refusal = "hasn't proved"}, // a file of another mount
+    {"accepted", "1 0 9.1", .refusal = "outdated copy"},
+    {"stamp", "1 0 9.1", .refusal = "cannot verify"},
+    {"stamp", "", .refusal = "cannot verify"},
+    {.disk = "/proc/version", .refusal = "cannot verify"}, // a file of another mount
 };
 
 START_TEST(a_start_needs_the_proved_marker)

@@ -49,7 +49,7 @@ static const struct {
      .entry = {.machine = {RUNS}, .state.state = "stopped"}},
     {VERDICT_IN_PROGRESS, "starting", .entry = {.machine = {RUNS}, .owner = {ON_A}}},
     {VERDICT_IN_PROGRESS, "stopping", .entry = {.owner = {ON_A}, .state = {SAYS("running")}}},
-    {VERDICT_IN_PROGRESS, "starts again",
+    {VERDICT_IN_PROGRESS, "is restarting",
      .entry = {.machine = {RUNS}, .owner = {ON_A}, .state = {SAYS("failed"), .restarts = 1}}},
     {VERDICT_IN_PROGRESS,
      "waiting for a host",
@@ -82,7 +82,7 @@ static const struct {
      .entry = {.machine = {RUNS}, .owner = {ON_A, .unbounded = true}},
      {.status.fenced = true}},
     {VERDICT_STUCK, "bound to host 'gone'", .entry = {.machine.host = "gone"}},
-    {VERDICT_STUCK, "names host 'gone'", .entry = {.machine.placement = rule_gone}},
+    {VERDICT_STUCK, "refers to host 'gone'", .entry = {.machine.placement = rule_gone}},
 };
 
 START_TEST(test_machines)
@@ -143,8 +143,8 @@ static const struct {
     {VERDICT_IN_PROGRESS, "is due", "", "", 100, 101},
     {VERDICT_IN_PROGRESS, "is due", "", "job", 100, 105},
     {VERDICT_STUCK, "no mount", "no mount", "job", 100, 101},
-    {VERDICT_STUCK, "whole interval", "", "", 100, 102},
-    {VERDICT_STUCK, "doesn't end", "", "job", 100, 130},
+    {VERDICT_STUCK, "missed a scheduled backup", "", "", 100, 102},
+    {VERDICT_STUCK, "taking too long", "", "job", 100, 130},
 };
 
 START_TEST(test_duties)

@@ -23,96 +23,93 @@ static const struct {
     const char *text, *action;         // parts of the first one
 } cases[] = {
     {"idle", "", HOST("1", "0") "\"machines\": {\"web\": {" RUNS(VCPU("0", "0", "100")) "}}",
-     "idle", "Nothing slows it down: its guest is idle.", ""},
+     "idle", "No bottlenecks found. The guest is idle.", ""},
     {"at work", "", HOST("6", "0") "\"machines\": {\"web\": {" RUNS(VCPU("5", "0", "100")) "}}",
-     "nothing", "uses 50 % of a CPU", ""},
+     "nothing", "using 50% of one CPU", ""},
     {"one CPU that is busy", "",
      HOST("11", "0") "\"machines\": {\"web\": {" RUNS(VCPU("10", "0", "100")) "}}", "cpu-busy",
-     "its only CPU busy", "--cpus"},
+     "saturating its only vCPU", "--cpus"},
     {"one of two CPUs", "",
      HOST("11", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("10", "0", "100") ", " VCPU("0", "0", "100")) "}}",
-     "cpu-one", "one of its 2 CPUs", "several CPUs"},
+     "cpu-one", "one of its 2 vCPUs", "across more vCPUs"},
     {"a neighbour with more weight", "",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(VCPU("6", "4", "100")) "}, \"build\": {" RUNS(
          VCPU("9", "0", "400")) "}}",
-     "cpu-wait",
-     "40 % of the time that it had work, it waited for a CPU, because `build` has 4 times",
+     "cpu-wait", "40% of its runnable time waiting for a CPU because 'build' has 4 times",
      "ferry set web --cpu-weight 400"},
     {"a neighbour with the same weight", "",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("5", "5", "100")) "}, \"u\": {"
                                 "\"title\": \"db\", " RUNS(VCPU("9", "0", "100")) "}}",
-     "cpu-wait", "because `db` wants the same CPUs", "ferry set web --cpu-weight 200"},
+     "cpu-wait", "because 'db' is competing for the same CPUs", "ferry set web --cpu-weight 200"},
     {"other programs", "",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(VCPU("5", "5", "100")) "}, \"db\": {" RUNS(
          VCPU("1", "0", "400")) "}}",
-     "cpu-wait", "because other programs of this host", "top"},
+     "cpu-wait", "because other host processes", "top"},
     {"a host that is a slow virtual machine", "",
      HOST("10", "8") "\"machines\": {\"web\": {" RUNS(VCPU("5", "5", "100")) "}}", "cpu-wait",
-     "gets 40 % less CPU time", "another host"},
+     "40% CPU steal time", "another host"},
     {"the own cap", "",
      HOST("6", "0") "\"machines\": {\"web\": {\"cpu\": {\"cap\": 500}, " RUNS(
          VCPU("5", "5", "100")) "}}",
-     "cpu-cap", "its own cap of 50 %", "ferry set web --cpu-cap none"},
+     "cpu-cap", "its 50% CPU cap", "ferry set web --cpu-cap none"},
     {"a cap that isn't reached", "",
      HOST("20", "0") "\"machines\": {\"web\": {\"cpu\": {\"cap\": 900}, " RUNS(
          VCPU("5", "5", "100")) "}}",
-     "cpu-wait", "other programs", ""},
+     "cpu-wait", "other host processes", ""},
     {"a migration", "",
      HOST("20", "0") "\"machines\": {\"web\": {\"cpu\": {\"throttled\": 800}, " RUNS(
          VCPU("2", "8", "100")) "}}",
-     "migration", "by 80 %", "ferry migrate web --cancel"},
-    {"paused", "", "\"machines\": {\"web\": {\"state\": \"paused\"}}", "state", "it is paused",
+     "migration", "by 80%", "ferry migrate web --cancel"},
+    {"paused", "", "\"machines\": {\"web\": {\"state\": \"paused\"}}", "state", "state: paused",
      "ferry resume web"},
-    {"gone", "", "\"machines\": {}", "state", "it is gone", ""},
+    {"gone", "", "\"machines\": {}", "state", "state: gone", ""},
     {"a slow disk", "\"devices\": [" DISK("disk0", "0", "0") "]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(VCPU("0", "0", "100")) ", \"devices\": [" DISK(
          "disk0", "100", "3800") "]}}",
-     "disk", "Its disk disk0 answers in 38 ms.", "iostat"},
+     "disk", "latency on disk0 is 38 ms.", "iostat"},
     {"a disk that is slower than another",
      "\"devices\": [" DISK("disk0", "0", "0") ", " DISK("disk1", "0", "0") "]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(VCPU("0", "0", "100")) ", \"devices\": [" DISK(
          "disk0", "100", "3800") ", " DISK("disk1", "100", "100") "]}}",
-     "disk", "disk0 answers in 38 ms, the host's other disks in 1 ms.", "faster"},
+     "disk", "disk0 is 38 ms, compared with 1 ms for other disks", "faster"},
     {"a disk that is always busy", "\"devices\": [" DISK("disk0", "0", "0") "]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(VCPU("0", "0", "100")) ", \"devices\": [" DISK(
          "disk0", "20000", "8000") "]}}",
-     "disk", "It waits for its disk disk0, which answers in 0.40 ms", "iostat"},
+     "disk", "I/O-bound on disk0, where latency averages 0.40 ms", "iostat"},
     {"storage that doesn't answer",
      "\"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", \"waiting\": 1}]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
                                 "\"waiting\": 1}]}}",
-     "disk-stalled", "It waits for its disk disk0, whose storage hasn't answered", "its mount"},
+     "disk-stalled", "I/O on disk0 is stalled", "mount"},
     {"a disk's own limit", "\"devices\": [" DISK("disk0", "0", "0") "]",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
                                 "\"throttled\": 90, \"queues\": [{\"requests\": 100}]}]}}",
-     "limit", "disk disk0 is held back by its own limit",
-     "ferry set web --disk disk0,bps=0,iops=0"},
+     "limit", "disk0 is throttled by its rate limit", "ferry set web --disk disk0,bps=0,iops=0"},
     {"a lost folder", "",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"share0\", \"kind\": \"virtio-fs\", "
                                 "\"connected\": false, \"reason\": \"virtiofsd has ended\"}]}}",
-     "lost", "Its shared folder share0 has lost its server: virtiofsd has ended.",
-     "ferry restart web"},
+     "lost", "shared folder 'share0' disconnected: virtiofsd has ended.", "ferry restart web"},
     {"a disk without its server", "",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"devices\": [{\"id\": \"disk0\", \"kind\": \"virtio-blk\", "
                                 "\"connected\": false, \"reason\": \"no route\"}]}}",
-     "lost", "Its disk disk0 has lost its server: no route.", "start the disk's server"},
+     "lost", "disk 'disk0' disconnected: no route.", "start the storage server"},
     {"a guest that swaps", "\"balloon\": {\"statistics\": {\"swapped_in_bytes\": 0}}",
      HOST("1", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("0", "0", "100")) ", \"balloon\": {\"size_bytes\": 2147483648, \"target_bytes\": "
                                 "1073741824, \"statistics\": {\"swapped_in_bytes\": 104857600}}}}",
-     "swap", "swaps (10 MiB a second), because its balloon holds 1 GiB", "ferry balloon web 2048M"},
+     "swap", "swapping (10 MiB/s) because the balloon is holding 1 GiB", "ferry balloon web 2048M"},
     {"several reasons, the worst first",
      "\"devices\": [" DISK("disk0", "0", "0") "], \"major_faults\": 0",
      HOST("20", "0") "\"machines\": {\"web\": {" RUNS(
          VCPU("9", "1", "100")) ", \"major_faults\": 600, \"devices\": [" DISK("disk0", "100",
                                                                                "6000") "]}}",
-     "cpu-busy disk host-swap cpu-wait", "its only CPU busy", ""},
+     "cpu-busy disk host-swap cpu-wait", "saturating its only vCPU", ""},
 };
 
 static json_t *parse(const char *text)

@@ -306,7 +306,7 @@ static int write_tables(struct area *area, const struct acpi_tables_config *conf
                         struct error *err)
 {
     if (config->cpus == 0 || config->cpus > MACHINE_CPUS_LIMIT)
-        return error_set(err, EINVAL, "ACPI tables for %u CPUs: 1 to %d are supported",
+        return error_set(err, EINVAL, "cannot build ACPI tables for %u vCPUs (supported: 1 to %d)",
                          config->cpus, MACHINE_CPUS_LIMIT);
     uint64_t dsdt = write_dsdt(area, config);
     const uint64_t tables[] = {write_fadt(area, dsdt, config->keyboard), write_madt(area, config),

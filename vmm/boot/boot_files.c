@@ -44,21 +44,21 @@ int boot_files_parse(const uint8_t *header, size_t length, uint64_t file_size,
     static const char magic[] = "ferry boot files 1\n";
     const char *at = (const char *)header, *end = at + length, *line;
     if (length < sizeof(magic) || memcmp(at, magic, sizeof(magic) - 1) != 0)
-        return error_set(err, EINVAL, "it has no boot files of version 1");
+        return error_set(err, EINVAL, "unsupported boot file format (expected version 1)");
     if (file_size > INT64_MAX)
-        return error_set(err, EINVAL, "its size is invalid");
+        return error_set(err, EINVAL, "invalid file size");
     at += sizeof(magic) - 1;
     if (!boot_files_take_number(&at, end, file_size, &files->kernel_size) || !files->kernel_size ||
         !boot_files_take_number(&at, end, file_size, &files->initrd_size))
-        return error_set(err, EINVAL, "its sizes are invalid");
+        return error_set(err, EINVAL, "invalid kernel or initrd size");
     files->kernel_at = BOOT_FILES_UNIT;
     files->initrd_at = next_unit(files->kernel_at + files->kernel_size);
     if (files->kernel_at + files->kernel_size > file_size ||
         (files->initrd_size && files->initrd_at + files->initrd_size > file_size))
-        return error_set(err, EINVAL, "it is truncated");
+        return error_set(err, EINVAL, "the file is truncated");
     line = take_line(&at, end, &length);
     if (!line || length >= sizeof(files->command_line) || memchr(line, 0, length))
-        return error_set(err, EINVAL, "its command line is damaged");
+        return error_set(err, EINVAL, "the kernel command line is corrupt");
     memcpy(files->command_line, line, length);
     files->command_line[length] = 0;
     return 0;

@@ -13,12 +13,11 @@ int boot_image_check_sizes(uint64_t kernel_size, uint64_t initrd_size, uint64_t 
 {
     char size[32], present[32];
     if (kernel_size > KERNEL_FILE_LIMIT)
-        return error_set(err, ENOEXEC, "the kernel's file has %s; no kernel has more than 1 GiB",
+        return error_set(err, ENOEXEC, "the kernel file is too large (%s, maximum: 1 GiB)",
                          units_format_size(kernel_size, size, sizeof(size)));
     if (initrd_size > memory)
         return error_set(err, ENOMEM,
-                         "no space for the initrd (%s) in the guest's memory of %s; give it more "
-                         "with --memory",
+                         "the initrd (%s) doesn't fit in %s of guest memory. Increase --memory",
                          units_format_size(initrd_size, size, sizeof(size)),
                          units_format_size(memory, present, sizeof(present)));
     return 0;
@@ -42,7 +41,7 @@ static int recognise_elf(const struct boot_images *images, struct recognised *ke
         kernel->info.protocol = BOOT_PVH;
         kernel->info.protocol_name = "PVH";
         if (!elf_image_covers(&kernel->elf, kernel->elf.pvh_entry))
-            return error_set(err, ENOEXEC, "its PVH entry 0x%x is in no ELF segment",
+            return error_set(err, ENOEXEC, "PVH entry point 0x%x is outside all ELF segments",
                              kernel->elf.pvh_entry);
     }
     return 0;
@@ -67,9 +66,9 @@ static int recognise(const struct boot_images *images, struct recognised *kernel
         kernel->info.protocol_name = "multiboot";
         return boot_multiboot_check(images, &kernel->multiboot, is_elf ? &kernel->elf : NULL, err);
     }
-    return error_set(err, ENOEXEC,
-                     "not a kernel this version knows (Linux bzImage, ELF with PVH note, "
-                     "multiboot)");
+    return error_set(
+        err, ENOEXEC,
+        "unsupported format: expected a Linux bzImage, an ELF file with a PVH note, or multiboot");
 }
 
 int boot_image_probe(const struct boot_images *images, struct boot_image_info *info,
@@ -78,7 +77,7 @@ int boot_image_probe(const struct boot_images *images, struct boot_image_info *i
     struct recognised kernel;
     int r = recognise(images, &kernel, err);
     if (r < 0)
-        return error_prefix(err, "kernel '%s'", images->kernel_name);
+        return error_prefix(err, "cannot load kernel '%s'", images->kernel_name);
     *info = kernel.info;
     return 0;
 }
@@ -102,5 +101,5 @@ int boot_image_load(const struct boot_images *images, struct guest_memory *memor
             r = boot_multiboot_load(&plan, &kernel.multiboot, kernel.elf.bytes ? &kernel.elf : NULL,
                                     entry, err);
     }
-    return r < 0 ? error_prefix(err, "kernel '%s'", images->kernel_name) : 0;
+    return r < 0 ? error_prefix(err, "cannot load kernel '%s'", images->kernel_name) : 0;
 }

@@ -81,13 +81,13 @@ static int check_kind(const uint8_t *kernel, size_t size, struct error *err)
     unsigned version = bytes_get_u16(kernel + VERSION);
     if (version < VERSION_NEEDED)
         return error_set(err, ENOEXEC,
-                         "a Linux image of boot protocol %u.%02u; 2.10 or later is needed (Linux "
-                         "2.6.31 and later have it)",
+                         "unsupported Linux boot protocol %u.%02u: version 2.10 (Linux 2.6.31) or "
+                         "later is required",
                          version >> 8, version & 0xff);
     if (size < HEADER_NEEDED)
-        return error_set(err, ENOEXEC, "its Linux setup header is truncated");
+        return error_set(err, ENOEXEC, "the Linux setup header is truncated");
     if (!(kernel[LOAD_FLAGS] & LOADED_HIGH))
-        return error_set(err, ENOEXEC, "a Linux zImage; a bzImage is needed");
+        return error_set(err, ENOEXEC, "zImage kernels aren't supported. Use a bzImage");
     return 0;
 }
 
@@ -113,23 +113,21 @@ static int boot_linux_parse(const struct boot_images *images, struct linux_image
     image->above_4g = image->is_64 && bytes_get_u16(kernel + EXTENDED_LOAD_FLAGS) & ABOVE_4G;
     if (image->header_end < HEADER_NEEDED || image->header_end > ZERO_HEADER_LIMIT ||
         image->header_end > image->payload_offset)
-        return error_set(err, ENOEXEC, "its Linux setup header has an invalid length");
+        return error_set(err, ENOEXEC, "invalid Linux setup header length");
     // The header gives the size in units of 16 bytes, rounded up. So an image may end within the
     // last unit.
     if (image->payload_offset < size && image->payload_size > size - image->payload_offset &&
         image->payload_size - (size - image->payload_offset) < SYSTEM_SIZE_UNIT)
         image->payload_size = size - image->payload_offset;
     if (image->payload_offset > size || image->payload_size > size - image->payload_offset)
-        return error_set(
-            err, ENOEXEC,
-            "the file is truncated: %zu bytes instead of the %llu that its header specifies", size,
-            (unsigned long long)(image->payload_offset + image->payload_size));
+        return error_set(err, ENOEXEC, "the file is truncated (%zu bytes, expected %llu)", size,
+                         (unsigned long long)(image->payload_offset + image->payload_size));
     if (image->payload_size <= ENTRY_64 || image->init_size < image->payload_size)
-        return error_set(err, ENOEXEC, "its Linux header gives invalid sizes");
+        return error_set(err, ENOEXEC, "invalid sizes in the Linux header");
     if (image->alignment == 0 || (image->alignment & (image->alignment - 1)) ||
         image->preferred & (GUEST_PAGE_SIZE - 1) ||
         image->preferred + image->init_size < image->preferred)
-        return error_set(err, ENOEXEC, "its Linux header gives an invalid load address");
+        return error_set(err, ENOEXEC, "invalid load address in the Linux header");
     return 0;
 }
 

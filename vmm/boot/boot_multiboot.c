@@ -64,25 +64,25 @@ static int address_piece(const struct boot_images *images, const struct multiboo
 {
     uint64_t before = (uint64_t)header->header_address - header->load_address;
     if (images->kernel_size - header->offset < HEADER_SIZE_ADDRESSES)
-        return error_set(err, ENOEXEC, "its multiboot header is truncated");
+        return error_set(err, ENOEXEC, "the multiboot header is truncated");
     if (header->header_address < header->load_address || before > header->offset)
-        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
+        return error_set(err, ENOEXEC, "invalid addresses in the multiboot header");
     uint64_t start = header->offset - before; // position in the file
     uint64_t length = header->load_end ? (uint64_t)header->load_end - header->load_address
                                        : images->kernel_size - start;
     if (header->load_end && header->load_end < header->load_address)
-        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
+        return error_set(err, ENOEXEC, "invalid addresses in the multiboot header");
     if (length > images->kernel_size - start)
         return error_set(err, ENOEXEC,
-                         "the file is truncated: its multiboot header says that %llu bytes are to "
-                         "be loaded, but the file has %llu",
+                         "the file is truncated: the multiboot header specifies %llu bytes, but "
+                         "only %llu are present",
                          (unsigned long long)length,
                          (unsigned long long)(images->kernel_size - start));
     uint64_t size = header->bss_end ? (uint64_t)header->bss_end - header->load_address : length;
     if (header->bss_end && (header->bss_end < header->load_address || size < length))
-        return error_set(err, ENOEXEC, "its multiboot header gives invalid addresses");
+        return error_set(err, ENOEXEC, "invalid addresses in the multiboot header");
     if (header->entry < header->load_address || header->entry - header->load_address >= size)
-        return error_set(err, ENOEXEC, "its multiboot entry 0x%x is outside of what it loads",
+        return error_set(err, ENOEXEC, "multiboot entry point 0x%x is outside the loaded image",
                          header->entry);
     *piece = (struct boot_piece){.what = "the kernel",
                                  .gpa = header->load_address,
@@ -101,20 +101,19 @@ int boot_multiboot_check(const struct boot_images *images, const struct multiboo
     struct boot_piece piece;
     if (unknown)
         return error_set(err, ENOEXEC,
-                         "its multiboot header demands features (0x%x) that aren't offered: only "
-                         "aligned modules, memory and video information are",
+                         "unsupported multiboot features 0x%x (supported: module alignment, memory "
+                         "info and video info)",
                          unknown);
     if (header->flags & FLAG_ADDRESSES)
         return address_piece(images, header, &piece, err);
     if (!elf)
         return error_set(err, ENOEXEC,
-                         "its multiboot header has no address fields and the file isn't ELF");
+                         "a non-ELF kernel requires address fields in its multiboot header");
     if (elf->is_64)
         return error_set(err, ENOEXEC,
-                         "a 64-bit ELF needs address fields in its multiboot header (or a PVH "
-                         "note)");
+                         "a 64-bit ELF kernel requires a PVH note or multiboot address fields");
     if (!elf_image_physical(elf, elf->entry, &entry))
-        return error_set(err, ENOEXEC, "its entry 0x%llx is in no ELF segment",
+        return error_set(err, ENOEXEC, "entry point 0x%llx is outside all ELF segments",
                          (unsigned long long)elf->entry);
     return 0;
 }
@@ -195,7 +194,7 @@ int boot_multiboot_load(struct boot_plan *plan, const struct multiboot_header *h
     uint8_t block[BLOCK_SIZE] = {0};
     char command_line[0x10000 + 512];
     if (strlen(images->command_line) + name_capacity >= sizeof(command_line))
-        return error_set(err, E2BIG, "the command line is longer than the limit of 64 KiB");
+        return error_set(err, E2BIG, "the command line is too long (maximum: 64 KiB)");
     join_command_line(images, command_line, sizeof(command_line));
     const struct boot_piece block_piece =
         boot_piece_at("the multiboot info", LAYOUT_BOOT_INFO, block, sizeof(block));

@@ -41,7 +41,7 @@ static int error_no_space(const struct boot_plan *plan, const struct boot_piece 
 {
     char wanted[32], present[32];
     return error_set(err, ENOMEM,
-                     "no space for %s (%s) in the guest's memory of %s; give it more with --memory",
+                     "not enough space for %s (%s) in %s of guest memory. Increase --memory",
                      piece->what, units_format_size(piece->size, wanted, sizeof(wanted)),
                      units_format_size(guest_memory_size(plan->memory), present, sizeof(present)));
 }
@@ -54,11 +54,11 @@ static int error_not_usable(const struct boot_plan *plan, const struct boot_piec
     bool more_helps = piece->gpa >= LAYOUT_ONE_MIB && piece->size <= LAYOUT_LOW_RAM_END &&
                       piece->gpa <= LAYOUT_LOW_RAM_END - piece->size;
     return error_set(err, ENOMEM,
-                     "%s needs the addresses 0x%" PRIx64 " to 0x%" PRIx64
-                     ", which aren't all in the guest's memory of %s%s",
+                     "%s must be loaded at 0x%" PRIx64 "-0x%" PRIx64
+                     ", which isn't entirely within guest memory (%s)%s",
                      piece->what, piece->gpa, piece->gpa + piece->size - 1,
                      units_format_size(guest_memory_size(plan->memory), present, sizeof(present)),
-                     more_helps ? "; give it more with --memory" : "");
+                     more_helps ? ". Increase --memory" : "");
 }
 
 int boot_plan_add(struct boot_plan *plan, const struct boot_piece *piece, struct error *err)
@@ -102,9 +102,10 @@ int boot_plan_add_command_line(struct boot_plan *plan, const char *text, uint64_
     if (limit > CAPACITY - 1)
         limit = CAPACITY - 1;
     if (length > limit)
-        return error_set(err, E2BIG,
-                         "the command line has %zu characters; this kernel takes %" PRIu64, length,
-                         limit);
+        return error_set(
+            err, E2BIG,
+            "the command line is too long (%zu characters); this kernel's limit is %" PRIu64,
+            length, limit);
     const struct boot_piece piece =
         boot_piece_at("the command line", LAYOUT_BOOT_CMDLINE, text, length + 1);
     return boot_plan_add(plan, &piece, err);
@@ -168,7 +169,7 @@ int boot_plan_add_elf(struct boot_plan *plan, const struct elf_image *elf, struc
 {
     for (unsigned i = 0; i < elf->segment_count; i++) {
         const struct elf_segment *s = &elf->segments[i];
-        const struct boot_piece piece = {.what = "a segment of the kernel",
+        const struct boot_piece piece = {.what = "a kernel segment",
                                          .gpa = s->paddr,
                                          .size = s->memory_size,
                                          .bytes = elf->bytes + s->offset,

@@ -97,11 +97,11 @@ static int take_segment(struct elf_image *elf, const struct program_header *head
     if (header->memory_size == 0)
         return 0;
     if (header->file_size > header->memory_size)
-        return error_set(err, ENOEXEC, "an ELF segment is longer in the file than in memory");
+        return error_set(err, ENOEXEC, "an ELF segment's file size exceeds its memory size");
     if (header->paddr + header->memory_size < header->paddr)
         return error_set(err, ENOEXEC, "an ELF segment wraps around the end of memory");
     if (elf->segment_count == ELF_SEGMENTS_LIMIT)
-        return error_set(err, ENOEXEC, "it has more than %d ELF segments", ELF_SEGMENTS_LIMIT);
+        return error_set(err, ENOEXEC, "too many ELF segments (maximum: %d)", ELF_SEGMENTS_LIMIT);
     elf->segments[elf->segment_count++] = (struct elf_segment){.offset = header->offset,
                                                                .file_size = header->file_size,
                                                                .vaddr = header->vaddr,
@@ -118,15 +118,16 @@ static int read_program_headers(struct elf_image *elf, struct error *err)
     uint64_t count = bytes_get_u16(bytes + (elf->is_64 ? 56 : 44));
     if (entry_size < (elf->is_64 ? PROGRAM_HEADER_SIZE_64 : PROGRAM_HEADER_SIZE_32) || count == 0 ||
         !is_inside(offset, entry_size * count, elf->size))
-        return error_set(err, ENOEXEC, "its ELF program headers are missing or truncated");
+        return error_set(err, ENOEXEC, "the ELF program headers are missing or truncated");
     for (uint64_t i = 0; i < count; i++) {
         struct program_header header =
             read_program_header(bytes + offset + i * entry_size, elf->is_64);
         if (header.type != PT_LOAD && header.type != PT_NOTE)
             continue;
         if (!is_inside(header.offset, header.file_size, elf->size))
-            return error_set(err, ENOEXEC,
-                             "an ELF segment lies outside of the file; is it truncated?");
+            return error_set(
+                err, ENOEXEC,
+                "an ELF segment extends past the end of the file, which may be truncated");
         if (header.type == PT_NOTE) {
             read_notes(elf, &header);
             continue;
@@ -136,7 +137,7 @@ static int read_program_headers(struct elf_image *elf, struct error *err)
             return r;
     }
     if (elf->segment_count == 0)
-        return error_set(err, ENOEXEC, "the ELF file has nothing to load");
+        return error_set(err, ENOEXEC, "the ELF file has no loadable segments");
     return 0;
 }
 
@@ -146,10 +147,10 @@ int elf_image_parse(struct elf_image *elf, const uint8_t *bytes, size_t size, st
     elf->bytes = bytes;
     elf->size = size;
     if (size < HEADER_SIZE_32)
-        return error_set(err, ENOEXEC, "its ELF header is truncated");
+        return error_set(err, ENOEXEC, "the ELF header is truncated");
     elf->is_64 = bytes[EI_CLASS] == ELFCLASS64;
     if (elf->is_64 && size < HEADER_SIZE_64)
-        return error_set(err, ENOEXEC, "its ELF header is truncated");
+        return error_set(err, ENOEXEC, "the ELF header is truncated");
     uint16_t type = bytes_get_u16(bytes + 16), machine = bytes_get_u16(bytes + 18);
     if ((!elf->is_64 && bytes[EI_CLASS] != ELFCLASS32) || bytes[EI_DATA] != ELFDATA2LSB ||
         bytes[EI_VERSION] != EV_CURRENT || (type != ET_EXEC && type != ET_DYN) ||

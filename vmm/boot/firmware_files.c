@@ -114,9 +114,9 @@ static int open_firmware(const char *path, const char *package, struct error *er
     if (errno == ENOENT)
         return error_set(
             err, ENOENT,
-            "the firmware '%s' is missing: install Debian's package %s, or use --kernel", path,
+            "firmware '%s' not found. Install the %s package (Debian), or use --kernel", path,
             package);
-    return error_set_errno(err, errno, "opening the firmware '%s'", path);
+    return error_set_errno(err, errno, "cannot open firmware '%s'", path);
 }
 
 int firmware_check_installed(enum firmware firmware, struct error *err)
@@ -153,9 +153,9 @@ int firmware_vars_open(const struct machine_config *config, int *vars_fd, struct
     if (!config->firmware_vars)
         return 0;
     *vars_fd = path_open(config->firmware_vars, O_RDWR | O_CREAT | O_CLOEXEC | O_NONBLOCK, 0600);
-    return *vars_fd < 0
-               ? error_set_errno(err, -*vars_fd, "the UEFI variables '%s'", config->firmware_vars)
-               : 0;
+    return *vars_fd < 0 ? error_set_errno(err, -*vars_fd, "cannot open UEFI variables file '%s'",
+                                          config->firmware_vars)
+                        : 0;
 }
 
 int firmware_vars_lock(const struct machine_config *config, int vars_fd, struct error *err)
@@ -163,7 +163,7 @@ int firmware_vars_lock(const struct machine_config *config, int vars_fd, struct 
     struct error why = {0};
     int r = block_image_claim(vars_fd, config->firmware_vars, false, &why);
     if (r == -EAGAIN)
-        return error_set(err, EAGAIN, "the UEFI variables '%s' are in use by another machine",
+        return error_set(err, EAGAIN, "UEFI variables file '%s' is in use by another machine",
                          config->firmware_vars);
     if (r < 0)
         *err = why;
@@ -200,7 +200,7 @@ static int create_vars(const struct uefi_files *files, const struct loaders *loa
     if (!r && loaders->count)
         r = uefi_variables_add_loaders(vars_fd, loaders->list, loaders->count);
     close(template);
-    return r ? error_set_errno(err, -r, "creating the UEFI variables") : 0;
+    return r ? error_set_errno(err, -r, "cannot create the UEFI variables file") : 0;
 }
 
 // Opens the variables of a machine that doesn't keep them.
@@ -213,7 +213,7 @@ static int open_packaged_vars(const struct machine_config *config, const struct 
         return open_firmware(files->vars, "ovmf", err);
     int fd = memfd_create("uefi-variables", MFD_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "creating the UEFI variables");
+        return error_set_errno(err, errno, "cannot create the UEFI variables file");
     int r = create_vars(files, &loaders, fd, err);
     if (r)
         close(fd);
@@ -226,7 +226,8 @@ static int prepare_own_vars(const struct machine_config *config, int vars_fd,
 {
     struct stat own, packaged;
     if (fstat(vars_fd, &own) < 0)
-        return error_set_errno(err, errno, "the UEFI variables '%s'", config->firmware_vars);
+        return error_set_errno(err, errno, "cannot open UEFI variables file '%s'",
+                               config->firmware_vars);
     if (S_ISREG(own.st_mode) && own.st_size == 0) {
         struct loaders loaders;
         find_loaders(config, &loaders);
@@ -240,7 +241,7 @@ static int prepare_own_vars(const struct machine_config *config, int vars_fd,
         }
     }
     return error_set(err, EINVAL,
-                     "'%s' has no UEFI variables for the installed firmware: its size is wrong",
+                     "UEFI variables file '%s' is the wrong size for the installed firmware",
                      config->firmware_vars);
 }
 

@@ -147,7 +147,7 @@ int smbios_tables_add(struct fw_cfg *fw_cfg, const struct smbios_config *config,
     if (r == 0)
         r = fw_cfg_add_file(fw_cfg, "etc/smbios/smbios-anchor", anchor, sizeof(anchor));
     byte_writer_free(&t.w);
-    return r < 0 ? error_set_errno(err, -r, "passing the SMBIOS tables to firmware") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot pass the SMBIOS tables to the firmware") : 0;
 }
 
 int smbios_tables_write(struct guest_memory *memory, const struct smbios_config *config,
@@ -164,5 +164,5 @@ int smbios_tables_write(struct guest_memory *memory, const struct smbios_config 
     if (r == 0)
         r = guest_memory_write(memory, LAYOUT_SMBIOS_TABLES, anchor, sizeof(anchor));
     byte_writer_free(&t.w);
-    return r < 0 ? error_set_errno(err, -r, "writing the SMBIOS tables") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot write the SMBIOS tables") : 0;
 }

@@ -120,7 +120,7 @@ int table_loader_add(struct fw_cfg *fw_cfg, const struct acpi_tables_config *con
             r = fw_cfg_add_file(fw_cfg, "etc/table-loader", work->script.bytes,
                                 (size_t)COMMAND_SIZE * work->script.count);
         if (r < 0)
-            error_set_errno(err, -r, "passing the ACPI tables to firmware");
+            error_set_errno(err, -r, "cannot pass the ACPI tables to the firmware");
     }
     free(work);
     return r;

@@ -42,7 +42,7 @@ int disk_identity_create(struct disk_identity *identity, struct error *err)
 {
     *identity = (struct disk_identity){0};
     int r = uuid_generate_random(&identity->uuid);
-    return r ? error_set_errno(err, -r, "creating the UUID of a disk") : 0;
+    return r ? error_set_errno(err, -r, "cannot generate a disk UUID") : 0;
 }
 
 int disk_identity_advance(struct disk_identity *identity, uint32_t spare, struct error *err)
@@ -51,7 +51,7 @@ int disk_identity_advance(struct disk_identity *identity, uint32_t spare, struct
     while (disk_identity_has_state(identity, state)) {
         int r = random_bytes(&state, sizeof(state));
         if (r)
-            return error_set_errno(err, -r, "adding to the history of a disk");
+            return error_set_errno(err, -r, "cannot update the disk history");
     }
     if (identity->state_count == DISK_HISTORY_LIMIT) {
         unsigned forgotten = 0;
@@ -94,12 +94,13 @@ int disk_identity_from_json(struct disk_identity *identity, const json_t *object
         return error_set(err, EINVAL, "uuid: must be a UUID (8-4-4-4-12 hexadecimal digits)");
     if (history && (!disk_identity_is_set(identity) || !json_is_array(history) ||
                     json_array_size(history) > DISK_HISTORY_LIMIT))
-        return error_set(err, EINVAL, "history: must be an array of up to %d states, with a UUID",
+        return error_set(err, EINVAL,
+                         "history: requires a UUID and must be an array of up to %d states",
                          DISK_HISTORY_LIMIT);
     for (size_t i = 0; i < json_array_size(history); i++) {
         json_int_t state = json_integer_value(json_array_get(history, i));
         if (state < 1 || state > UINT32_MAX)
-            return error_set(err, EINVAL, "history: a state must be a number from 1 to %u",
+            return error_set(err, EINVAL, "history: each state must be a number from 1 to %u",
                              UINT32_MAX);
         identity->states[identity->state_count++] = (uint32_t)state;
     }

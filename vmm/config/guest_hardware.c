@@ -51,7 +51,7 @@ guest_hardware_try_list(struct machine_config *trial, const json_t *config_json,
     json_array_foreach (list, i, device) {
         if (json_is_object(device) ? try_device(trial, device, err)
                                    : error_set(err, EINVAL, "must be an object"))
-            return error_prefix(err, "%s: number %zu", key, i);
+            return error_prefix(err, "%s: item %zu", key, i);
     }
     return 0;
 }
@@ -113,7 +113,7 @@ int guest_hardware_read(struct guest_hardware *hardware, const json_t *config_js
                                         .has_kernel = *json_field_text(config_json, "kernel"),
                                         .has_initrd = *json_field_text(config_json, "initrd")};
     if (!json_is_object(config_json))
-        return error_set(err, EINVAL, "the description from %s must be an object",
+        return error_set(err, EINVAL, "the configuration from %s must be an object",
                          config_origin_name(origin));
     if (machine_config_init(&trial) != 0)
         return error_set(err, ENOMEM, "out of memory");

@@ -10,7 +10,7 @@ int host_tuning_set_numa_node(void *to, const char *text, struct error *err)
     struct host_tuning *tuning = to;
     uint64_t node;
     if (units_parse_number(text, NUMA_NODES_LIMIT - 1, &node) != 0)
-        return error_set(err, EINVAL, "'%s' is not a number from 0 to %d", text,
+        return error_set(err, EINVAL, "invalid NUMA node '%s': expected 0 to %d", text,
                          NUMA_NODES_LIMIT - 1);
     tuning->has_numa_node = true;
     tuning->numa_node = (unsigned)node;
@@ -21,8 +21,9 @@ int host_tuning_set_io_affinity(void *to, const char *text, struct error *err)
 {
     struct host_tuning *tuning = to;
     if (cpu_list_parse(text, &tuning->io_affinity) != 0)
-        return error_set(err, EINVAL, "'%s' is not a list of CPUs below %d, such as 0-1,4", text,
-                         SCHED_CPUS_LIMIT);
+        return error_set(err, EINVAL,
+                         "invalid CPU list '%s': expected CPU numbers below %d, such as 0-1,4",
+                         text, SCHED_CPUS_LIMIT);
     tuning->has_io_affinity = true;
     return 0;
 }
@@ -38,7 +39,7 @@ int host_tuning_read(struct machine_config *config, const json_t *value, struct 
                        &hugepages, "prealloc", &prealloc, "numa_node", &node, "io_affinity", &cpus))
         return error_set(err, EINVAL, "%s", why.text);
     if (node < 0 || node >= NUMA_NODES_LIMIT)
-        return error_set(err, EINVAL, "numa_node: must be from 0 to %d", NUMA_NODES_LIMIT - 1);
+        return error_set(err, EINVAL, "numa_node: must be between 0 and %d", NUMA_NODES_LIMIT - 1);
     config->tuning =
         (struct host_tuning){.hugepages = hugepages,
                              .prealloc = prealloc || hugepages,
@@ -62,10 +63,10 @@ json_t *host_tuning_write(const struct machine_config *config)
 int host_tuning_check(const struct machine_config *config, struct error *err)
 {
     if (config->tuning.hugepages && config->memory % HUGE_PAGE_SIZE)
-        return error_set(err, EINVAL, "with --hugepages, --memory must be a multiple of 2M");
+        return error_set(err, EINVAL, "--hugepages requires --memory to be a multiple of 2M");
     if (config->tuning.prealloc && config->balloon)
         return error_set(err, EINVAL,
-                         "a balloon can't return memory that --prealloc or --hugepages keeps "
-                         "allocated: use only one of them");
+                         "--balloon cannot be used with --prealloc or --hugepages, which keep all "
+                         "memory allocated");
     return 0;
 }

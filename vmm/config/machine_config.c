@@ -153,7 +153,7 @@ int config_add_disk(struct machine_config *config, struct disk_config *disk, str
     }
     if (config->disk_count == MACHINE_DISKS_LIMIT) {
         config_free_disk(disk);
-        return error_set(err, EINVAL, "more than %d disks", MACHINE_DISKS_LIMIT);
+        return error_set(err, EINVAL, "too many disks (maximum: %d)", MACHINE_DISKS_LIMIT);
     }
     struct disk_config *added = &config->disks[config->disk_count];
     *added = *disk;
@@ -163,7 +163,7 @@ int config_add_disk(struct machine_config *config, struct disk_config *disk, str
     if (machine_config_find_disk(config, added->number)) {
         unsigned number = added->number;
         config_free_disk(disk);
-        return error_set(err, EINVAL, "the id 'disk%u' is given twice", number);
+        return error_set(err, EINVAL, "duplicate device ID 'disk%u'", number);
     }
     config->disk_count++;
     return 0;
@@ -176,12 +176,12 @@ int config_add_net(struct machine_config *config, struct net_config *net, struct
     if ((net_has_tap(net) || net->kind == NET_SOCKET) && !net->interface)
         r = error_set(err, ENOMEM, "out of memory");
     else if (config->net_count == MACHINE_NETS_LIMIT)
-        r = error_set(err, EINVAL, "more than %d networks", MACHINE_NETS_LIMIT);
+        r = error_set(err, EINVAL, "too many NICs (maximum: %d)", MACHINE_NETS_LIMIT);
     if (r == 0 && net->number == DEVICE_NUMBER_ANY)
         for (net->number = 0; !net_number_is_free(config, net->number);)
             net->number++;
     if (r == 0 && !net_number_is_free(config, net->number))
-        r = error_set(err, EINVAL, "the id 'net%u' is given twice", net->number);
+        r = error_set(err, EINVAL, "duplicate device ID 'net%u'", net->number);
     if (r == 0)
         config->nets[config->net_count++] = *net;
     else
@@ -200,8 +200,8 @@ int machine_config_parse_restart(const char *text, enum restart_policy *restart,
     if (found < 0 || (colon && (found != RESTART_ON_FAILURE ||
                                 units_parse_number(colon + 1, LIMIT, &number) || !number)))
         return error_set(err, EINVAL,
-                         "'%.40s' is not a restart policy: use no, on-failure, on-failure:N (at "
-                         "most N times in a row), always, unless-stopped or on-boot",
+                         "invalid restart policy '%.40s': expected no, on-failure, on-failure:N "
+                         "(up to N consecutive restarts), always, unless-stopped or on-boot",
                          text);
     *restart = (enum restart_policy)found;
     *limit = (unsigned)number;
@@ -229,17 +229,19 @@ static int check_size_and_base(const struct disk_config *disk, struct error *err
     if (!disk->size && !disk->base)
         return 0;
     if (block_nbd_is_address(disk->path) || (disk->base && block_nbd_is_address(disk->base)))
-        return error_set(err, EINVAL,
-                         "disk '%s': only disks that are files have a size or a base here",
+        return error_set(err, EINVAL, "disk '%s': size= and base= are only supported for files",
                          disk->path);
     if (disk->size % 512)
-        return error_set(err, EINVAL,
-                         "disk '%s': its size must be a multiple of 512 bytes (write 20G for GiB)",
-                         disk->path);
+        return error_set(
+            err, EINVAL,
+            "disk '%s': the size must be a multiple of 512 bytes (for GiB, add a unit: 20G)",
+            disk->path);
     if (disk->size && disk->read_only)
-        return error_set(err, EINVAL, "disk '%s': a read-only disk keeps its size", disk->path);
+        return error_set(err, EINVAL, "disk '%s': size= and ro cannot be used together",
+                         disk->path);
     if (disk->base && (!*disk->base || strcmp(disk->base, disk->path) == 0))
-        return error_set(err, EINVAL, "disk '%s': its base must be another image", disk->path);
+        return error_set(err, EINVAL, "disk '%s': base= must refer to a different image",
+                         disk->path);
     return 0;
 }
 
@@ -253,8 +255,7 @@ static int check_disks(const struct machine_config *config, struct error *err)
         if (block_nbd_is_address(a->path) && block_nbd_parse(a->path, &endpoint, err) < 0)
             return -EINVAL;
         if (a->reconnect_delay.limited && !disk_config_is_served(a))
-            return error_set(err, EINVAL,
-                             "disk '%s': only the disk of an NBD server has a reconnect-delay",
+            return error_set(err, EINVAL, "disk '%s': reconnect-delay only applies to NBD disks",
                              a->path);
         int r = check_size_and_base(a, err);
         if (r)
@@ -265,10 +266,10 @@ static int check_disks(const struct machine_config *config, struct error *err)
         for (unsigned j = 0; j < i; j++) {
             const struct disk_config *b = &config->disks[j];
             if (strcmp(a->path, b->path) == 0 && !(a->read_only && b->read_only))
-                return error_set(err, EINVAL,
-                                 "disk '%s' is given twice: only a read-only disk can be repeated "
-                                 "(add ',ro' to both)",
-                                 a->path);
+                return error_set(
+                    err, EINVAL,
+                    "duplicate disk '%s'. To attach it twice, make both read-only with ',ro'",
+                    a->path);
         }
     }
     return 0;
@@ -279,18 +280,16 @@ static int check_nets(const struct machine_config *config, struct error *err)
     for (unsigned i = 0; i < config->net_count; i++) {
         const struct net_config *a = &config->nets[i];
         if (a->kind == NET_NONE && config->net_count > 1)
-            return error_set(
-                err, EINVAL,
-                "net 'none' means no network, so it can't be combined with other networks");
+            return error_set(err, EINVAL, "network 'none' cannot be combined with other networks");
         if (a->kind == NET_NONE)
             continue;
         if ((a->kind == NET_TAP || a->kind == NET_MACVTAP) &&
             (!a->interface || !*a->interface || strlen(a->interface) >= IFNAMSIZ ||
              strpbrk(a->interface, "/ \t\n")))
-            return error_set(err, EINVAL, "'%s' is not the name of a network interface",
+            return error_set(err, EINVAL, "invalid network interface name '%s'",
                              a->interface ? a->interface : "");
         if (a->kind == NET_SOCKET && strlen(a->interface) > SOCKET_PATH_LIMIT)
-            return error_set(err, EINVAL, "a network socket's path is longer than %d bytes",
+            return error_set(err, EINVAL, "the network socket path is too long (maximum: %d bytes)",
                              SOCKET_PATH_LIMIT);
         uint8_t mac[6], other[6];
         machine_config_net_mac(config, i, mac);
@@ -298,9 +297,9 @@ static int check_nets(const struct machine_config *config, struct error *err)
             machine_config_net_mac(config, j, other);
             const struct net_config *b = &config->nets[j];
             if (a->kind == NET_TAP && b->kind == NET_TAP && strcmp(a->interface, b->interface) == 0)
-                return error_set(err, EINVAL, "tap '%s' is given twice", a->interface);
+                return error_set(err, EINVAL, "duplicate tap device '%s'", a->interface);
             if (memcmp(mac, other, 6) == 0)
-                return error_set(err, EINVAL, "networks %u and %u have the same address", j, i);
+                return error_set(err, EINVAL, "NICs %u and %u have the same MAC address", j, i);
         }
     }
     return 0;
@@ -309,32 +308,32 @@ static int check_nets(const struct machine_config *config, struct error *err)
 int machine_config_check(const struct machine_config *config, struct error *err)
 {
     if (!name_is_valid(config->name))
-        return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
+        return error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE,
                          config->name);
     int r = machine_config_check_texts(config, err) ?: config_check_firmware(config, err);
     if (r)
         return r;
     if (config->initrd && !*config->initrd)
-        return error_set(err, EINVAL, "the initrd's path is empty");
+        return error_set(err, EINVAL, "the initrd path is empty");
     if (config->cpus < 1 || config->cpus > MACHINE_CPUS_LIMIT)
-        return error_set(err, EINVAL, "%u CPUs: a machine must have 1 to %d", config->cpus,
+        return error_set(err, EINVAL, "invalid vCPU count %u: expected 1 to %d", config->cpus,
                          MACHINE_CPUS_LIMIT);
     char size[32];
     if (config->memory < LAYOUT_RAM_MINIMUM || config->memory > MEMORY_LIMIT)
         return error_set(err, EINVAL,
-                         "%s of memory: a machine has 16 MiB to 64 TiB (write 512M or 4G)",
+                         "invalid memory size %s: expected 16 MiB to 64 TiB, such as 512M or 4G",
                          units_format_size(config->memory, size, sizeof(size)));
     if (config->memory % 4096)
         return error_set(err, EINVAL,
-                         "%" PRIu64 " bytes of memory are not whole pages (multiples of 4096)",
+                         "invalid memory size %" PRIu64 ": must be a multiple of 4096 bytes",
                          config->memory);
     if (strlen(config->append) > APPEND_LIMIT)
-        return error_set(err, EINVAL, "the kernel's command line is longer than %d bytes",
+        return error_set(err, EINVAL, "the kernel command line is too long (maximum: %d bytes)",
                          APPEND_LIMIT);
     if (!*config->cpu_model)
-        return error_set(err, EINVAL, "the CPU model's name is empty: 'host' is the default");
+        return error_set(err, EINVAL, "the CPU model must not be empty (default: host)");
     if (config->vsock.socket && strlen(config->vsock.socket) > SOCKET_PATH_LIMIT)
-        return error_set(err, EINVAL, "the vsock's path is longer than %d bytes",
+        return error_set(err, EINVAL, "the vsock path is too long (maximum: %d bytes)",
                          SOCKET_PATH_LIMIT);
     if (cpu_settings_check(&config->cpu_time, config->cpus, err) != 0 ||
         host_tuning_check(config, err) != 0)

@@ -377,7 +377,7 @@ static inline bool net_has_tap(const struct net_config *net)
     return net->kind == NET_TAP || net->kind == NET_NAMED || net->kind == NET_MACVTAP;
 }
 // Adds the network of a --net option: NAME[,queues=N][,ip=ADDRESS][,open=RULE]...[,router],
-// user, both with [,tcp=SPEC][,udp=SPEC]...; tap=INTERFACE[,queues=N], macvtap=CARD[,queues=N] or
+// user, both with [,tcp=SPEC][,udp=SPEC]...; tap=INTERFACE[,queues=N], macvtap=IF[,queues=N] or
 // socket=PATH[,listen]; each with [,mac=XX:XX:XX:XX:XX:XX] and limits like a disk; or none.
 int machine_config_add_net(struct machine_config *config, const char *text, struct error *err);
 // Forwards a port of the host to the guest, as a --publish option says:

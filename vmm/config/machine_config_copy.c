@@ -230,6 +230,6 @@ int config_refuse_device_id(const struct machine_config *config, const char *id,
         text_list_add(devices, sizeof(devices), i + 1 == count ? " and " : ", ", "%s",
                       i < config->disk_count ? DISK_ID(config->disks[i].number)
                                              : NET_ID(config->nets[i - config->disk_count].number));
-    return error_set(err, ENOENT, "it has no device '%.40s'%s%s", id, count ? ", only " : "",
-                     devices);
+    return error_set(err, ENOENT, "device '%.40s' not found%s%s", id,
+                     count ? ". The machine has " : "", devices);
 }

@@ -45,11 +45,11 @@ int machine_config_refuse_equal_serials(const struct machine_config *config, uns
         for (unsigned k = 0; k < i; k++)
             if (strcmp(disk_config_seen_serial(&config->disks[i], one),
                        disk_config_seen_serial(&config->disks[k], other)) == 0)
-                return error_set(err, EINVAL,
-                                 "the guest would see the serial number '%s' for both '%s' and "
-                                 "'%s': choose numbers that differ in their first %d characters",
-                                 one, config->disks[k].path, config->disks[i].path,
-                                 DISK_SEEN_SERIAL_LENGTH);
+                return error_set(
+                    err, EINVAL,
+                    "duplicate serial number '%s' on disks '%s' and '%s': serial numbers must "
+                    "differ in the first %d characters, which is all the guest sees",
+                    one, config->disks[k].path, config->disks[i].path, DISK_SEEN_SERIAL_LENGTH);
     return 0;
 }
 
@@ -58,9 +58,10 @@ int disk_config_set_serial(struct disk_config *disk, const char *text, struct er
     static const char allowed[] =
         "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.+ ";
     if (!text || text[strspn(text, allowed)] || strlen(text) >= sizeof(disk->serial))
-        return error_set(err, EINVAL,
-                         "serial: must have up to %d letters, digits, spaces and - _ . +",
-                         DISK_SERIAL_SIZE - 1);
+        return error_set(
+            err, EINVAL,
+            "serial: must be at most %d characters (letters, digits, spaces and - _ . +)",
+            DISK_SERIAL_SIZE - 1);
     strcpy(disk->serial, text);
     return 0;
 }
@@ -120,7 +121,8 @@ static int read_disk_key(struct disk_config *disk, const char *key, const json_t
         disk->reconnect_delay = (struct reconnect_delay){true, (uint64_t)json_integer_value(value)};
         return json_is_integer(value) && json_integer_value(value) >= 0
                    ? 0
-                   : error_set(err, EINVAL, "reconnect_delay_ns: must be a time in nanoseconds");
+                   : error_set(err, EINVAL,
+                               "reconnect_delay_ns: must be a duration in nanoseconds");
     }
     return config_unknown_key(err, key);
 }
@@ -132,7 +134,7 @@ int config_read_list(struct machine_config *config, const json_t *list,
         return config_wrong_type(err, "an array");
     for (size_t i = 0; i < json_array_size(list); i++)
         if (reader(config, json_array_get(list, i), err) != 0)
-            return error_prefix(err, "number %zu", i);
+            return error_prefix(err, "item %zu", i);
     return 0;
 }
 
@@ -158,7 +160,7 @@ static int config_read_disk(struct machine_config *config, json_t *value, struct
     if (config_disk_keeps_format(&disk) && !json_object_get(value, "format"))
         disk.is_raw = false;
     if (!r && !disk.path)
-        r = error_set(err, EINVAL, "no path given");
+        r = error_set(err, EINVAL, "missing path");
     if (r) {
         config_free_disk(&disk);
         return r;
@@ -339,13 +341,13 @@ static int read_net(struct net_config *net, json_t *value, struct error *err)
             return r;
     }
     if ((net->kind == NET_TAP || net->kind == NET_MACVTAP) && (!net->interface || !*net->interface))
-        return error_set(err, EINVAL, "no interface given");
+        return error_set(err, EINVAL, "missing interface name");
     if (net->kind == NET_SOCKET && (!net->interface || !*net->interface))
-        return error_set(err, EINVAL, "no path given");
+        return error_set(err, EINVAL, "missing path");
     if (net->kind == NET_NAMED && !net->interface)
-        return error_set(err, EINVAL, "no network given");
+        return error_set(err, EINVAL, "missing network name");
     if (net->kind == NET_NAMED && !network_name_is_valid(net->interface))
-        return error_set(err, EINVAL, "'%s' is not the name of a network", net->interface);
+        return error_set(err, EINVAL, "invalid network name '%s'", net->interface);
     return 0;
 }
 

@@ -27,8 +27,7 @@ int machine_config_set_boot(struct machine_config *config, const char *text, str
         int number = config_parse_id("disk", name);
         if (number < 0 || config->boot_count == MACHINE_DISKS_LIMIT)
             r = error_set(err, EINVAL,
-                          "'%s' is not a list of disks in the order in which firmware tries them "
-                          "(disk1,disk0)",
+                          "invalid boot order '%s': expected a list of disks, such as disk1,disk0",
                           text);
         else
             config->boot[config->boot_count++] = (unsigned)number;
@@ -50,7 +49,8 @@ int machine_config_add_oem_string(struct machine_config *config, const char *tex
                                   struct error *err)
 {
     if (config->oem_string_count == MACHINE_OEM_STRINGS_LIMIT)
-        return error_set(err, EINVAL, "more than %d SMBIOS strings", MACHINE_OEM_STRINGS_LIMIT);
+        return error_set(err, EINVAL, "too many SMBIOS strings (maximum: %d)",
+                         MACHINE_OEM_STRINGS_LIMIT);
     char *copy = strdup(text);
     if (!copy)
         return error_set(err, ENOMEM, "out of memory");
@@ -71,10 +71,11 @@ static int check_boot(const struct machine_config *config, struct error *err)
         while (disk < config->disk_count && config->disks[disk].number != config->boot[i])
             disk++;
         if (disk == config->disk_count)
-            return error_set(err, EINVAL, "boot order: the machine has no disk%u", config->boot[i]);
+            return error_set(err, EINVAL, "invalid boot order: disk%u not found", config->boot[i]);
         for (unsigned j = 0; j < i; j++)
             if (config->boot[j] == config->boot[i])
-                return error_set(err, EINVAL, "boot order: disk%u is given twice", config->boot[i]);
+                return error_set(err, EINVAL, "invalid boot order: disk%u is listed twice",
+                                 config->boot[i]);
     }
     return 0;
 }
@@ -83,20 +84,19 @@ int config_check_firmware(const struct machine_config *config, struct error *err
 {
     bool kernel = config->kernel && *config->kernel;
     if (kernel && config->firmware)
-        return error_set(err, EINVAL,
-                         "a kernel and firmware exclude each other: firmware finds its kernel on a "
-                         "disk");
-    if (!kernel && !config->firmware && !config->disk_count)
         return error_set(
             err, EINVAL,
-            "no kernel given: name one, or --disk FILE to boot from a disk, or an image: "
-            "`ferry run debian`, or `ferry vm create NAME --image debian`");
+            "a kernel and firmware cannot be used together, because firmware boots from a disk");
+    if (!kernel && !config->firmware && !config->disk_count)
+        return error_set(err, EINVAL,
+                         "nothing to boot. Specify a kernel, a bootable disk (--disk FILE) or an "
+                         "image (`ferry run debian` or `ferry vm create NAME --image debian`)");
     if (!kernel && (config->initrd || *config->append))
-        return error_set(err, EINVAL, "an initrd and a command line need a kernel: use --kernel");
+        return error_set(err, EINVAL, "an initrd or kernel command line requires --kernel");
     if (config->firmware_vars && (kernel || config->firmware == FIRMWARE_BIOS))
-        return error_set(err, EINVAL, "only UEFI has variables: leave out their file");
+        return error_set(err, EINVAL, "a UEFI variables file requires UEFI firmware");
     if (config->firmware_vars && !*config->firmware_vars)
-        return error_set(err, EINVAL, "the path of the UEFI variables is empty");
+        return error_set(err, EINVAL, "the UEFI variables path is empty");
     size_t length = 0;
     for (unsigned i = 0; i < config->oem_string_count; i++) {
         // An empty string would end the SMBIOS structure (SMBIOS 3.6, 6.1.3).
@@ -105,7 +105,7 @@ int config_check_firmware(const struct machine_config *config, struct error *err
         length += strlen(config->oem_strings[i]) + 1;
     }
     if (length > OEM_STRINGS_LENGTH_LIMIT)
-        return error_set(err, EINVAL, "the SMBIOS strings are longer than %d bytes",
+        return error_set(err, EINVAL, "the SMBIOS strings are too long (maximum: %d bytes)",
                          OEM_STRINGS_LENGTH_LIMIT);
     return check_boot(config, err);
 }

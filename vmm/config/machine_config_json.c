@@ -98,7 +98,7 @@ static int read_name(struct machine_config *config, const json_t *value, struct 
     if (!text)
         return config_wrong_type(err, "a string");
     if (!name_is_valid(text))
-        return error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, text);
+        return error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE, text);
     snprintf(config->name, sizeof(config->name), "%s", text);
     return 0;
 }
@@ -171,7 +171,7 @@ static json_t *config_json_write_memory(const struct machine_config *config)
 
 int config_unknown_key(struct error *err, const char *key)
 {
-    return error_set(err, EINVAL, "'%s' is not a key that is known here", key);
+    return error_set(err, EINVAL, "unknown key '%s'", key);
 }
 
 json_t *config_whole_or_null(json_t *value, int failures)
@@ -268,7 +268,8 @@ static int read_vsock(struct machine_config *config, const json_t *value, struct
             return config_unknown_key(err, key);
     }
     if (cid < VIRTIO_VSOCK_GUEST_CID_MIN || cid >= UINT32_MAX || !path || !*path)
-        return error_set(err, EINVAL, "must have \"cid\" (%d to 4294967294) and \"socket\", a path",
+        return error_set(err, EINVAL,
+                         "must contain \"cid\" (%d to 4294967294) and \"socket\" (a path)",
                          VIRTIO_VSOCK_GUEST_CID_MIN);
     char *copy = strdup(path);
     if (!copy)
@@ -528,7 +529,7 @@ int config_read_member(struct machine_config *config, const char *key, const jso
 int config_read_members(struct machine_config *config, const json_t *object, struct error *err)
 {
     if (!json_is_object(object))
-        return error_set(err, EINVAL, "a machine description must be an object");
+        return error_set(err, EINVAL, "the machine configuration must be an object");
     const char *key;
     json_t *value;
     json_object_foreach ((json_t *)object, key, value) {
@@ -544,7 +545,7 @@ const char *config_origin_name(enum config_origin origin)
     static const char *const names[ORIGIN_END] = {
         [ORIGIN_HOST] = "this host",   [ORIGIN_USER] = "a user",
         [ORIGIN_SSH] = "an SSH login", [ORIGIN_CLUSTER] = "the cluster",
-        [ORIGIN_TENANT] = "a tenant",  [ORIGIN_PROCESS] = "a machine's process",
+        [ORIGIN_TENANT] = "a tenant",  [ORIGIN_PROCESS] = "a machine process",
         [ORIGIN_STREAM] = "a stream",  [ORIGIN_ARCHIVE] = "an archive",
         [ORIGIN_BACKUP] = "a backup",  [ORIGIN_PEER] = "another host"};
     return origin < ORIGIN_END && names[origin] ? names[origin] : "an unknown origin";
@@ -552,9 +553,9 @@ const char *config_origin_name(enum config_origin origin)
 
 int config_origin_refuse(enum config_origin origin, const char *key, struct error *err)
 {
-    return error_set(err, EPERM, "%s can't choose \"%.60s\", which concerns the hosts%s",
+    return error_set(err, EPERM, "%s isn't allowed to set the host-level option \"%.60s\"%s",
                      config_origin_name(origin), key,
-                     origin == ORIGIN_TENANT ? ": ask an operator of the cluster" : "");
+                     origin == ORIGIN_TENANT ? ". Contact a cluster operator" : "");
 }
 
 int config_origin_check(enum config_origin origin, const json_t *object, struct error *err)

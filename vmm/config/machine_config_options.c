@@ -20,7 +20,7 @@ int machine_config_parse_cpus(const char *text, unsigned *cpus, struct error *er
 {
     uint64_t number;
     if (units_parse_number(text, MACHINE_CPUS_LIMIT, &number) || number == 0)
-        return error_set(err, EINVAL, "'%s' is not a number from 1 to %d", text,
+        return error_set(err, EINVAL, "invalid vCPU count '%s': expected 1 to %d", text,
                          MACHINE_CPUS_LIMIT);
     *cpus = (unsigned)number;
     return 0;
@@ -111,8 +111,8 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         text + (strncmp(text, "path=", 5) == 0 || strncmp(text, "file=", 5) == 0 ? 5 : 0);
     if (strncmp(text, "size=", 5) == 0)
         return error_set(err, EINVAL,
-                         "disk '%s': no path given: write FILE,%s (the disk of a machine from an "
-                         "image gets its size by --disk-size)",
+                         "missing path in disk '%s': expected FILE,%s. For an image-based machine, "
+                         "use --disk-size",
                          text, text);
     disk->path = config_take_text(&at);
     if (!disk->path)
@@ -129,11 +129,11 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
             error_prefix(err, "disk '%s'", text);
         else if (!r && !is_backing && !config_set_disk_option(disk, option))
             r = error_set(err, EINVAL,
-                          "disk '%s': '%s' is not an option of a disk (known: ro, size=SIZE, "
-                          "base=IMAGE, cache=writeback|writethrough|none|unsafe, sector=512, "
-                          "sector=4096, serial=TEXT, format=raw, format=qcow2, backing=FILE, "
-                          "backup=off, reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
-                          "; a comma in a path is written twice)",
+                          "disk '%s': invalid option '%s' (supported: ro, size=SIZE, base=IMAGE, "
+                          "cache=writeback|writethrough|none|unsafe, sector=512, sector=4096, "
+                          "serial=TEXT, format=raw, format=qcow2, backing=FILE, backup=off, "
+                          "reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
+                          "). To escape a comma in a path, double it",
                           text, option);
         free(option);
         if (r < 0)
@@ -143,7 +143,7 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
     const char *dot = strrchr(disk->path, '.');
     if (!disk->is_raw && !disk_config_is_served(disk))
         disk->is_qcow2 = dot && strcmp(dot, ".qcow2") == 0;
-    return *disk->path ? 0 : error_set(err, EINVAL, "disk '%s': no path given", text);
+    return *disk->path ? 0 : error_set(err, EINVAL, "missing path in disk '%s'", text);
 }
 
 int machine_config_add_disk(struct machine_config *config, const char *text, struct error *err)
@@ -152,8 +152,8 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
     const size_t digits = strncmp(text, "disk", 4) == 0 ? strspn(text + 4, "0123456789") : 0;
     if (digits && text[4 + digits] == '=') // as other options name an existing device
         return error_set(err, EINVAL,
-                         "cannot use '%s': write FILE to add a disk, or diskN,OPTION with `ferry "
-                         "set` to change one. To move its file, use `ferry disk move`",
+                         "invalid disk '%s': use FILE to add a disk, or diskN,OPTION with `ferry "
+                         "set` to change one. To move a disk file, use `ferry disk move`",
                          text);
     int r = parse_disk(&disk, text, err);
     if (r) {
@@ -169,13 +169,13 @@ int net_config_parse_mac(const char *text, uint8_t mac[6], struct error *err)
     const char *at = text;
     for (int i = 0; i < 6; i++, at += 3) {
         if (!hex_parse(at, &mac[i], 1) || at[2] != (i < 5 ? ':' : 0))
-            return error_set(err, EINVAL, "'%s' is not a MAC address (XX:XX:XX:XX:XX:XX)", text);
+            return error_set(err, EINVAL, "invalid MAC address '%s': expected XX:XX:XX:XX:XX:XX",
+                             text);
         any |= mac[i];
     }
     if (!any || mac[0] & 1)
-        return error_set(
-            err, EINVAL,
-            "'%s' is not a valid MAC address for a card (all zero, or a multicast address)", text);
+        return error_set(err, EINVAL,
+                         "invalid MAC address '%s': must not be multicast or all zeros", text);
     return 0;
 }
 
@@ -191,7 +191,7 @@ static int parse_queues(const char *text, unsigned *queues, struct error *err)
 {
     uint64_t count;
     if (units_parse_number(text, MACHINE_NET_QUEUES_LIMIT, &count) != 0 || count == 0)
-        return error_set(err, EINVAL, "queues: '%s' is not a number from 1 to %d", text,
+        return error_set(err, EINVAL, "invalid queue count '%s': expected 1 to %d", text,
                          MACHINE_NET_QUEUES_LIMIT);
     *queues = (unsigned)count;
     return 0;
@@ -202,24 +202,23 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
 {
     struct port_forward forward;
     if (strspn(spec, "0123456789:-/%.~abcdefghijklmnopqrstuvwxyz") != strlen(spec))
-        return error_set(err, EINVAL,
-                         "%s: '%s' is not a valid port to forward (HOSTPORT[:GUESTPORT])", protocol,
-                         spec);
+        return error_set(err, EINVAL, "invalid %s port mapping '%s': expected HOSTPORT[:GUESTPORT]",
+                         protocol, spec);
     if (port_forward_parse(spec, &forward, err) < 0)
         return error_prefix(err, "%s", protocol);
     if (net->kind == NET_NAMED &&
         (!forward.first || strchr(spec, '%') || strchr(forward.address, ':')))
         return error_set(err, EINVAL,
-                         "%s: '%s': a named network publishes only ports with numbers, at all IPv4 "
-                         "addresses of the host or at one",
+                         "invalid %s port mapping '%s': named networks require explicit port "
+                         "numbers, published on one or all host IPv4 addresses",
                          protocol, spec);
     unsigned count = net->forwards ? 1 : 0;
     for (const char *comma = net->forwards; comma && (comma = strchr(comma, ',')); comma++)
         count++;
     if (strlen(spec) >= PORT_FORWARD_SIZE || count >= PORT_FORWARDS_LIMIT)
         return error_set(err, E2BIG,
-                         "%s: '%.20s' exceeds a limit: a network forwards up to %d ports or ranges "
-                         "of ports, each of up to %d characters",
+                         "cannot add %s port mapping '%.20s': a NIC is limited to %d ports or port "
+                         "ranges of up to %d characters each",
                          protocol, spec, PORT_FORWARDS_LIMIT, PORT_FORWARD_SIZE - 1);
     char *list;
     if (asprintf(&list, "%s%s%s=%s", net->forwards ? net->forwards : "", net->forwards ? "," : "",
@@ -237,7 +236,7 @@ int config_add_allow(struct net_config *net, const char *entry, struct error *er
     if (asprintf(&list, "%s%s%s", net->allow ? net->allow : "", net->allow ? "," : "", entry) < 0)
         return error_set(err, ENOMEM, "out of memory");
     int r = *entry && !strchr(entry, ',') ? net_reach_parse(&reach, list, err)
-                                          : error_set(err, EINVAL, "'%s' is not a network", entry);
+                                          : error_set(err, EINVAL, "invalid network '%s'", entry);
     if (r) {
         free(list);
         return error_prefix(err, "allow");
@@ -252,16 +251,18 @@ static int set_net_option(struct net_config *net, const char *key, const char *v
                           struct error *err)
 {
     static const char *const known[] = {
-        [NET_TAP] = "not an option of a tap (known: queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
-        [NET_NONE] = "not allowed: the network 'none' has no options",
-        [NET_USER] = "not an option of the network 'user' (known: tcp=, udp=, allow=, "
-                     "mac=, link=, " MACHINE_LIMITS_KEYS ")",
+        [NET_TAP] =
+            "not a valid tap option (supported: queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
+        [NET_NONE] = "not allowed: network 'none' takes no options",
+        [NET_USER] = "not a valid option for network 'user' (supported: tcp=, udp=, allow=, mac=, "
+                     "link=, " MACHINE_LIMITS_KEYS ")",
         [NET_SOCKET] =
-            "not an option of a socket (known: listen, mac=, link=, " MACHINE_LIMITS_KEYS ")",
-        [NET_NAMED] = "no option of a named network (known: ip=, open=, router, tcp=, udp=, "
-                      "queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
+            "not a valid socket option (supported: listen, mac=, link=, " MACHINE_LIMITS_KEYS ")",
+        [NET_NAMED] = "not a valid option for a named network (supported: ip=, open=, router, "
+                      "tcp=, udp=, queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")",
         [NET_MACVTAP] =
-            "not an option of a macvtap (known: queues=, mac=, link=, " MACHINE_LIMITS_KEYS ")"};
+            "not a valid macvtap option (supported: queues=, mac=, link=, " MACHINE_LIMITS_KEYS
+            ")"};
     const bool has_ports = net->kind == NET_USER || net->kind == NET_NAMED;
     if (strcmp(key, "mac") == 0)
         return net_config_parse_mac(value, net->mac, err);
@@ -307,9 +308,9 @@ static const struct {
     bool has_value;
     const char *lacks; // what is missing if there is no value
 } net_words[] = {
-    {"tap=", NET_TAP, true, "no interface given"},
-    {"macvtap=", NET_MACVTAP, true, "no card of the host given, as in macvtap=eth0"},
-    {"socket=", NET_SOCKET, true, "no path given"},
+    {"tap=", NET_TAP, true, "missing interface name"},
+    {"macvtap=", NET_MACVTAP, true, "missing host interface (for example, macvtap=eth0)"},
+    {"socket=", NET_SOCKET, true, "missing path"},
     {"user", NET_USER, false, NULL},
     {"none", NET_NONE, false, NULL},
 };
@@ -326,11 +327,10 @@ static int config_options_take_name(struct net_config *net, const char **at, str
     *at += length;
     return network_name_is_valid(net->interface)
                ? 0
-               : error_set(
-                     err, EINVAL,
-                     "not a network: use user, macvtap=CARD, tap=INTERFACE, socket=PATH, "
-                     "none, or the NAME of a network that `ferry net create NAME` has made (for a "
-                     "bridge: `ferry net create NAME --bridge BRIDGE`)");
+               : error_set(err, EINVAL,
+                           "expected user, macvtap=IF, tap=IF, socket=PATH, none, or a network "
+                           "created with `ferry net create NAME`. To use a bridge, run: ferry net "
+                           "create NAME --bridge BRIDGE");
 }
 
 static int parse_net(struct net_config *net, const char *text, struct error *err)
@@ -367,7 +367,7 @@ static int parse_net(struct net_config *net, const char *text, struct error *err
                 : error_set(err, ENOMEM, "out of memory");
     free(options);
     if (r == 0 && net->kind == NET_NONE)
-        r = error_set(err, EINVAL, "the network 'none' has no options");
+        r = error_set(err, EINVAL, "network 'none' takes no options");
     return r;
 }
 
@@ -377,7 +377,7 @@ int machine_config_add_net(struct machine_config *config, const char *text, stru
     int r = parse_net(&net, text, err);
     if (r) {
         config_free_net(&net);
-        return error_prefix(err, "net '%s'", text);
+        return error_prefix(err, "network '%s'", text);
     }
     return config_add_net(config, &net, err);
 }
@@ -394,8 +394,7 @@ static struct net_config *config_find_publishing_net(struct machine_config *conf
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind == NET_NAMED)
             return &config->nets[i];
-    error_set(err, EINVAL,
-              "only named networks and the network 'user' publish ports: add --net user");
+    error_set(err, EINVAL, "publishing ports requires a named network or --net user");
     return NULL;
 }
 
@@ -413,7 +412,7 @@ static int config_parse_port(struct published_port *port, const char *text, stru
     port->protocol = "tcp";
     port->spec = spec;
     if ((size_t)snprintf(spec, sizeof(port->text), "%s", text) >= sizeof(port->text))
-        return error_set(err, EINVAL, "port '%.40s...': too long", text);
+        return error_set(err, EINVAL, "port mapping '%.40s...' is too long", text);
     char *slash = strrchr(spec, '/');
     if (slash) {
         *slash = 0;
@@ -480,7 +479,9 @@ int machine_config_unpublish(struct machine_config *config, const char *text, st
     }
     return is_found ? 0
                     : error_set(err, ENOENT,
-                                "'%s' isn't published (include /udp or the full range)", text);
+                                "port '%s' isn't published. For a UDP port, add /udp; for a range, "
+                                "specify the full range",
+                                text);
 }
 
 const char *net_config_format(const struct net_config *net, char *out, size_t size)
@@ -506,7 +507,7 @@ static int parse_cid(const char *text, uint32_t *cid, struct error *err)
 {
     uint64_t n;
     if (units_parse_number(text, UINT32_MAX - 1, &n) != 0 || n < VIRTIO_VSOCK_GUEST_CID_MIN)
-        return error_set(err, EINVAL, "cid: '%s' is not a number from %d to 4294967294", text,
+        return error_set(err, EINVAL, "invalid CID '%s': expected %d to 4294967294", text,
                          VIRTIO_VSOCK_GUEST_CID_MIN);
     *cid = (uint32_t)n;
     return 0;
@@ -518,7 +519,7 @@ int machine_config_set_vsock(void *to, const char *text, struct error *err)
     static const char path_key[] = ",socket=";
     const char *path = strstr(text, path_key);
     if (strncmp(text, "cid=", 4) != 0 || !path || !path[sizeof(path_key) - 1])
-        return error_set(err, EINVAL, "vsock '%s': must be cid=NUMBER,socket=PATH", text);
+        return error_set(err, EINVAL, "invalid vsock '%s': expected cid=NUMBER,socket=PATH", text);
     char *number = strndup(text + 4, (size_t)(path - text) - 4);
     char *copy = strdup(path + sizeof(path_key) - 1);
     int r = number && copy ? parse_cid(number, &config->vsock.cid, err)

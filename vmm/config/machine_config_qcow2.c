@@ -13,7 +13,7 @@ bool disk_config_is_served(const struct disk_config *disk)
 int disk_config_allow_backing(struct disk_config *disk, const char *path, struct error *err)
 {
     if (!path || !*path)
-        return error_set(err, EINVAL, "backing: must name a file");
+        return error_set(err, EINVAL, "backing: must be a file path");
     for (unsigned i = 0; i < DISK_BACKING_LIMIT; i++) {
         if (!disk->backing[i])
             disk->backing[i] = strdup(path);
@@ -23,7 +23,7 @@ int disk_config_allow_backing(struct disk_config *disk, const char *path, struct
             return 0;
     }
     return error_set(err, EINVAL,
-                     "a disk has at most %d backing files: merge some (qemu-img rebase)",
+                     "too many backing files (maximum: %d). Merge some with qemu-img rebase",
                      DISK_BACKING_LIMIT);
 }
 
@@ -83,13 +83,13 @@ int config_read_backing(struct disk_config *disk, const json_t *value, struct er
 int disk_config_check_format(const struct disk_config *disk, struct error *err)
 {
     if (!disk->is_qcow2 && disk->backing[0])
-        return error_set(err, EINVAL, "disk '%s': only a disk with format=qcow2 has backing files",
-                         disk->path);
+        return error_set(err, EINVAL, "disk '%s': backing= requires format=qcow2", disk->path);
     if (disk->is_qcow2 && block_nbd_is_address(disk->path))
-        return error_set(err, EINVAL, "disk '%s': only files can have format=qcow2", disk->path);
+        return error_set(err, EINVAL, "disk '%s': format=qcow2 is only supported for files",
+                         disk->path);
     if (disk->is_qcow2 && (disk->size || disk->base))
         return error_set(err, EINVAL,
-                         "disk '%s': size= and base= are for raw disks: choose a name such as "
+                         "disk '%s': size= and base= only apply to raw disks. Use a name such as "
                          "NAME.img, or create and resize the qcow2 file with qemu-img",
                          disk->path);
     return 0;
@@ -98,7 +98,7 @@ int disk_config_check_format(const struct disk_config *disk, struct error *err)
 int disk_config_refuse_qcow2(const char *path, const char *what, struct error *err)
 {
     return error_set(err, ENOTSUP,
-                     "%s can't use the qcow2 disk '%s': make a raw copy with `qemu-img convert -f "
-                     "qcow2 -O raw %s NAME.img`",
+                     "%s can't use qcow2 disk '%s'. To convert it to raw, run: qemu-img convert -f "
+                     "qcow2 -O raw %s NAME.img",
                      what, path, path);
 }

@@ -29,7 +29,7 @@ static int add_share(struct machine_config *config, struct share_config *share, 
 {
     int r = 0;
     if (config->share_count == MACHINE_SHARES_LIMIT)
-        r = error_set(err, EINVAL, "more than %d shared folders", MACHINE_SHARES_LIMIT);
+        r = error_set(err, EINVAL, "too many shared folders (maximum: %d)", MACHINE_SHARES_LIMIT);
     if (!r && !share->tag && asprintf(&share->tag, "share%u", config->share_count) < 0)
         r = error_set(err, ENOMEM, "out of memory");
     if (!r && !share->mount && asprintf(&share->mount, "/mnt/%s", share->tag) < 0)
@@ -80,17 +80,17 @@ static int set_share_paths(struct share_config *share, char *paths, struct error
     const char *end = mount ? strrchr(mount, ':') : NULL;
     if (end && (strcmp(end, ":ro") == 0 || strcmp(end, ":rw") == 0))
         return error_set(err, EINVAL,
-                         "'%s' is not an option: the guest can write to the folder, unless ',ro' "
-                         "follows the path",
+                         "unsupported option '%s'. Shared folders are writable by default; append "
+                         "',ro' for read-only",
                          end);
     if (end && is_option_of_docker(end + 1))
-        return error_set(err, EINVAL, "'%s' is an option of docker: leave it out", end);
+        return error_set(err, EINVAL, "Docker's '%s' option isn't supported. Remove it", end);
     for (size_t length = mount ? strlen(mount) : 0; length > 1 && mount[length - 1] == '/';)
         mount[--length] = 0;
     if (mount && (strcmp(mount, "/tmp") == 0 || strcmp(mount, "/var/tmp") == 0))
         return error_set(err, EINVAL,
-                         "guests clean up %s, which would delete your files: choose a directory "
-                         "below it",
+                         "guests clean up %s automatically, which would delete your files. Use a "
+                         "subdirectory instead",
                          mount);
     share->path = strdup(paths);
     share->mount = mount ? strdup(mount) : NULL;
@@ -111,11 +111,10 @@ int machine_config_add_share(void *to, const char *text, struct error *err)
         share.read_only = true;
     else if (!r && *at)
         r = error_set(err, EINVAL,
-                      "'%s' is not an option of a shared folder (known: ro; a comma in a path is "
-                      "written twice)",
+                      "unknown option '%s' (supported: ro). To escape a comma in a path, double it",
                       at + 1);
     if (!r && !*share.path)
-        r = error_set(err, EINVAL, "no folder given");
+        r = error_set(err, EINVAL, "missing directory");
     if (r)
         free_share(&share);
     else
@@ -143,7 +142,7 @@ static int config_shares_read_key(struct share_config *share, const char *key, c
                                       : error_set(err, EINVAL, "read_only: must be true or false");
     }
     if (!member)
-        return error_set(err, EINVAL, "'%s' is not a key that is known here", key);
+        return error_set(err, EINVAL, "unknown key '%s'", key);
     if (!json_is_string(value))
         return error_set(err, EINVAL, "%s: must be a string", key);
     *member = strdup(json_string_value(value));
@@ -162,7 +161,7 @@ static int read_share(struct machine_config *config, json_t *object, struct erro
             r = config_shares_read_key(&share, key, value, err);
     }
     if (!r && !share.path)
-        r = error_set(err, EINVAL, "no path given");
+        r = error_set(err, EINVAL, "missing path");
     if (!r)
         return add_share(config, &share, err);
     free_share(&share);
@@ -202,21 +201,21 @@ static int check_share(const struct share_config *share, struct error *err)
 {
     size_t tag = strlen(share->tag);
     if (!*share->path)
-        return error_set(err, EINVAL, "a shared folder has no path");
+        return error_set(err, EINVAL, "the shared folder path is empty");
     if (tag == 0 || tag > VIRTIO_FS_TAG_LIMIT || strspn(share->tag, TAG_CHARACTERS) != tag)
-        return error_set(err, EINVAL,
-                         "share '%s': the tag '%s' must have 1 to %d letters, digits, '.', '_' or "
-                         "'-'",
-                         share->path, share->tag, VIRTIO_FS_TAG_LIMIT);
+        return error_set(
+            err, EINVAL,
+            "share '%s': invalid tag '%s': expected 1 to %d letters, digits, '.', '_' or '-'",
+            share->path, share->tag, VIRTIO_FS_TAG_LIMIT);
     // Control characters have no place in the files that mount the folder in the guest.
     bool control = false;
     for (const char *c = share->mount; *c; c++)
         control = control || (unsigned char)*c < ' ' || *c == 0x7f;
     if (share->mount[0] != '/' || !share->mount[1] || control)
-        return error_set(err, EINVAL,
-                         "share '%s': '%s' is not a valid mount point in the guest (an absolute "
-                         "path of a directory, such as /srv)",
-                         share->path, share->mount);
+        return error_set(
+            err, EINVAL,
+            "share '%s': invalid guest mount point '%s': expected an absolute path such as /srv",
+            share->path, share->mount);
     return 0;
 }
 
@@ -231,8 +230,8 @@ int config_check_shares(const struct machine_config *config, struct error *err)
             const struct share_config *b = &config->shares[j];
             bool same_tag = strcmp(a->tag, b->tag) == 0;
             if (same_tag || strcmp(a->mount, b->mount) == 0)
-                return error_set(err, EINVAL, "the shared folders '%s' and '%s' have the same %s",
-                                 b->path, a->path, same_tag ? "tag" : "mount point in the guest");
+                return error_set(err, EINVAL, "shared folders '%s' and '%s' have the same %s",
+                                 b->path, a->path, same_tag ? "tag" : "guest mount point");
         }
     }
     return 0;
@@ -243,6 +242,6 @@ int machine_config_check_no_shares(const struct machine_config *config, const ch
 {
     if (!config->share_count)
         return 0;
-    return error_set(err, ENOTSUP, "%s: it uses the folder '%s' of one host (--share)", what,
+    return error_set(err, ENOTSUP, "%s: shared folder '%s' (--share) is tied to one host", what,
                      config->shares[0].path);
 }

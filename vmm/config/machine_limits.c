@@ -10,7 +10,7 @@
 static int check_burst(uint64_t ns, struct error *err)
 {
     if (ns && (ns < RATE_LIMIT_BURST_LEAST_NS || ns > RATE_LIMIT_BURST_LIMIT_S * NSEC_PER_SEC))
-        return error_set(err, EINVAL, "burst: must be a time from 1ms to 1h");
+        return error_set(err, EINVAL, "burst: must be between 1ms and 1h");
     return 0;
 }
 
@@ -28,11 +28,11 @@ static const struct {
     const char *wanted;
 } keys[] = {
     {"bps", "bytes_per_second", offsetof(struct rate_limits, bytes_per_second), units_parse_size,
-     "a size per second (examples: 10M, 1G; 0 for no limit)"},
+     "bytes per second, such as 10M or 1G (0 for no limit)"},
     {"iops", "operations_per_second", offsetof(struct rate_limits, operations_per_second),
-     parse_operations, "a number per second (0 for no limit)"},
+     parse_operations, "operations per second (0 for no limit)"},
     {"burst", "burst_ns", offsetof(struct rate_limits, burst_ns), units_parse_duration,
-     "a time (examples: 100ms, 2s)"},
+     "a duration such as 100ms or 2s"},
 };
 enum { KEYS = sizeof(keys) / sizeof(keys[0]) };
 
@@ -52,8 +52,8 @@ static int parse_option(const char *option, size_t length, uint64_t *value, stru
             continue;
         snprintf(text, sizeof(text), "%.*s", (int)(length - name - 1), option + name + 1);
         if (keys[i].parse(text, value) != 0)
-            return error_set(err, EINVAL, "%s: '%s' is not %s", keys[i].option, text,
-                             keys[i].wanted);
+            return error_set(err, EINVAL, "invalid %s value '%s': expected %s", keys[i].option,
+                             text, keys[i].wanted);
         return (int)i;
     }
     return KEYS;
@@ -76,7 +76,7 @@ int machine_limits_add_option(json_t *object, const char *option, struct error *
     uint64_t value;
     int key = parse_option(option, strlen(option), &value, err);
     if (key == KEYS)
-        return error_set(err, EINVAL, "'%s' is not a limit (known: " MACHINE_LIMITS_KEYS ")",
+        return error_set(err, EINVAL, "unknown limit '%s' (supported: " MACHINE_LIMITS_KEYS ")",
                          option);
     if (key >= 0)
         json_object_set_new(object, keys[key].json, json_integer((json_int_t)value));
@@ -95,9 +95,9 @@ int machine_limits_from_json(struct rate_limits *limits, const json_t *object, s
         while (i < KEYS && strcmp(name, keys[i].json) != 0)
             i++;
         if (i == KEYS)
-            return error_set(err, EINVAL, "limits: '%s' is not a key that is known here", name);
+            return error_set(err, EINVAL, "limits: unknown key '%s'", name);
         if (!json_is_integer(value) || json_integer_value(value) < 0)
-            return error_set(err, EINVAL, "limits: %s: must be a number that is 0 or more", name);
+            return error_set(err, EINVAL, "limits: %s: must be a non-negative integer", name);
         *member_of(&read, i) = (uint64_t)json_integer_value(value);
     }
     int r = check_burst(read.burst_ns, err);

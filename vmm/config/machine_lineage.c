@@ -27,7 +27,8 @@ int machine_lineage_from_json(struct machine_lineage *lineage, const json_t *val
     const bool is_valid = found.restores && found.restores <= LINEAGE_NUMBER_LIMIT &&
                           found.restored_ms <= LINEAGE_NUMBER_LIMIT;
     if (value && !json_is_null(value) && !is_valid)
-        return error_set(err, EINVAL, "must have the numbers \"restores\" and \"restored_ms\"");
+        return error_set(err, EINVAL,
+                         "must contain numeric \"restores\" and \"restored_ms\" fields");
     *lineage = found;
     return 0;
 }

@@ -105,7 +105,7 @@ int machine_config_add_macs(struct machine_config *config, struct error *err)
         if (net->kind == NET_NONE || memcmp(net->mac, none, sizeof(none)) != 0)
             continue;
         if (uuid_generate_random(&id) != 0)
-            return error_set(err, EIO, "can't get random bytes for a MAC address");
+            return error_set(err, EIO, "cannot generate a random MAC address");
         net_mac_derive(uuid_format(&id, text), 0, net->mac);
     }
     return 0;

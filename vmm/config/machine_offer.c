@@ -240,19 +240,19 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
     const struct guest_hardware *hardware = &offer->hardware;
     const char *other = NULL;
     if (!uuid_equal(&offer->uuid, &record->uuid))
-        other = "another UUID";
+        other = "UUID";
     else if (hardware->cpus != record->cpus || hardware->memory != record->memory)
-        other = "other CPUs or memory";
+        other = "vCPU or memory";
     else if (!machine_offer_has_disks_of(offer, record))
-        other = "other disks";
+        other = "disk";
     else if (!machine_offer_has_nics_of(offer, record))
-        other = "other network cards";
+        other = "NIC";
     else if (hardware->vsock_cid != record->vsock.cid)
-        other = "another vsock device";
+        other = "vsock";
     if (other)
         return error_set(err, EPERM,
-                         "the process of '%s' reports %s than its host has recorded: try again, or "
-                         "restart the machine",
+                         "the running configuration of '%s' differs from the host's record (%s "
+                         "mismatch). Try again, or restart the machine",
                          record->name, other);
     return machine_offer_take_claims(offer, record, err);
 }
@@ -280,8 +280,8 @@ bool machine_offer_list_dropped(const struct machine_config *config,
         {!cpu_settings_are_default(&config->cpu_time), "CPU time"},
         {host_tuning_is_set(&config->tuning), "tuning"},
         {has_limits, "I/O limits"},
-        {has_disk_options, "cache and reconnect-delay of disks"},
-        {has_nic_rules, "ip, open and router of cards"},
+        {has_disk_options, "disk cache and reconnect-delay"},
+        {has_nic_rules, "NIC ip/open/router options"},
     };
     out[0] = 0;
     for (size_t i = 0; i < sizeof(settings) / sizeof(settings[0]); i++)

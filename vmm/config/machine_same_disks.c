@@ -38,7 +38,7 @@ void machine_disks_set_probes(struct machine *m, uint64_t probes[MACHINE_DISKS_L
         if (r == 0)
             probes[i] = probe;
         else
-            log_warning("can't set the probe lock on disk '%s': %s", disk->path, strerror(-r));
+            log_warning("cannot set the probe lock on disk '%s': %s", disk->path, strerror(-r));
     }
 }
 
@@ -96,14 +96,14 @@ int machine_disk_checksums(struct machine *m, unsigned index, const struct disk_
     if (r)
         return r;
     if (posix_memalign(&buffer, PAGE, DISK_RANGE_LENGTH))
-        return error_set_errno(err, ENOMEM, "comparing disk '%s'", disk->path);
+        return error_set_errno(err, ENOMEM, "cannot compare disk '%s'", disk->path);
     for (unsigned i = 0; i < count && r == 0; i++) {
         r = machine_same_disks_read_range(m, index, buffer, &ranges[i]);
         if (r == 0)
             sums[i] = crc32c(0, buffer, ranges[i].length);
     }
     free(buffer);
-    return r < 0 ? error_set_errno(err, -r, "reading disk '%s' to compare it", disk->path) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot read disk '%s' for comparison", disk->path) : 0;
 }
 
 static struct disk_range page_at(const struct block_backend *disk, uint64_t offset)

@@ -68,10 +68,10 @@ static int machine_spec_take(struct machine_spec *spec, json_t *stored, struct e
     machine_spec_free(spec);
     spec->stored = stored;
     if (machine_config_init(&spec->config) != 0 || !stored)
-        return error_set(err, ENOMEM, "the machine's description can't be read");
+        return error_set(err, ENOMEM, "cannot read the machine configuration");
     strcpy(spec->config.name, "machine");
     if (!json_is_object(stored))
-        return error_set(err, EINVAL, "a machine description must be an object");
+        return error_set(err, EINVAL, "the machine configuration must be an object");
     spec->image = json_incref(machine_spec_image_in(stored));
     spec->given = config_members_in(stored);
     return machine_spec_read_members(spec, stored, err);

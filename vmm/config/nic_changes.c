@@ -17,7 +17,8 @@ int machine_config_set_net(struct machine_config *config, const char *text, stru
     snprintf(id, sizeof(id), "%.*s", (int)length, text);
     const int number = text[length] ? net_id_parse(id) : -1;
     if (number < 0)
-        return error_set(err, EINVAL, "'%s': specify the machine's device, as in net0=...", text);
+        return error_set(err, EINVAL,
+                         "missing device ID in '%s': expected a value such as net0=...", text);
     machine_config_remove_device(config, id, &(struct error){0});
     int r = machine_config_add_net(config, text + length + 1, err);
     if (!r)

@@ -80,11 +80,11 @@ static int nic_rules_open(struct nic_rules *rules, const char *text, struct erro
     if (strcmp(text, "none") == 0)
         return 0;
     if (rules->open_count == NIC_OPEN_LIMIT)
-        return error_set(err, EINVAL, "open: a card has at most %d rules", NIC_OPEN_LIMIT);
+        return error_set(err, EINVAL, "too many open= rules (maximum: %d per NIC)", NIC_OPEN_LIMIT);
     if (!nic_parse_ports(text, &rules->open[rules->open_count]))
         return error_set(err, EINVAL,
-                         "open: '%.60s' is not a rule, such as tcp:22, udp:5000-5010, "
-                         "tcp:5432@10.1.0.0/24 or none",
+                         "invalid open= rule '%.60s' (examples: tcp:22, udp:5000-5010, "
+                         "tcp:5432@10.1.0.0/24, none)",
                          text);
     rules->open_count++;
     return 0;
@@ -100,7 +100,7 @@ int nic_rules_set_option(struct nic_rules *rules, const char *key, const char *v
         return *value ? error_set(err, EINVAL, "'router' takes no value") : 0;
     }
     if (!nic_parse_address(value, &rules->address) || !rules->address)
-        return error_set(err, EINVAL, "ip: '%.60s' is not an IPv4 address", value);
+        return error_set(err, EINVAL, "ip: invalid IPv4 address '%.60s'", value);
     return 0;
 }
 

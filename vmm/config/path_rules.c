@@ -23,7 +23,7 @@ int path_rules_apply(const json_t *rules, struct error *err)
         const size_t length = (size_t)json_integer_value(rule);
         const int r = length ? path_confine(path, length) : path_links_record_stable(path);
         if (r)
-            return error_set_errno(err, -r, "resolving '%s'", path);
+            return error_set_errno(err, -r, "cannot resolve '%s'", path);
     }
     return 0;
 }

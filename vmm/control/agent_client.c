@@ -46,7 +46,7 @@ int agent_client_connect(struct control_client *control, bool thaw, int timeout_
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     int r = control_client_call(control, "agent.connect",
                                 json_pack("{s:{s:i}, s:b}", "socket", "fd", 0, "thaw", thaw), ends,
                                 1, timeout_ms, NULL, err);
@@ -54,7 +54,7 @@ int agent_client_connect(struct control_client *control, bool thaw, int timeout_
     if (r == 0)
         return agent_client_create(client, ends[1], err);
     close(ends[1]);
-    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "other clients are using the guest agent")
+    return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the guest agent is in use by other clients")
                            : r;
 }
 
@@ -74,15 +74,15 @@ static int agent_client_await(const struct agent_client *c, short events, uint64
 {
     int r = wait_ready(c->fd, events, deadline);
     if (r == -ETIMEDOUT)
-        return error_set(err, ETIMEDOUT, "the guest agent doesn't answer");
-    return r ? error_set_errno(err, -r, "waiting for the guest agent") : 0;
+        return error_set(err, ETIMEDOUT, "the guest agent isn't responding");
+    return r ? error_set_errno(err, -r, "cannot poll the guest agent") : 0;
 }
 
 static int agent_client_connection_closed(struct error *err)
 {
     return error_set(err, ECONNRESET,
-                     "the connection to the guest agent has ended: the agent was stopped, or the "
-                     "machine was reset, migrated or stopped");
+                     "lost the connection to the guest agent: the agent exited, or the machine was "
+                     "reset, migrated or stopped");
 }
 
 static int send_all(struct agent_client *c, const char *bytes, size_t length, uint64_t deadline,
@@ -107,7 +107,7 @@ static int send_all(struct agent_client *c, const char *bytes, size_t length, ui
 static int agent_client_receive(struct agent_client *c, uint64_t deadline, struct error *err)
 {
     if (c->length >= c->limit)
-        return error_set(err, EPROTO, "the guest agent's answer is too long");
+        return error_set(err, EPROTO, "the guest agent's response is too long");
     if (c->capacity - c->length < READ_SIZE) {
         size_t capacity = 2 * c->capacity + READ_SIZE;
         char *larger = realloc(c->buffer, capacity);
@@ -122,7 +122,7 @@ static int agent_client_receive(struct agent_client *c, uint64_t deadline, struc
         if (r)
             return r;
         if (clock_monotonic_ns() >= deadline)
-            return error_set(err, ETIMEDOUT, "the guest agent doesn't answer in time");
+            return error_set(err, ETIMEDOUT, "timed out waiting for the guest agent");
         ssize_t n = recv(c->fd, c->buffer + c->length, c->capacity - c->length, MSG_DONTWAIT);
         if (n < 0 && (errno == EINTR || errno == EAGAIN))
             continue;
@@ -210,9 +210,9 @@ static int agent_client_read_answer(const char *command, json_t *answer, json_t 
         return 0;
     }
     if (!json_is_object(error))
-        return error_set(err, EPROTO, "the guest agent's answer is invalid");
+        return error_set(err, EPROTO, "invalid response from the guest agent");
     const char *message = json_string_value(json_object_get(error, "desc"));
-    return error_set(err, EREMOTEIO, "the guest agent refuses %s: %.*s", command, MESSAGE_LIMIT,
+    return error_set(err, EREMOTEIO, "the guest agent rejected %s: %.*s", command, MESSAGE_LIMIT,
                      message ? message : "no reason given");
 }
 
@@ -237,7 +237,7 @@ int agent_client_call(struct agent_client *c, const char *command, json_t *argum
     json_auto_t *answer = json_loadb(c->buffer, length, 0, NULL);
     drop_line(c, length);
     return answer ? agent_client_read_answer(command, answer, result, err)
-                  : error_set(err, EPROTO, "the guest agent's answer is not JSON");
+                  : error_set(err, EPROTO, "the guest agent returned invalid JSON");
 }
 
 // ---- addresses ----

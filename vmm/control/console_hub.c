@@ -114,8 +114,7 @@ static void log_append(struct console_hub *hub, const uint8_t *bytes, size_t len
     return;
 failed:
     if (!hub->log_failed)
-        log_warning("console.log can't be written (%s): console output is missing there",
-                    strerror(errno));
+        log_warning("cannot write console.log (%s); the log will be incomplete", strerror(errno));
     hub->log_failed = true;
 }
 
@@ -251,7 +250,7 @@ static void client_send(struct client *client)
         if (!client->queue_length && client->dropped) {
             char marker[80];
             int marker_length =
-                snprintf(marker, sizeof(marker), "\r\n[ferry: %llu bytes were dropped here]\r\n",
+                snprintf(marker, sizeof(marker), "\r\n[ferry: %llu bytes dropped]\r\n",
                          (unsigned long long)client->dropped);
             client->dropped = 0;
             client_enqueue(client, (const uint8_t *)marker, (size_t)marker_length);
@@ -304,7 +303,7 @@ static void on_client(uv_poll_t *poll, int status, int events)
 // Returns NULL after it has refused the client.
 static struct client *client_add(struct console_hub *hub, int fd)
 {
-    static const char refusal[] = "[ferry: too many clients at this console]\r\n";
+    static const char refusal[] = "[ferry: too many console clients]\r\n";
     struct client *client = NULL;
     if (hub->client_count < CONSOLE_CLIENTS_LIMIT)
         client = calloc(1, sizeof(*client));
@@ -312,7 +311,7 @@ static struct client *client_add(struct console_hub *hub, int fd)
         client->queue = malloc(CLIENT_QUEUE_SIZE);
     if (!client || !client->queue || uv_poll_init(hub->loop, &client->poll, fd) != 0) {
         if (send(fd, refusal, sizeof(refusal) - 1, MSG_NOSIGNAL | MSG_DONTWAIT) < 0)
-            log_debug("a console client left before it was refused");
+            log_debug("console client disconnected before it could be rejected");
         if (client)
             free(client->queue);
         free(client);
@@ -586,7 +585,7 @@ int console_hub_create(struct console_hub **out, uv_loop_t *loop, int log_fd, in
         if (r) {
             hub->listen_fd = -1;
             close_handles(hub);
-            return error_set_errno(err, -r, "console");
+            return error_set_errno(err, -r, "cannot set up the console");
         }
         hub->open_handles++;
         uv_poll_start(&hub->listener, UV_READABLE, console_hub_on_listener);
@@ -596,7 +595,7 @@ int console_hub_create(struct console_hub **out, uv_loop_t *loop, int log_fd, in
 fail:
     pthread_mutex_destroy(&hub->producers);
     free(hub);
-    return error_set_errno(err, -r, "console");
+    return error_set_errno(err, -r, "cannot set up the console");
 }
 
 void console_hub_destroy(struct console_hub *hub)

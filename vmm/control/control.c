@@ -316,7 +316,7 @@ static void resume_machine(void *opaque, struct control_request *request, json_t
     int r = force ? control_check_epoch(control->machine, params, &err) : 0;
     if (r == 0 && control->is_offline && !force)
         r = error_set(&err, EBUSY,
-                      "can't resume: the machine is stopped, and is migrating offline");
+                      "cannot resume: the machine is stopped and being migrated offline");
     if (r == 0)
         r = machine_resume(control->machine, force, &err);
     if (r == 0)
@@ -402,7 +402,7 @@ static void control_memory_read(void *opaque, struct control_request *request, j
     if (!json_is_integer(gpa) || address < 0 || !json_is_integer(length) || count < 1 ||
         count > MEMORY_READ_LIMIT) {
         control_request_fail(request, "invalid-params",
-                             "memory.read needs \"gpa\" (a number) and \"length\" (1 to %d)",
+                             "memory.read requires \"gpa\" (a number) and \"length\" (1 to %d)",
                              MEMORY_READ_LIMIT);
         return;
     }
@@ -413,7 +413,7 @@ static void control_memory_read(void *opaque, struct control_request *request, j
     }
     if (guest_memory_read(machine_memory(control->machine), (uint64_t)address, bytes,
                           (size_t)count) != 0)
-        control_request_fail(request, "invalid-params", "this range is not in the machine's RAM");
+        control_request_fail(request, "invalid-params", "the address range is outside guest RAM");
     else
         control_request_reply(request,
                               json_pack("{s:o}", "data", hex_string(bytes, (size_t)count)));

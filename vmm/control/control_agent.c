@@ -53,7 +53,7 @@ static void agent_connect(void *opaque, struct control_request *request, json_t 
     int fd = control_request_take_fd(request, json_object_get(params, "socket"), &err);
     if (fd >= 0 && a->count == WAITING_LIMIT) {
         close(fd);
-        fd = error_set(&err, EBUSY, "too many clients wait for the guest agent");
+        fd = error_set(&err, EBUSY, "too many clients are waiting for the guest agent");
     }
     if (fd < 0) {
         control_request_fail_error(request, &err);
@@ -70,9 +70,9 @@ static void control_connect_guest(void *opaque, struct control_request *request,
     struct guest_hub *hub = machine_guest_hub(((struct control_agent *)opaque)->machine);
     struct error err = {0};
     int fd = hub ? control_request_take_fd(request, json_object_get(params, "socket"), &err)
-                 : error_set(&err, ENOTSUP, "the machine has no port for ferry-guest");
+                 : error_set(&err, ENOTSUP, "the machine has no ferry-guest port");
     if (fd >= 0 && !guest_hub_add_client(hub, fd, NULL))
-        fd = error_set(&err, EBUSY, "too many clients use ferry-guest");
+        fd = error_set(&err, EBUSY, "too many ferry-guest clients");
     if (fd < 0)
         control_request_fail_error(request, &err);
     else
@@ -106,7 +106,7 @@ void control_agent_destroy(struct control_agent *a)
         return;
     for (unsigned i = 0; i < a->count; i++) {
         close(a->waiting[i].fd);
-        control_request_fail(a->waiting[i].request, "failed", "the machine has ended");
+        control_request_fail(a->waiting[i].request, "failed", "the machine stopped");
     }
     free(a);
 }

@@ -71,7 +71,7 @@ static void balloon(void *opaque, struct control_request *request, json_t *param
     const json_t *size = json_object_get(params, "size");
     if (!machine_has_balloon(b->machine)) {
         control_request_fail(request, "not-supported",
-                             "the machine has no balloon: it has to be started with --balloon");
+                             "the machine has no balloon device. Start it with --balloon");
         return;
     }
     if (size && (!json_is_integer(size) || json_integer_value(size) < 0)) {
@@ -129,7 +129,7 @@ void control_balloon_destroy(struct control_balloon *b)
     if (!b)
         return;
     for (unsigned i = 0; i < b->waiting_count; i++)
-        control_request_fail(b->waiting[i], "failed", "the machine has ended");
+        control_request_fail(b->waiting[i], "failed", "the machine stopped");
     b->waiting_count = 0;
     uv_close((uv_handle_t *)&b->wait, control_balloon_on_closed);
     uv_close((uv_handle_t *)&b->pause, control_balloon_on_closed);

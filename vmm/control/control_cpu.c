@@ -26,14 +26,13 @@ static int take_run_queue(struct control_request *request, const json_t *params,
 static int may_change(const struct machine *machine, struct error *err)
 {
     if (machine_is_held(machine))
-        return error_set(
-            err, EBUSY,
-            "CPU time can't be changed while a migration or snapshot is under way: try "
-            "again when it's over");
+        return error_set(err, EBUSY,
+                         "cannot change CPU settings while a migration or snapshot is in progress. "
+                         "Try again when it finishes");
     if (machine_is_in_doubt(machine))
         return error_set(
             err, EBUSY,
-            "CPU time can't be changed: the machine may be running on the target of a migration");
+            "cannot change CPU settings: the machine may be running on the migration destination");
     return 0;
 }
 

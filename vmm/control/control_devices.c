@@ -144,12 +144,12 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     while (one_disk < CONNECTING_LIMIT && d->connecting[one_disk])
         one_disk++;
     if (one_disk == CONNECTING_LIMIT)
-        return error_set(err, EBUSY, "%d disks are connecting to their servers already",
+        return error_set(err, EBUSY, "too many pending disk connections (maximum: %d)",
                          CONNECTING_LIMIT);
     struct connecting *c = calloc(1, sizeof(*c));
     if (!c || machine_config_init(&c->one_disk) < 0) {
         free(c);
-        return error_set(err, ENOMEM, "not enough memory for a disk");
+        return error_set(err, ENOMEM, "out of memory");
     }
     c->owner = d;
     c->request = request;
@@ -178,7 +178,7 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     if (rc < 0) {
         close(c->socket);
         uv_close((uv_handle_t *)&c->done, free_connecting);
-        return error_set_errno(err, -rc, "starting a thread for a disk");
+        return error_set_errno(err, -rc, "cannot start a disk thread");
     }
     const json_t *backing = json_object_get(params, "backing_files");
     for (unsigned layer = 0; layer < DISK_BACKING_LIMIT; layer++) {
@@ -283,7 +283,7 @@ static void device_add(void *opaque, struct control_request *request, json_t *pa
         rc = control_devices_add_net(machine_of(opaque), request, net,
                                      json_object_get(params, "addressing"), id, &err);
     else
-        rc = error_set(&err, EINVAL, "device.add needs \"disk\" or \"net\", an object");
+        rc = error_set(&err, EINVAL, "device.add requires a \"disk\" or \"net\" object");
     if (rc < 0)
         control_request_fail_error(request, &err);
     else if (!comes)
@@ -294,7 +294,7 @@ static const char *control_devices_read_id(struct control_request *request, cons
 {
     const char *id = json_string_value(json_object_get(params, "id"));
     if (!id)
-        control_request_fail(request, "invalid-params", "the device's \"id\" is missing");
+        control_request_fail(request, "invalid-params", "missing device \"id\"");
     return id;
 }
 
@@ -413,7 +413,7 @@ void control_devices_destroy(struct control_devices *d)
             continue;
         atomic_store(&c->cancelled, true);
         pthread_join(c->thread, NULL);
-        control_request_fail(c->request, "failed", "the machine has ended");
+        control_request_fail(c->request, "failed", "the machine stopped");
         end_connecting(c, false);
     }
     free(d);

@@ -40,8 +40,8 @@ static int control_screen_check(const struct control_screen *s, struct error *er
     return machine_config(s->machine)->screen
                ? 0
                : error_set(err, ENOTSUP,
-                           "the machine has no screen: it has to be started with --screen (`ferry "
-                           "set NAME --screen`, then restart it)");
+                           "the machine has no screen. To add one, run `ferry set NAME --screen` "
+                           "and restart the machine");
 }
 
 // ---- viewers ----
@@ -56,7 +56,8 @@ static int control_screen_add_viewer(struct control_screen *s, struct control_re
     if (r < 0)
         return r;
     if (i == VIEWERS_LIMIT)
-        return error_set(err, EBUSY, "the screen has %d viewers already: close one", VIEWERS_LIMIT);
+        return error_set(err, EBUSY, "too many screen viewers (maximum: %d). Close one first",
+                         VIEWERS_LIMIT);
     int fd = control_request_take_fd(request, json_object_get(params, "socket"), err);
     return fd < 0 ? fd
                   : screen_viewer_create(&s->viewers[i], s->loop, &s->clipboard, fd, once, err);
@@ -163,11 +164,11 @@ static void control_screen_type(void *opaque, struct control_request *request, j
     const json_t *text = json_object_get(params, "text");
     int r = control_screen_check(s, &err);
     if (r == 0 && (!json_is_string(text) || json_string_length(text) > SCREEN_TEXT_LIMIT))
-        r = error_set(&err, EINVAL, "\"text\" must have at most %d bytes", SCREEN_TEXT_LIMIT);
+        r = error_set(&err, EINVAL, "\"text\" must be at most %d bytes", SCREEN_TEXT_LIMIT);
     if (r == 0)
         r = key_text_check(json_string_value(text), &err);
     if (r == 0 && s->typing)
-        r = error_set(&err, EBUSY, "another client is typing: try again when it is done");
+        r = error_set(&err, EBUSY, "another client is typing. Try again when it finishes");
     if (r < 0) {
         control_request_fail_error(request, &err);
         return;

@@ -135,7 +135,7 @@ int lease_listener_start(struct lease_listener **listener, int listen_fd, struct
     }
     if (r) {
         lease_listener_stop(l);
-        return error_set_errno(err, -r, "starting the thread for the lease's renewals");
+        return error_set_errno(err, -r, "cannot start the lease renewal thread");
     }
     *listener = l;
     return 0;

@@ -31,7 +31,7 @@ static int parse_target(const char *to, struct sockaddr_storage *target, struct 
     }
     if (!host_port_parse(scheme ? scheme + 3 : to, &endpoint) ||
         !resolve_host(endpoint.host, endpoint.port, RESOLVE_NUMERIC, &found))
-        return error_set(err, EINVAL, "'%s' is not a numeric address with a port", to);
+        return error_set(err, EINVAL, "invalid address '%s': expected an IP address and port", to);
     memcpy(target, &found.addresses[0], found.addresses[0].length);
     return 0;
 }
@@ -41,7 +41,7 @@ static int migration_sockets_add_file(const struct tls_source *file, int *fds, u
 {
     int fd = open(file->name, O_RDONLY | O_CLOEXEC);
     if (fd < 0)
-        return error_set_errno(err, errno, "opening '%s'", file->name);
+        return error_set_errno(err, errno, "cannot open '%s'", file->name);
     fds[(*count)++] = fd;
     return 0;
 }

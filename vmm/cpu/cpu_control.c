@@ -74,10 +74,11 @@ static int check_affinity(const struct cpu_settings *settings, unsigned count, s
         for (unsigned word = 0; word < SCHED_CPUS_LIMIT / 64; word++)
             any |= params.affinity.bits[word] & allowed.bits[word];
         if (!any)
-            return error_set(err, EINVAL,
-                             "none of the CPUs %s of vCPU %u is one that this process may use (%s)",
-                             cpu_list_format(&params.affinity, asked, sizeof(asked)), i,
-                             cpu_list_format(&allowed, have, sizeof(have)));
+            return error_set(
+                err, EINVAL,
+                "invalid affinity %s for vCPU %u: this process is restricted to CPUs %s",
+                cpu_list_format(&params.affinity, asked, sizeof(asked)), i,
+                cpu_list_format(&allowed, have, sizeof(have)));
     }
     return 0;
 }
@@ -91,7 +92,7 @@ static void stop_halt_polling(const struct vcpus *vcpus)
     struct kvm_enable_cap cap = {.cap = KVM_CAP_HALT_POLL};
     int r = kvm_vm_ioctl(vcpus->kvm, KVM_ENABLE_CAP, &cap);
     if (r < 0)
-        log_debug("can't disable KVM's halt polling: %s", strerror(-r));
+        log_debug("cannot disable KVM halt polling: %s", strerror(-r));
 }
 
 // Creates the slicer. The caller holds the lock.
@@ -158,9 +159,9 @@ static int refuse_core_group(struct error *err)
 {
     int code = errno == EINVAL ? ENOTSUP : errno;
     return error_set(err, code,
-                     "--cpu-group: this host's kernel has no core scheduling%s, so vCPUs of "
-                     "different machines can't be kept off the two threads of one core",
-                     errno == ENODEV ? " for a processor without SMT" : "");
+                     "--cpu-group requires core scheduling to keep machines on separate cores, but "
+                     "the host kernel doesn't support it%s",
+                     errno == ENODEV ? " on CPUs without SMT" : "");
 }
 
 // Creates a core-scheduling cookie for this process, so that its threads share a core only with
@@ -182,10 +183,9 @@ static int cpu_control_check(const struct cpu_control *c, const struct cpu_setti
     if (r)
         return r;
     if (settings->backend != CPU_BACKEND_AUTO && settings->backend != backend)
-        return error_set(
-            err, EBUSY,
-            "the CPU backend is '%s': another backend can only be chosen when the machine starts",
-            cpu_backend_names[backend]);
+        return error_set(err, EBUSY,
+                         "cannot change the CPU backend from '%s' while the machine is running",
+                         cpu_backend_names[backend]);
     return settings->core_group && !c->settings.core_group ? make_core_group(err) : 0;
 }
 
@@ -208,7 +208,7 @@ static void restore_settings(struct cpu_control *c, const struct cpu_settings *f
     c->settings = *former;
     c->backend = former_backend;
     if (was_applied && cpu_control_apply(c, &why) < 0)
-        log_warning("the previous CPU settings can't be restored: %s", why.message);
+        log_warning("cannot restore the previous CPU settings: %s", why.message);
 }
 
 int cpu_control_set(struct cpu_control *c, const struct cpu_settings *settings,
@@ -337,7 +337,7 @@ void cpu_control_throttle(struct cpu_control *c, unsigned thousandths)
         slicer_throttle(c->slicer, vcpus, 1000 - thousandths);
     pthread_mutex_unlock(&c->lock);
     if (r < 0)
-        log_warning("the vCPUs can't be throttled: %s", err.message);
+        log_warning("cannot throttle the vCPUs: %s", err.message);
 }
 
 // ---- statistics ----

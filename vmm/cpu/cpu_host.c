@@ -21,7 +21,7 @@ static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct erro
         close(vcpu_fd);
     }
     kvm_close(kvm);
-    return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "creating a trial vCPU") : 0;
+    return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "cannot create a test vCPU") : 0;
 }
 
 // The caller closes *fd, also after a failure.
@@ -65,16 +65,16 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
     char text[CPU_MODEL_TEXT_SIZE];
     if (cpu_model_parse(model_name, &model, NULL) ||
         !cpuid_reduce_model(wanted, supported, tsc_deadline, &model))
-        return error_set(err, why.code, "%s: the machine can run here only after a fresh boot",
+        return error_set(err, why.code, "%s. The machine needs a cold boot to run on this host",
                          why.message);
     if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
-        return error_set(err, why.code,
-                         "%s: start the machine with the model that "
-                         "`ferry cpu-model OTHER-HOST` prints",
-                         why.message);
+        return error_set(
+            err, why.code,
+            "%s. Start the machine with the model reported by `ferry cpu-model OTHER-HOST`",
+            why.message);
     return error_set(err, why.code,
-                     "%s: start the machine with `--cpu %s`, or with the model that "
-                     "`ferry cpu-model OTHER-HOST` prints",
+                     "%s. Start the machine with `--cpu %s` or the model reported by `ferry "
+                     "cpu-model OTHER-HOST`",
                      why.message, text);
 }
 

@@ -30,7 +30,8 @@ static int cpu_model_parse_number(const char *text, size_t length, uint32_t leas
     char *end;
     unsigned long number = strtoul(digits, &end, 0);
     if (!isdigit((unsigned char)*digits) || end != text + length || number < least || number > most)
-        return error_set(err, EINVAL, "CPU model: '%.*s': the value must be a number from %u to %u",
+        return error_set(err, EINVAL,
+                         "invalid CPU model option '%.*s': expected a number from %u to %u",
                          (int)length, text, least, most);
     *value = (uint32_t)number;
     return 0;
@@ -47,15 +48,15 @@ static int cpu_model_parse_property(const char *text, size_t length, struct cpu_
         return cpu_model_parse_number(text, length, 10000, 10000000, &model->tsc_khz, err);
     if (strncmp(text, "vendor=", 7) != 0)
         return error_set(err, EINVAL,
-                         "CPU model: '%.*s': write +FEATURE or -FEATURE, or one of vendor=, "
-                         "signature=, phys-bits= and tsc-khz=",
+                         "invalid CPU model option '%.*s': expected +FEATURE, -FEATURE, vendor=, "
+                         "signature=, phys-bits= or tsc-khz=",
                          (int)length, text);
     bool valid = length == 7 + CPU_VENDOR_SIZE - 1;
     for (size_t i = 7; i < length; i++)
         valid = valid && (isalnum((unsigned char)text[i]) || text[i] == ' ');
     if (!valid)
         return error_set(err, EINVAL,
-                         "CPU model: '%.*s': a vendor has 12 letters, such as "
+                         "invalid CPU model option '%.*s': expected a 12-letter vendor ID such as "
                          "GenuineIntel or AuthenticAMD",
                          (int)length, text);
     memcpy(model->vendor, text + 7, CPU_VENDOR_SIZE - 1);
@@ -70,8 +71,8 @@ static int cpu_model_parse_change(const char *text, size_t length, struct cpu_mo
     const struct cpu_feature *feature = cpu_feature_find(text + 1, length - 1);
     if (!feature)
         return error_set(err, EINVAL,
-                         "CPU model: feature '%.*s': unknown, or not for guests (names are those "
-                         "of /proc/cpuinfo and of `ferry cpu-model`)",
+                         "CPU feature '%.*s' is unknown or unavailable to guests. For feature "
+                         "names, see /proc/cpuinfo or `ferry cpu-model`",
                          (int)length - 1, text + 1);
     cpu_feature_put(feature, &model->added, *text == '+');
     cpu_feature_put(feature, &model->removed, *text == '-');
@@ -88,7 +89,7 @@ int cpu_model_parse(const char *text, struct cpu_model *model, struct error *err
     if (!model->level)
         return error_set(
             err, EINVAL,
-            "CPU model '%.*s': unknown (host, common, x86-64-v2, x86-64-v3, x86-64-v4)",
+            "unknown CPU model '%.*s': expected host, common, x86-64-v2, x86-64-v3 or x86-64-v4",
             (int)length, text);
     int r = 0;
     for (text += length; *text == ',' && !r; text += length) {
@@ -102,8 +103,8 @@ int cpu_model_check_resolved(const struct cpu_model *model, struct error *err)
 {
     if (model->level == CPU_MODEL_COMMON_LEVEL)
         return error_set(err, EINVAL,
-                         "the CPU model 'common' is for machines of a cluster: here, use "
-                         "--cpu \"$(ferry cpu-model OTHER-HOST...)\"");
+                         "CPU model 'common' is only available in a cluster. Instead, use --cpu "
+                         "\"$(ferry cpu-model OTHER-HOST...)\"");
     return 0;
 }
 
@@ -237,10 +238,10 @@ int cpu_model_common(const struct cpu_model *hosts, size_t count, struct cpu_mod
     for (size_t i = 0; i < count; i++) {
         const struct cpu_profile offered = cpu_model_profile(&hosts[i]);
         if (cpu_profile_compare(&needed, &offered) != CPU_FITS)
-            return error_set(err, ENOTSUP,
-                             "processors of %s and %s have no common model: machines migrate only "
-                             "between hosts of one vendor",
-                             common->vendor, hosts[i].vendor);
+            return error_set(
+                err, ENOTSUP,
+                "no common CPU model for %s and %s: migration between CPU vendors isn't supported",
+                common->vendor, hosts[i].vendor);
     }
     return 0;
 }
@@ -253,9 +254,9 @@ int cpu_model_check_frequencies(const struct cpu_model *hosts, size_t count, str
             if (one && other && !tsc_frequencies_match(one, other))
                 return error_set(
                     err, ENOTSUP,
-                    "two of the hosts can't scale their TSC, and have different frequencies (%u "
-                    "and %u kHz): no model lets a running machine migrate between them. Leave one "
-                    "of them out, or stop the machine and use `ferry migrate --offline`",
+                    "no CPU model allows live migration: two hosts have different TSC frequencies "
+                    "(%u and %u kHz), and neither supports TSC scaling. Omit one of them, or stop "
+                    "the machine and use `ferry migrate --offline`",
                     one, other);
         }
     }

@@ -41,7 +41,7 @@ void cpu_time_create(struct cpu_time *t, struct guest_memory *memory, unsigned v
     uint8_t *page = mmap(NULL, LAYOUT_CPU_TIME_SIZE, PROT_READ | PROT_WRITE,
                          MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (page == MAP_FAILED) {
-        log_warning("creating the page with steal time: %s", strerror(errno));
+        log_warning("cannot create the steal time page: %s", strerror(errno));
         return;
     }
     struct page_head head = {.version = PAGE_VERSION, .vcpus = vcpus};
@@ -49,7 +49,7 @@ void cpu_time_create(struct cpu_time *t, struct guest_memory *memory, unsigned v
     memcpy(page, &head, sizeof(head));
     int r = ops->memory_map(machine, LAYOUT_CPU_TIME, page, LAYOUT_CPU_TIME_SIZE, true);
     if (r < 0) {
-        log_warning("mapping the page with steal time: %s", strerror(-r));
+        log_warning("cannot map the steal time page: %s", strerror(-r));
         munmap(page, LAYOUT_CPU_TIME_SIZE);
         return;
     }

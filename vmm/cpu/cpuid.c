@@ -205,10 +205,10 @@ int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err
 {
     auto_free struct kvm_cpuid2 *raw = calloc(1, sizeof(*raw) + sizeof(table->entries));
     if (!raw)
-        return error_set_errno(err, ENOMEM, "asking KVM for its CPUID");
+        return error_set_errno(err, ENOMEM, "cannot get the supported CPUID from KVM");
     raw->nent = CPUID_ENTRIES_LIMIT;
     if (ioctl(kvm_fd, KVM_GET_SUPPORTED_CPUID, raw) < 0)
-        return error_set_errno(err, errno, "asking KVM for its CPUID");
+        return error_set_errno(err, errno, "cannot get the supported CPUID from KVM");
     table->count = raw->nent;
     memcpy(table->entries, raw->entries, raw->nent * sizeof(raw->entries[0]));
     cpuid_complete(table);
@@ -277,11 +277,10 @@ int cpuid_check_ram(const struct cpuid_table *table, uint64_t ram_end, struct er
 {
     if (cpuid_bits_for(ram_end) <= cpuid_mappable_bits(table))
         return 0;
-    return error_set(
-        err, ERANGE,
-        "the machine's memory needs physical addresses of %u bits, and its CPU has %u: "
-        "give the machine less memory, or a CPU model with a larger phys-bits",
-        cpuid_bits_for(ram_end), cpuid_mappable_bits(table));
+    return error_set(err, ERANGE,
+                     "this memory size requires %u physical address bits, but the CPU model has "
+                     "%u. Use less memory, or increase phys-bits in the CPU model",
+                     cpuid_bits_for(ram_end), cpuid_mappable_bits(table));
 }
 
 // A guest that boots takes any frequency of the TSC, so the host's profile names none.
@@ -297,17 +296,17 @@ static int cpuid_check_model(const struct cpuid_table *supported,
     cpuid_vendor(supported, host.vendor);
     switch (cpu_profile_compare(&guest, &host)) {
     case CPU_OTHER_VENDOR:
-        return error_set(err, ENOTSUP, "the CPU model is for the vendor %s, and this host's is %s",
-                         guest.vendor, host.vendor);
+        return error_set(err, ENOTSUP, "CPU vendor mismatch (model: %s, host: %s)", guest.vendor,
+                         host.vendor);
     case CPU_LACKS_FEATURE:
         return error_set(err, ENOTSUP,
-                         "the CPU model needs the feature '%s', which this host's "
-                         "KVM lacks: `ferry cpu-model` prints this host's best model",
+                         "KVM on this host doesn't support CPU feature '%s', which the model "
+                         "requires. To find the best supported model, run: ferry cpu-model",
                          cpu_profile_missing_feature(&guest, &host)->name);
     case CPU_NARROW_ADDRESSES:
         return error_set(err, ENOTSUP,
-                         "the CPU model has physical addresses of %u bits, which this "
-                         "host lacks: add ,phys-bits=%u to the model",
+                         "this host doesn't support the CPU model's %u-bit physical addresses. Add "
+                         ",phys-bits=%u to the model",
                          guest.address_bits, host.address_bits);
     default:
         return 0;
@@ -566,28 +565,29 @@ static int cpuid_report_conflict(const struct cpu_feature_set *conflicts, struct
         if (!cpu_feature_is_in(f, conflicts))
             continue;
         if (f->kind == CPU_WEAKNESS)
-            return error_set(err, ENOTSUP,
-                             "this host's CPU has the vulnerability '%s', against which the guest "
-                             "doesn't protect itself",
-                             f->name);
+            return error_set(
+                err, ENOTSUP,
+                "this host's CPU is vulnerable to '%s', which the guest doesn't mitigate", f->name);
         if (f->word == CPU_ARCH_CAPABILITIES)
-            return error_set(err, ENOTSUP,
-                             "the guest relies on the protection '%s', which this host lacks",
-                             f->name);
+            return error_set(
+                err, ENOTSUP,
+                "the guest relies on mitigation '%s', which isn't available on this host", f->name);
         return error_set(err, ENOTSUP,
-                         "the machine's CPU has the feature '%s', which this host lacks", f->name);
+                         "the machine uses CPU feature '%s', which this host doesn't support",
+                         f->name);
     }
     for (size_t i = 0; i < FEATURE_WORDS; i++)
         if (conflicts->words[i])
             return error_set(
                 err, ENOTSUP,
-                "the machine's CPU has bit %d of CPUID 0x%x.%u e%cx, which this host lacks",
+                "the machine uses bit %d of CPUID 0x%x.%u e%cx, which this host doesn't support",
                 __builtin_ctzll(conflicts->words[i]), feature_words[i].leaf,
                 feature_words[i].subleaf, 'a' + feature_words[i].reg);
     if (conflicts->words[CPU_ARCH_CAPABILITIES])
-        return error_set(err, ENOTSUP,
-                         "the machine's CPU has bit %d of ARCH_CAPABILITIES, which this host lacks",
-                         __builtin_ctzll(conflicts->words[CPU_ARCH_CAPABILITIES]));
+        return error_set(
+            err, ENOTSUP,
+            "the machine uses ARCH_CAPABILITIES bit %d, which this host doesn't support",
+            __builtin_ctzll(conflicts->words[CPU_ARCH_CAPABILITIES]));
     return 0;
 }
 
@@ -603,8 +603,8 @@ static int cpuid_check_xsave(const struct cpuid_table *wanted, const struct cpui
                                 b = cpuid_get(supported, LEAF_XSAVE, i);
         if (!(present & BIT(i)) || a.eax != b.eax || a.ebx != b.ebx)
             return error_set(err, ENOTSUP,
-                             "the machine's CPU has the XSAVE component %u, which this host %s", i,
-                             present & BIT(i) ? "saves at another offset" : "lacks");
+                             "the machine uses XSAVE component %u, which this host %s", i,
+                             present & BIT(i) ? "saves at a different offset" : "doesn't support");
     }
     return 0;
 }
@@ -617,22 +617,20 @@ int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supp
     const struct cpu_feature_set conflicts = cpuid_conflicts(&guest, &host);
     switch (cpu_profile_compare(&guest, &host)) {
     case CPU_OTHER_VENDOR:
-        return error_set(err, ENOTSUP,
-                         "the machine's CPU is of another vendor (%s) than this host's (%s)",
-                         guest.vendor, host.vendor);
+        return error_set(err, ENOTSUP, "CPU vendor mismatch (machine: %s, host: %s)", guest.vendor,
+                         host.vendor);
     case CPU_LACKS_FEATURE:
         return cpuid_report_conflict(&conflicts, err);
     case CPU_NARROW_ADDRESSES:
         return error_set(
             err, ENOTSUP,
-            "the machine's CPU has physical addresses of %u bits, and this host's only of %u",
+            "the machine uses %u physical address bits, but this host only supports %u",
             guest.address_bits, host.address_bits);
     case CPU_OTHER_FREQUENCY:
-        return error_set(
-            err, ENOTSUP,
-            "the guest's TSC runs at %u kHz, this host's at %u kHz, and this processor can't "
-            "scale it, so the other host's has to",
-            guest.tsc_khz, host.tsc_khz);
+        return error_set(err, ENOTSUP,
+                         "TSC frequency mismatch (guest: %u kHz, host: %u kHz). This CPU can't "
+                         "scale the TSC, so it must be scaled on the other host",
+                         guest.tsc_khz, host.tsc_khz);
     default:
         return cpuid_check_xsave(wanted, supported, err);
     }

@@ -174,14 +174,14 @@ static void print_vcpu(FILE *out, struct machine *m, const struct vcpu *v)
     struct kvm_regs regs;
     struct kvm_sregs sregs;
     if (ioctl(v->fd, KVM_GET_REGS, &regs) < 0 || ioctl(v->fd, KVM_GET_SREGS, &sregs) < 0) {
-        fprintf(out, "registers: can't be read: %s\n", strerror(errno));
+        fprintf(out, "cannot read registers: %s\n", strerror(errno));
         return;
     }
     fprintf(out, "registers of vCPU %u:\n", v->index);
     // AMD's SVM resets the processor's state on a shutdown, before KVM can read it.
     if (v->failure == VCPU_TRIPLE_FAULT && regs.rip == 0xfff0)
-        fprintf(out, "  (this processor resets its registers on a triple fault: see the last exits "
-                     "for the cause, not these values)\n");
+        fprintf(out, "  (this CPU resets its registers on a triple fault, so ignore these values "
+                     "and check the last exits)\n");
     print_registers(out, &regs, &sregs);
     crash_report_print_code(out, m, v, &regs, &sregs);
     print_stack(out, m, v, &regs);

@@ -75,7 +75,7 @@ int interrupts_init(struct interrupts *irqs, const struct kvm *kvm, struct error
     int r = write_routes(irqs);
     if (r < 0) {
         interrupts_destroy(irqs);
-        return error_set_errno(err, -r, "setting the VM's interrupt routes");
+        return error_set_errno(err, -r, "cannot set up interrupt routing");
     }
     return 0;
 }
@@ -118,7 +118,7 @@ void interrupts_line(struct interrupts *irqs, uint32_t gsi, bool level)
     struct kvm_irq_level line = {.irq = gsi, .level = level};
     int r = kvm_vm_ioctl(irqs->kvm, KVM_IRQ_LINE, &line);
     if (r < 0)
-        log_error("setting interrupt line %u: %s", gsi, strerror(-r));
+        log_error("cannot set interrupt line %u: %s", gsi, strerror(-r));
 }
 
 // Returns the index of a free vector, or -errno. Enlarges the list if it is full. The caller holds

@@ -18,16 +18,16 @@ static const struct {
     {KVM_CAP_IRQCHIP, "KVM_CAP_IRQCHIP", "in-kernel interrupt controllers"},
     {KVM_CAP_PIT2, "KVM_CAP_PIT2", "the in-kernel timer"},
     {KVM_CAP_PIT_STATE2, "KVM_CAP_PIT_STATE2", "resetting and saving the in-kernel timer"},
-    {KVM_CAP_IRQ_ROUTING, "KVM_CAP_IRQ_ROUTING", "message-signalled interrupts"},
+    {KVM_CAP_IRQ_ROUTING, "KVM_CAP_IRQ_ROUTING", "message-signaled interrupts"},
     {KVM_CAP_IRQFD, "KVM_CAP_IRQFD", "interrupts from I/O threads"},
-    {KVM_CAP_IOEVENTFD, "KVM_CAP_IOEVENTFD", "doorbells of virtio devices"},
-    {KVM_CAP_IOEVENTFD_ANY_LENGTH, "KVM_CAP_IOEVENTFD_ANY_LENGTH", "doorbells of virtio devices"},
+    {KVM_CAP_IOEVENTFD, "KVM_CAP_IOEVENTFD", "virtio doorbells"},
+    {KVM_CAP_IOEVENTFD_ANY_LENGTH, "KVM_CAP_IOEVENTFD_ANY_LENGTH", "virtio doorbells"},
     {KVM_CAP_EXT_CPUID, "KVM_CAP_EXT_CPUID", "the CPU model"},
     {KVM_CAP_MP_STATE, "KVM_CAP_MP_STATE", "more than one vCPU"},
     {KVM_CAP_IMMEDIATE_EXIT, "KVM_CAP_IMMEDIATE_EXIT", "pausing a vCPU"},
-    {KVM_CAP_VCPU_EVENTS, "KVM_CAP_VCPU_EVENTS", "reset and saving of vCPUs"},
-    {KVM_CAP_DEBUGREGS, "KVM_CAP_DEBUGREGS", "reset and saving of vCPUs"},
-    {KVM_CAP_XSAVE, "KVM_CAP_XSAVE", "reset and saving of vCPUs"},
+    {KVM_CAP_VCPU_EVENTS, "KVM_CAP_VCPU_EVENTS", "resetting and saving vCPUs"},
+    {KVM_CAP_DEBUGREGS, "KVM_CAP_DEBUGREGS", "resetting and saving vCPUs"},
+    {KVM_CAP_XSAVE, "KVM_CAP_XSAVE", "resetting and saving vCPUs"},
     {KVM_CAP_ADJUST_CLOCK, "KVM_CAP_ADJUST_CLOCK", "kvmclock"},
     {KVM_CAP_SET_TSS_ADDR, "KVM_CAP_SET_TSS_ADDR", "real mode"},
     {KVM_CAP_SET_IDENTITY_MAP_ADDR, "KVM_CAP_SET_IDENTITY_MAP_ADDR", "real mode"},
@@ -44,26 +44,27 @@ int kvm_check(struct kvm *kvm, int kvm_fd, struct error *err)
     *kvm = (struct kvm){.fd = kvm_fd, .vm_fd = -1};
     int version = ioctl(kvm_fd, KVM_GET_API_VERSION, 0);
     if (version < 0)
-        return error_set_errno(err, errno, "asking KVM for its version (is this really /dev/kvm?)");
+        return error_set_errno(err, errno,
+                               "cannot get the KVM API version (is /dev/kvm a KVM device?)");
     if (version != KVM_API_VERSION)
-        return error_set(err, ENOTSUP, "KVM's API version is %d, but ferry needs %d", version,
+        return error_set(err, ENOTSUP, "unsupported KVM API version %d (expected %d)", version,
                          KVM_API_VERSION);
     for (size_t i = 0; i < sizeof(required) / sizeof(required[0]); i++) {
         if (check_extension(kvm_fd, required[i].capability) == 0)
-            return error_set(err, ENOTSUP,
-                             "this host's KVM lacks %s (needed for %s); a newer kernel may have it",
-                             required[i].name, required[i].purpose);
+            return error_set(
+                err, ENOTSUP,
+                "KVM on this host doesn't support %s (required for %s). Try a newer kernel",
+                required[i].name, required[i].purpose);
     }
     int run_size = ioctl(kvm_fd, KVM_GET_VCPU_MMAP_SIZE, 0);
     if (run_size < 0)
-        return error_set_errno(err, errno, "asking KVM for the size of a vCPU's page");
+        return error_set_errno(err, errno, "cannot get the vCPU mmap size from KVM");
     if (run_size < (int)sizeof(struct kvm_run))
-        return error_set(err, ENOTSUP, "KVM reports a vCPU page of %d bytes, which is too small",
-                         run_size);
+        return error_set(err, ENOTSUP, "KVM's vCPU mmap size is too small (%d bytes)", run_size);
     kvm->run_size = (size_t)run_size;
     kvm->msrs.count = KVM_MSRS_LIMIT;
     if (ioctl(kvm_fd, KVM_GET_MSR_INDEX_LIST, &kvm->msrs) < 0)
-        return error_set_errno(err, errno, "asking KVM for its list of MSRs");
+        return error_set_errno(err, errno, "cannot get the MSR list from KVM");
     int vcpus = check_extension(kvm_fd, KVM_CAP_MAX_VCPUS);
     int slots = check_extension(kvm_fd, KVM_CAP_NR_MEMSLOTS);
     kvm->abilities = (struct kvm_abilities){
@@ -105,14 +106,14 @@ int kvm_create_vm(struct kvm *kvm, uint64_t identity, struct error *err)
         kvm->vm_fd = ioctl(kvm->fd, KVM_CREATE_VM, 0);
     } while (kvm->vm_fd < 0 && errno == EINTR);
     if (kvm->vm_fd < 0)
-        return error_set_errno(err, errno, "creating a VM");
+        return error_set_errno(err, errno, "cannot create a VM");
     find_xsave_size(kvm);
     int r = kvm_vm_ioctl(kvm, KVM_SET_IDENTITY_MAP_ADDR, &identity);
     if (r == 0)
         r = kvm_vm_ioctl(kvm, KVM_SET_TSS_ADDR, (void *)(identity + LAYOUT_KVM_IDENTITY_SIZE));
     if (r < 0) {
         kvm_close(kvm);
-        return error_set_errno(err, -r, "reserving KVM's private pages in the VM");
+        return error_set_errno(err, -r, "cannot reserve KVM's private pages");
     }
     return 0;
 }
@@ -123,7 +124,7 @@ int kvm_create_chips(const struct kvm *kvm, struct error *err)
     int r = kvm_vm_ioctl(kvm, KVM_CREATE_IRQCHIP, NULL);
     if (r == 0)
         r = kvm_vm_ioctl(kvm, KVM_CREATE_PIT2, &pit);
-    return r < 0 ? error_set_errno(err, -r, "creating the VM's interrupt controllers and timer")
+    return r < 0 ? error_set_errno(err, -r, "cannot create the interrupt controllers and timer")
                  : 0;
 }
 

@@ -14,15 +14,15 @@ int kvm_device_open(struct error *err)
     case ENOENT:
     case ENODEV:
     case ENXIO:
-        return error_set(
-            err, code,
-            "/dev/kvm: this host offers no KVM (`ferry doctor` says why). " KVM_DEVICE_ADVICE);
+        return error_set(err, code,
+                         "/dev/kvm isn't available on this host (run `ferry doctor` to find out "
+                         "why). " KVM_DEVICE_ADVICE);
     case EACCES:
     case EPERM:
         return error_set(err, code,
-                         "/dev/kvm: permission denied (join the group kvm: `usermod -aG kvm USER`, "
-                         "then log in again). " KVM_DEVICE_ADVICE);
+                         "cannot open /dev/kvm: permission denied. Join the kvm group (`usermod "
+                         "-aG kvm USER`) and log in again. " KVM_DEVICE_ADVICE);
     default:
-        return error_set(err, code, "opening /dev/kvm: %s. " KVM_DEVICE_ADVICE, strerror(code));
+        return error_set(err, code, "cannot open /dev/kvm: %s. " KVM_DEVICE_ADVICE, strerror(code));
     }
 }

@@ -97,10 +97,10 @@ int msr_check_refused(int vcpu_fd, uint32_t index, uint64_t value, struct error 
         range++;
     if (!range->dispensable)
         return error_set(err, ENOTSUP,
-                         "this host's KVM refuses the value 0x%" PRIx64
-                         " of the guest's MSR 0x%x (%s): use a host whose processor and kernel are "
-                         "as new as the previous host's",
+                         "KVM rejected value 0x%" PRIx64
+                         " for guest MSR 0x%x (%s). Use a host whose CPU and kernel are at least "
+                         "as recent as the previous host's",
                          value, index, range->name);
-    log_debug("KVM refuses the MSR 0x%x (%s), which the guest doesn't need", index, range->name);
+    log_debug("skipping optional MSR 0x%x (%s): rejected by KVM", index, range->name);
     return 0;
 }

@@ -221,8 +221,9 @@ static bool vcpu_wait_for_grant(struct vcpu *v, struct slicer *slicer)
     int failed;
     bool go = slicer_enter(slicer, v->index, &steal, &failed);
     if (failed && !v->slicing_failed) {
-        log_warning("vCPU %u runs without slices, since the host refused a timer (%s; ulimit -i)",
-                    v->index, strerror(-failed));
+        log_warning(
+            "time slicing disabled for vCPU %u: cannot create a timer (%s; check ulimit -i)",
+            v->index, strerror(-failed));
         v->slicing_failed = true;
     }
     cpu_time_add(v->all->cpu_time, v->index, v->fd, steal);
@@ -486,13 +487,13 @@ static void vcpu_set_initial_msrs(const struct vcpu *v, const struct cpuid_table
     enum { WRITE_BACK = 6, TYPES_ENABLED = 1 << 11, FAST_STRINGS = 1 };
     // If memory types are disabled, Linux does not use them at all and lacks write-combining.
     if (msr_write(v->fd, MSR_MTRR_DEFAULT_TYPE, TYPES_ENABLED | WRITE_BACK) && v->index == 0)
-        log_info("this host's KVM has no memory type registers");
+        log_info("KVM on this host doesn't support MTRRs");
     // Without this bit, Linux turns ERMS off. Linux 6.1 keeps FSRM, and its memmove() then runs
     // past the end of short copies.
     uint64_t misc;
     msr_read(v->fd, MSR_IA32_MISC_ENABLE, &misc);
     if (msr_write(v->fd, MSR_IA32_MISC_ENABLE, misc | FAST_STRINGS) && v->index == 0)
-        log_warning("this host's KVM refuses to enable fast string operations");
+        log_warning("cannot enable fast string operations in KVM");
     // KVM may refuse this MSR if the guest's CPUID lacks it. Otherwise a refusal leaves the host's
     // value, which is true here, and which the next host checks.
     if (cpuid->knows_arch_capabilities)
@@ -506,16 +507,16 @@ static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct
     v->index = index;
     v->fd = ioctl(all->kvm->vm_fd, KVM_CREATE_VCPU, index);
     if (v->fd < 0)
-        return error_set_errno(err, errno, "creating vCPU %u", index);
+        return error_set_errno(err, errno, "cannot create vCPU %u", index);
     v->run = mmap(NULL, all->kvm->run_size, PROT_READ | PROT_WRITE, MAP_SHARED, v->fd, 0);
     if (v->run == MAP_FAILED) {
         v->run = NULL;
-        return error_set_errno(err, errno, "mapping the page of vCPU %u", index);
+        return error_set_errno(err, errno, "cannot map vCPU %u", index);
     }
     cpuid_set_apic_id(cpuid, index);
     int r = cpuid_set(v->fd, cpuid);
     if (r)
-        return error_set_errno(err, -r, "setting the CPUID of vCPU %u", index);
+        return error_set_errno(err, -r, "cannot set CPUID for vCPU %u", index);
     vcpu_set_initial_msrs(v, cpuid);
     r = vcpu_state_get(&v->reset_state, all->kvm, v->fd, err);
     if (r == 0) {
@@ -546,14 +547,14 @@ int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
 {
     *vcpus = (struct vcpus){.kvm = kvm, .ports = ports, .mmio = mmio, .listener = *listener};
     if (count > kvm->abilities.vcpus)
-        return error_set(err, EINVAL, "this host's KVM allows %u vCPUs, not %u",
+        return error_set(err, EINVAL, "KVM on this host supports at most %u vCPUs (%u requested)",
                          kvm->abilities.vcpus, count);
     atomic_init(&vcpus->must_park, true);
     pthread_mutex_init(&vcpus->lock, NULL);
     pthread_cond_init(&vcpus->changed, NULL);
     vcpus->list = calloc(count, sizeof(vcpus->list[0]));
     if (!vcpus->list)
-        return error_set_errno(err, ENOMEM, "creating vCPUs");
+        return error_set_errno(err, ENOMEM, "cannot create vCPUs");
     for (unsigned i = 0; i < count; i++)
         vcpus->list[i].fd = vcpus->list[i].schedstat_fd = vcpus->list[i].stats_fd = -1;
     for (unsigned i = 0; i < count; i++) {
@@ -592,7 +593,7 @@ int vcpus_start(struct vcpus *vcpus, struct error *err)
         if (r == 0)
             v->thread_started = true;
         else
-            error_set_errno(err, r, "starting the thread of vCPU %u", i);
+            error_set_errno(err, r, "cannot start the thread for vCPU %u", i);
     }
     pthread_attr_destroy(&attributes);
     pthread_sigmask(SIG_SETMASK, &old, NULL);
@@ -646,10 +647,11 @@ int vcpus_reset(struct vcpus *vcpus, struct error *err)
         // stay pending and start this vCPU in the new guest.
         struct kvm_mp_state taken;
         if (ioctl(v->fd, KVM_GET_MP_STATE, &taken) < 0)
-            return error_set_errno(err, errno, "resetting vCPU %u: reading its MP state", i);
+            return error_set_errno(err, errno, "cannot reset vCPU %u: failed to read its MP state",
+                                   i);
         int r = vcpu_state_put(&v->reset_state, vcpus->kvm, v->fd, true, err);
         if (r < 0)
-            return error_prefix(err, "resetting vCPU %u", i);
+            return error_prefix(err, "cannot reset vCPU %u", i);
         v->failure = VCPU_OK;
     }
     return 0;

@@ -121,7 +121,7 @@ static int put_msrs(struct kvm_msrs *msrs, int vcpu_fd, bool is_reset, struct er
     for (uint32_t done = 0; done < msrs->nmsrs;) {
         int r = call_msrs(vcpu_fd, KVM_SET_MSRS, msrs, done);
         if (r < 0)
-            return error_set_errno(err, -r, "setting a vCPU's MSRs");
+            return error_set_errno(err, -r, "cannot set vCPU MSRs");
         done += (uint32_t)r;
         if (done == msrs->nmsrs || r == MSRS_A_CALL)
             continue;
@@ -138,7 +138,7 @@ int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
     vcpu_state_free(state);
     state->xsave = calloc(1, kvm->abilities.xsave_size);
     if (!state->xsave)
-        return error_set_errno(err, ENOMEM, "saving the state of a vCPU");
+        return error_set_errno(err, ENOMEM, "cannot save vCPU state");
     const struct {
         unsigned long request; // 0 if this host does not support it
         void *argument;
@@ -162,12 +162,12 @@ int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
             continue;
         r = vcpu_ioctl(vcpu_fd, steps[i].request, steps[i].argument);
         if (r < 0)
-            error_set_errno(err, -r, "reading a vCPU's %s", steps[i].name);
+            error_set_errno(err, -r, "cannot read the vCPU's %s", steps[i].name);
     }
     if (r >= 0) {
         r = get_msrs(kvm, vcpu_fd, &state->msrs);
         if (r < 0)
-            error_set_errno(err, -r, "reading a vCPU's MSRs");
+            error_set_errno(err, -r, "cannot read vCPU MSRs");
     }
     if (r < 0)
         vcpu_state_free(state);
@@ -214,7 +214,7 @@ int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vc
             continue;
         int r = vcpu_ioctl(vcpu_fd, before[i].request, before[i].argument);
         if (r < 0)
-            return error_set_errno(err, -r, "setting a vCPU's %s", before[i].name);
+            return error_set_errno(err, -r, "cannot set the vCPU's %s", before[i].name);
     }
     int r = put_msrs(state->msrs, vcpu_fd, is_reset, err);
     if (r < 0)
@@ -222,10 +222,10 @@ int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vc
     for (size_t i = 0; i < sizeof(after) / sizeof(after[0]); i++) {
         r = vcpu_ioctl(vcpu_fd, after[i].request, after[i].argument);
         if (r < 0)
-            return error_set_errno(err, -r, "setting a vCPU's %s", after[i].name);
+            return error_set_errno(err, -r, "cannot set the vCPU's %s", after[i].name);
     }
     r = put_deadline(state->msrs, vcpu_fd);
-    return r < 0 ? error_set_errno(err, -r, "setting a vCPU's deadline timer") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot set the vCPU's deadline timer") : 0;
 }
 
 void vcpu_state_free(struct vcpu_state *state)

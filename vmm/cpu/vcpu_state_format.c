@@ -134,11 +134,11 @@ static int load_xsave(struct vcpu_state *state, size_t xsave_size, struct byte_r
     for (size_t i = xsave_size; i < length; i++)
         if (bytes[i])
             return error_set(err, ENOTSUP,
-                             "the XSAVE area has %zu bytes in use, but this host's has %zu", length,
-                             xsave_size);
+                             "the XSAVE area is too large for this host (%zu bytes, maximum: %zu)",
+                             length, xsave_size);
     state->xsave = calloc(1, xsave_size);
     if (!state->xsave)
-        return error_set_errno(err, ENOMEM, "loading the XSAVE area");
+        return error_set_errno(err, ENOMEM, "cannot load the XSAVE area");
     memcpy(state->xsave, bytes, length < xsave_size ? length : xsave_size);
     return 0;
 }
@@ -147,16 +147,16 @@ static int load_msrs(struct vcpu_state *state, struct byte_reader *reader, struc
 {
     uint32_t count = byte_reader_u32(reader);
     if (reader->failed || count > MSRS_LIMIT)
-        return error_set(err, EPROTO, "the list of MSRs is truncated or too long");
+        return error_set(err, EPROTO, "the MSR list is truncated or too long");
     state->msrs = calloc(1, sizeof(*state->msrs) + count * sizeof(state->msrs->entries[0]));
     if (!state->msrs)
-        return error_set_errno(err, ENOMEM, "loading MSRs");
+        return error_set_errno(err, ENOMEM, "cannot load MSRs");
     state->msrs->nmsrs = count;
     for (uint32_t i = 0; i < count; i++) {
         state->msrs->entries[i].index = byte_reader_u32(reader);
         state->msrs->entries[i].data = byte_reader_u64(reader);
     }
-    return reader->failed ? error_set(err, EPROTO, "the list of MSRs is truncated") : 0;
+    return reader->failed ? error_set(err, EPROTO, "the MSR list is truncated") : 0;
 }
 
 int vcpu_state_load(struct vcpu_state *state, size_t xsave_size, struct byte_reader *reader,

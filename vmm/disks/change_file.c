@@ -15,19 +15,19 @@ static const char saved_magic[] = "ferryCHG", in_use_magic[] = "ferryRUN";
 const char *change_loss_text(uint64_t loss)
 {
     static const char *const texts[CHANGE_LOSSES] = {
-        [CHANGES_UNKNOWN] = "the disk has no map of the changes since the last backup",
-        [CHANGES_CRASHED] = "the machine's process didn't end cleanly",
-        [CHANGES_DAMAGED] = "the saved map of changes is damaged, or from a newer ferry",
+        [CHANGES_UNKNOWN] = "changes since the last backup weren't tracked",
+        [CHANGES_CRASHED] = "the machine process didn't exit cleanly",
+        [CHANGES_DAMAGED] = "the saved change map is corrupt or from a newer version of ferry",
         [CHANGES_FILE_CHANGED] =
-            "the disk's file was changed or replaced while the machine was stopped",
-        [CHANGES_NO_FILE] =
-            "the disk or its base isn't a file, so changes by other programs can't be detected",
+            "the disk file was modified or replaced while the machine was stopped",
+        [CHANGES_NO_FILE] = "the disk or its backing file isn't a regular file, so external "
+                            "changes can't be detected",
         [CHANGES_RESIZED] = "the disk was resized",
-        [CHANGES_NOT_MIGRATED] = "the machine has migrated without a map of changes",
-        [CHANGES_UNLOCKED] = "the disk was unlocked for a while, and may have changed",
-        [CHANGES_WRITE_FAILED] = "the host has failed to read or write the disk",
-        [CHANGES_WRONG] = "a spot check has found a change that the guest didn't make",
-        [CHANGES_WRITTEN_IN_PAUSE] = "the disk's file was changed while the machine was paused",
+        [CHANGES_NOT_MIGRATED] = "the machine was migrated without its change map",
+        [CHANGES_UNLOCKED] = "the disk was temporarily unlocked and may have changed",
+        [CHANGES_WRITE_FAILED] = "the disk had an I/O error on the host",
+        [CHANGES_WRONG] = "a spot check found a change made outside the guest",
+        [CHANGES_WRITTEN_IN_PAUSE] = "the disk file was modified while the machine was paused",
     };
     return texts[loss < CHANGE_LOSSES ? loss : CHANGES_UNKNOWN];
 }

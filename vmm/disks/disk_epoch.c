@@ -61,8 +61,8 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
         return error_set_errno(err, errno, "disk image '%s'", path);
     if (image_fd >= 0 && !S_ISREG(st.st_mode))
         return error_set(err, ENOTSUP,
-                         "disk '%s' is not a file: a cluster's machine can write to files only, as "
-                         "the lock of a device is not seen by other hosts",
+                         "disk '%s' is not a regular file. Cluster machines can only write to "
+                         "files, because device locks aren't visible to other hosts",
                          path);
     if (snprintf(name, sizeof(name), "%s.epoch", path) >= (int)sizeof(name))
         return error_set(err, ENAMETOOLONG,
@@ -71,19 +71,20 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     if (fd >= 0)
         return fd;
     if (fd != -ENOENT)
-        return error_set_errno(err, -fd, "the disk's ownership record '%s'", name);
+        return error_set_errno(err, -fd, "cannot open disk ownership record '%s'", name);
     if (!create)
-        return error_set(err, ENOENT,
-                         "disk image '%s' has no '.epoch' file beside it: it is not this machine's "
-                         "(is its file system mounted?), unless this is the machine's first start",
-                         path);
+        return error_set(
+            err, ENOENT,
+            "disk image '%s' has no '.epoch' file, which is required to prove ownership after the "
+            "machine's first start. Check that its file system is mounted",
+            path);
     fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
-        return error_set_errno(err, -fd, "making '%s'", name);
+        return error_set_errno(err, -fd, "cannot create '%s'", name);
     int r = sync_directory_of(name);
     if (r < 0) {
         close(fd);
-        return error_set_errno(err, -r, "making '%s'", name);
+        return error_set_errno(err, -r, "cannot create '%s'", name);
     }
     return fd;
 }
@@ -246,7 +247,7 @@ int disk_epoch_write_label(const char *path, const struct disk_label *label, str
     int r = file_range_write(fd, bytes, sizeof(bytes), LABEL_OFFSET);
     if (!r && fsync(fd) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot write '%s.epoch'", path) : 0;
 }
 
 void disk_epoch_examine(const char *path, struct disk_evidence *evidence)
@@ -278,11 +279,11 @@ int disk_epoch_read(const char *path, const struct uuid *uuid, uint64_t *epoch, 
     if (is_known && !disk_epoch_find_copy(path, uuid))
         return 0;
     if (access(path, F_OK) != 0 && errno == ENOENT)
-        return error_set(err, ESTALE, "disk '%s' is missing: put it back, or restore a backup",
+        return error_set(err, ESTALE, "disk '%s' is missing. Move it back, or restore a backup",
                          path);
     return error_set(err, ESTALE,
-                     "'%s': can't determine when the machine last used this disk: start the "
-                     "machine once (pools with sanlock never report this)",
+                     "cannot determine when the machine last used disk '%s'. Start the machine "
+                     "once to record this (not supported on sanlock pools)",
                      path);
 }
 
@@ -373,7 +374,7 @@ int disk_epoch_mark_forced(const char *path, struct error *err)
     snprintf(name, sizeof(name), "%s.epoch", image);
     auto_close int fd = open_existing(name, O_RDWR);
     if (fd < 0)
-        return error_set_errno(err, -fd, "noting the forced start in '%s'", name);
+        return error_set_errno(err, -fd, "cannot record the forced start in '%s'", name);
     posix_fadvise(fd, 0, 0, POSIX_FADV_DONTNEED); // another host may have written to a device
     if (disk_epoch_read_record(fd, &record, &slot) <= 0)
         return 0; // no paused guest can claim the disk with such a file
@@ -381,7 +382,7 @@ int disk_epoch_mark_forced(const char *path, struct error *err)
     int r = file_range_write(fd, bytes, sizeof(bytes), FORCED_OFFSET);
     if (!r && fsync(fd) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "noting the forced start in '%s'", name) : 0;
+    return r ? error_set_errno(err, -r, "cannot record the forced start in '%s'", name) : 0;
 }
 
 // ---- claims ----
@@ -392,19 +393,18 @@ static int disk_epoch_check_record(int found, const struct record *record, const
 {
     char text[UUID_TEXT_SIZE];
     if (found == -EBADMSG)
-        return error_set(
-            err, EPERM,
-            "'%s.epoch' is damaged, so the disk's owner isn't known: restore the machine's own "
-            "'.epoch' file, or remove the file and start the machine as a new one",
-            path);
+        return error_set(err, EPERM,
+                         "'%s.epoch' is corrupt, so the disk's owner is unknown. Restore the "
+                         "original '.epoch' file, or remove it and start this as a new machine",
+                         path);
     if (found > 0 && !uuid_equal(&record->uuid, uuid))
-        return error_set(err, EPERM, "disk image '%s' belongs to another machine, %s", path,
+        return error_set(err, EPERM, "disk image '%s' belongs to another machine (%s)", path,
                          uuid_format(&record->uuid, text));
     if (found > 0 && record->epoch >= INCOMPLETE)
-        return error_set(err, ESTALE,
-                         "disk image '%s' is an old or incomplete copy: the machine's disk is on "
-                         "another host",
-                         path);
+        return error_set(
+            err, ESTALE,
+            "disk image '%s' is a stale or incomplete copy; the current disk is on another host",
+            path);
     return 0;
 }
 
@@ -425,26 +425,25 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (refusal)
         return refusal;
     if (r < 0)
-        return error_set_errno(err, -r, "reading '%s.epoch'", path);
+        return error_set_errno(err, -r, "cannot read '%s.epoch'", path);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "'%s.epoch' is empty: the disk belongs to no machine yet",
-                         path);
+        return error_set(err, EPERM, "'%s.epoch' is empty, so the disk has no owner yet", path);
     if (r > 0 && record.epoch > most)
         return error_set(err, ESTALE,
-                         "disk image '%s' was used by a later owner (epoch %" PRIu64
-                         ", this one has %" PRIu64 ")",
+                         "disk image '%s' was claimed by a newer owner (disk epoch %" PRIu64
+                         ", machine epoch %" PRIu64 ")",
                          path, record.epoch, epoch);
     // The claim is for a guest that has used the disk before, and whose memory relies on it.
     const bool continues = most < epoch || record.epoch == epoch;
     if (r > 0 && continues && disk_epoch_was_forced(fd, &record))
         return error_set(err, ESTALE,
-                         "disk image '%s' was used by a machine outside the cluster (--force), so "
-                         "the guest has to boot again",
+                         "disk image '%s' was used outside the cluster with --force, so the guest "
+                         "must be rebooted",
                          path);
     if (r > 0 && record.epoch == epoch)
         return 0;
     r = disk_epoch_write_next(fd, slot, &(struct record){.uuid = *uuid, .epoch = epoch});
-    return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", path) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot write '%s.epoch'", path) : 0;
 }
 
 // ---- disks with a lock helper ----
@@ -465,14 +464,16 @@ static int receive_answer(int fd, const char *path, uint64_t id, struct error *e
     while (answer.id != id) {
         ssize_t n = recv(fd, &answer, sizeof(answer), MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno == ECONNRESET))
-            return error_set(err, EPIPE, "disk '%s': its lock helper has ended", path);
+            return error_set(err, EPIPE, "the lock helper for disk '%s' exited", path);
         if (n > 0 && n != (ssize_t)sizeof(answer))
             return error_set(err, EPROTO,
-                             "disk '%s': its lock helper is from another version of ferry", path);
+                             "the lock helper for disk '%s' is from a different version of ferry",
+                             path);
         if (n < 0 && errno != EAGAIN && errno != EINTR)
-            return error_set_errno(err, errno, "disk '%s': the answer of its lock helper", path);
+            return error_set_errno(err, errno, "cannot read from the lock helper for disk '%s'",
+                                   path);
         if (n < 0 && wait_ready(fd, POLLIN, give_up) == -ETIMEDOUT)
-            return error_set(err, EAGAIN, "disk '%s': its storage has not answered yet", path);
+            return error_set(err, EAGAIN, "the storage for disk '%s' hasn't responded yet", path);
     }
     answer.error.message[sizeof(answer.error.message) - 1] = 0;
     return answer.error.code ? error_set(err, answer.error.code, "%s", answer.error.message) : 0;
@@ -497,8 +498,8 @@ int disk_epoch_claim(int fd, const char *path, const struct uuid *uuid, uint64_t
                                                 .most = most};
     int r = disk_epoch_send_request(fd, &request);
     if (r == -EPIPE)
-        return error_set(err, EPIPE, "disk '%s': its lock helper has ended", path);
-    return r < 0 ? error_set_errno(err, -r, "disk '%s': asking its lock helper", path)
+        return error_set(err, EPIPE, "the lock helper for disk '%s' exited", path);
+    return r < 0 ? error_set_errno(err, -r, "cannot contact the lock helper for disk '%s'", path)
                  : receive_answer(fd, path, request.id, err);
 }
 
@@ -508,7 +509,8 @@ void disk_epoch_release(int fd, const char *path)
                                                 .action = LOCK_HELPER_RELEASE};
     int r = has_lock_helper(fd) ? disk_epoch_send_request(fd, &request) : 0;
     if (r < 0 && r != -EPIPE)
-        log_warning("disk '%s' stays claimed until the machine ends: asking its lock helper: %s",
+        log_warning("disk '%s' will remain locked until the machine stops: cannot contact the lock "
+                    "helper: %s",
                     path, strerror(-r));
 }
 

@@ -30,7 +30,7 @@ void machine_changes_void(struct machine *m, unsigned index, enum change_loss lo
         (struct machine_disk_changes){.loss = loss, .backing = m->changes.disks[index].backing};
     if (!map)
         return;
-    log_info("disk '%s': its map of changes is void: %s", m->config.disks[index].path,
+    log_info("discarding the change map for disk '%s': %s", m->config.disks[index].path,
              change_loss_text(loss));
     machine_changes_apply(m, index);
     change_map_free(map);
@@ -94,7 +94,7 @@ const struct change_map *machine_changes_get(struct machine *m, unsigned index, 
     if (disk->map)
         machine_changes_apply(m, index);
     else
-        error_set_errno(err, errno, "tracking writes to '%s'", m->config.disks[index].path);
+        error_set_errno(err, errno, "cannot track writes to '%s'", m->config.disks[index].path);
     return disk->map;
 }
 
@@ -114,8 +114,8 @@ void machine_changes_limit(struct machine *m, uint64_t bytes_per_second)
 {
     if (bytes_per_second == m->changes.limit)
         return;
-    log_info("backup: %s", bytes_per_second ? "the guest's writes are slowed"
-                                            : "the guest's writes are no longer slowed");
+    log_info("backup: %s",
+             bytes_per_second ? "throttling guest writes" : "no longer throttling guest writes");
     m->changes.limit = bytes_per_second;
     for (unsigned i = 0; i < m->config.disk_count; i++)
         machine_changes_apply(m, i);
@@ -176,7 +176,7 @@ void machine_changes_keep(struct machine *m, int fd)
     const int old = m->changes.fd;
     int r = old && machine_changes_is_same_file(old, fd) ? 0 : change_file_mark_in_use(fd);
     if (r)
-        log_warning("voiding the saved maps of changes: %s", strerror(-r));
+        log_warning("cannot invalidate the saved change maps: %s", strerror(-r));
     if (old)
         close(old);
     m->changes.fd = fd;
@@ -200,7 +200,7 @@ void machine_changes_save(struct machine *m)
     machine_changes_list(m, disks);
     int r = change_file_save(m->changes.fd, disks, m->config.disk_count);
     if (r)
-        log_warning("saving the maps of changes: %s: the next backup will read everything",
+        log_warning("cannot save the change maps: %s. The next backup will read the disks in full",
                     strerror(-r));
 }
 

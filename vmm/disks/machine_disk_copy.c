@@ -118,7 +118,7 @@ int machine_disk_read(struct machine *m, unsigned index, uint8_t *buffer, size_t
             r = machine_file_read(fd, buffer + done, run, offset + done);
         done += run;
     }
-    return r < 0 ? error_set_errno(err, -r, "reading disk '%s' to copy it",
+    return r < 0 ? error_set_errno(err, -r, "cannot read disk '%s' for copying",
                                    m->config.disks[index].path)
                  : 0;
 }

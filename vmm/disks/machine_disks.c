@@ -176,8 +176,8 @@ int machine_disks_settle(struct machine *m, struct error *err)
             return error_set_errno(err, ENOSPC, "cannot flush disk '%s'", m->config.disks[i].path);
         if (m->disks[i]->holding)
             return error_set(err, ENOTCONN,
-                             "disk '%s' has no connection to its server, and requests of the guest "
-                             "wait for it: try again when the server is back",
+                             "disk '%s' is disconnected from its server and has pending guest I/O. "
+                             "Try again once the server is reachable",
                              m->config.disks[i].path);
     }
     return 0;
@@ -187,7 +187,7 @@ static int machine_disks_check_map(const struct machine *m, unsigned index, stru
 {
     return m->disks[index]->unsaved < 0
                ? error_set_errno(err, -m->disks[index]->unsaved,
-                                 "the overlay map of disk '%s' can't be written",
+                                 "cannot write the overlay map for disk '%s'",
                                  m->config.disks[index].path)
                : 0;
 }
@@ -195,7 +195,7 @@ static int machine_disks_check_map(const struct machine *m, unsigned index, stru
 int machine_disk_sync(struct machine *m, unsigned index, struct error *err)
 {
     const int r = m->disks[index]->ops->sync(m->disks[index]);
-    return r ? error_set_errno(err, -r, "flushing disk '%s'", m->config.disks[index].path) : 0;
+    return r ? error_set_errno(err, -r, "cannot flush disk '%s'", m->config.disks[index].path) : 0;
 }
 
 // Makes everything durable that the guest has written. Its I/O has ended.
@@ -242,7 +242,7 @@ static int machine_disks_check_names(const struct machine *m, struct error *err)
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (is_to_be_flushed(&m->config.disks[i]) &&
             (fstat(m->lock_fds[i], &st) != 0 || !st.st_nlink))
-            return error_set(err, ESTALE, "disk '%s' was replaced during the start",
+            return error_set(err, ESTALE, "disk '%s' was replaced during startup",
                              m->config.disks[i].path);
     return 0;
 }
@@ -309,7 +309,7 @@ int machine_disks_acquire(struct machine *m, struct error *err)
     uint64_t epoch = m->managed ? machine_lease_epoch(m) : 0;
     if (!machine_lease_holds(m))
         return error_set(err, ETIMEDOUT,
-                         "the machine's lease is lost: its disks may belong to another host now");
+                         "the machine lost its lease, so another host may now own its disks");
     return machine_disks_take(m, epoch, epoch, err);
 }
 
@@ -341,7 +341,8 @@ static int machine_disks_mark_copy(struct machine *m, unsigned index, enum disk_
     int r = fd < 0 ? 0
                    : disk_epoch_mark_copy(fd, m->lock_fds[index], &m->config.uuid, copy,
                                           machine_lease_epoch(m));
-    return r < 0 ? error_set_errno(err, -r, "writing '%s.epoch'", m->config.disks[index].path) : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot write '%s.epoch'", m->config.disks[index].path)
+                 : 0;
 }
 
 // The source still has its file locked. So a file that can be locked is one that only this host
@@ -354,7 +355,7 @@ static int machine_disks_store_variables(struct machine *m, struct error *err)
     variables_owner_claim(m->files.vars_owner_fd, &m->config.uuid);
     int r = flash_store(m->firmware.flash);
     machine_disks_unlock_variables(m);
-    return r < 0 ? error_set_errno(err, -r, "writing the UEFI variables '%s'",
+    return r < 0 ? error_set_errno(err, -r, "cannot write UEFI variables to '%s'",
                                    m->config.firmware_vars)
                  : 0;
 }
@@ -376,7 +377,7 @@ void machine_disks_disown(struct machine *m, unsigned disks)
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (disks & 1u << i && (machine_disk_open_server(m, i, false, &err) < 0 ||
                                 machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0))
-            log_warning("can't flag a disk as an old copy: %s", err.message);
+            log_warning("cannot mark a disk copy as stale: %s", err.message);
 }
 
 bool machine_disk_is_disowned(const struct machine *m, unsigned index, struct stat *st)

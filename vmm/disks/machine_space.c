@@ -49,9 +49,9 @@ int machine_space_check(const struct machine *m, struct error *err)
         if (m->disks[i]->lacking)
             return error_set(
                 err, ENOSPC,
-                "%s for disk '%s' on %s: the machine will resume automatically once you free up "
+                "%s for disk '%s' on %s. The machine will resume automatically once you free up "
                 "space%s",
-                m->disks[i]->lacking == -EDQUOT ? "the quota leaves no space" : "there is no space",
+                m->disks[i]->lacking == -EDQUOT ? "quota exceeded" : "no space left",
                 m->config.disks[i].path,
                 block_nbd_is_address(m->config.disks[i].path) ? "its server" : "this host",
                 m->disks[i]->holding && m->disks[i]->unsaved
@@ -76,14 +76,15 @@ static void wait(struct machine *m, const struct error *reason)
 {
     struct machine_space *space = m->space ? m->space : calloc(1, sizeof(*space));
     if (!space || (!m->space && uv_timer_init(m->loop, &space->timer) != 0)) {
-        log_error("%s. There is no memory for a timer: use `ferry resume`", reason->message);
+        log_error("%s. Automatic resume is unavailable (out of memory), so use `ferry resume`",
+                  reason->message);
         free(space);
         return;
     }
     space->reason = *reason;
     if (m->space)
         return;
-    log_warning("the machine is paused: %s", reason->message);
+    log_warning("machine paused: %s", reason->message);
     space->machine = m;
     space->timer.data = space;
     space->wait_ms = FIRST_WAIT_MS;
@@ -121,6 +122,6 @@ int machine_space_settle(struct machine *m, struct error *err)
     if (r < 0)
         wait(m, err);
     else
-        log_info("there is space again: the machine continues");
+        log_info("disk space is available again; resuming the machine");
     return r;
 }

@@ -89,14 +89,14 @@ static const char *variables_owner_find_refusal(const char *path, const struct u
     auto_close int fd = variables_owner_open_with(path, O_RDONLY);
     const bool has_owner = variables_owner_read(fd, &owner);
     if (has_owner && !uuid_equal(&owner.machine, machine))
-        return "is another machine's: choose another host";
+        return "belongs to another machine. Choose a different host";
     // Both hosts reach the source's file, which may have no owner file.
     if (variables_are_locked(path))
         return NULL;
     if (!has_owner)
-        return "may not be this machine's: rename it";
+        return "may belong to another machine. Rename the file";
     return owner.stamp.size && disk_stamp_compare(&owner.stamp, path) != DISK_UNCHANGED
-               ? "has changed since the machine left: rename it"
+               ? "was modified after the machine migrated away. Rename the file"
                : NULL;
 }
 
@@ -109,7 +109,7 @@ int variables_owner_admit(const char *path, const struct uuid *machine, struct e
         return 0;
     }
     const char *refusal = variables_owner_find_refusal(path, machine);
-    return refusal
-               ? error_set(err, EEXIST, "'%s' exists on this host, and %s", basename(path), refusal)
-               : 0;
+    return refusal ? error_set(err, EEXIST, "'%s' already exists on this host and %s",
+                               basename(path), refusal)
+                   : 0;
 }

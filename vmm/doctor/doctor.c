@@ -84,20 +84,20 @@ static void examine_cpu(struct examination *e)
     unsigned a, b, c, d;
     const char *which;
     if (cpu_has_virtualisation(&which))
-        doctor_find(e, DOCTOR_GOOD, "cpu", "", "the CPU has %s", which);
+        doctor_find(e, DOCTOR_GOOD, "cpu", "", "the CPU supports %s", which);
     else
         doctor_find(e, DOCTOR_NOTE, "cpu",
-                    "stock systems need VMX or SVM: switch virtualisation on in the firmware. If "
-                    "this host is a virtual machine, switch on nested virtualisation",
-                    "the CPU offers neither VMX nor SVM");
+                    "standard guests require VMX or SVM. Enable virtualization in the firmware "
+                    "settings, or nested virtualization if this host is a VM",
+                    "the CPU doesn't support VMX or SVM");
     if (!__get_cpuid(1, &a, &b, &c, &d) || !(c & (1u << 31)))
         return;
     unsigned signature[4] = {0};
     __cpuid(0x40000000, a, signature[0], signature[1], signature[2]);
     doctor_find(e, DOCTOR_NOTE, "hypervisor",
-                "if the hypervisor pauses this host, the host's clock stops, too: a cluster then "
-                "can't rely on deadlines here, only on disk locks",
-                "this host is a virtual machine of '%.12s'", (const char *)signature);
+                "the clock stops whenever the hypervisor pauses this host, so a cluster must rely "
+                "on disk locks rather than lease deadlines",
+                "this host is a VM (hypervisor: '%.12s')", (const char *)signature);
 }
 
 // ---- KVM ----
@@ -117,7 +117,7 @@ static const struct ability abilities[] = {
      "large machines stall during migration"},
     {KVM_CAP_STEAL_TIME, "steal time", DOCTOR_NOTE, "guests can't see their steal time"},
     {KVM_CAP_TSC_CONTROL, "TSC scaling", DOCTOR_NOTE,
-     "machines keep their TSC only between hosts of the same frequency"},
+     "the guest TSC is only preserved between hosts with the same frequency"},
     {KVM_CAP_BINARY_STATS_FD, "binary statistics", DOCTOR_NOTE,
      "`ferry stats` doesn't show second-level page sizes"},
 };
@@ -152,19 +152,19 @@ static void examine_ring0(struct examination *e, int kvm_fd)
     // because starting a machine uses the same function.
     if (doctor_ring0_measure(kvm_fd, &mips, &err) != 0 ||
         doctor_ring0_is_native(kvm_fd, e->dir, &native, &err) != 0) {
-        doctor_find(e, DOCTOR_BAD, "ring 0", "no machine can run", "%s", err.message);
+        doctor_find(e, DOCTOR_BAD, "ring 0", "machines can't run", "%s", err.message);
         return;
     }
     e->summary->ring0_known = true;
     e->summary->ring0_native = native;
     if (native)
-        doctor_find(e, DOCTOR_GOOD, "ring 0", "stock kernels run", "guest ring 0 runs on the CPU");
+        doctor_find(e, DOCTOR_GOOD, "ring 0", "stock kernels are supported",
+                    "guest ring 0 runs natively");
     else
         doctor_find(e, DOCTOR_WARNING, "ring 0",
-                    "Linux and other stock systems don't run with this KVM: use a host whose CPU "
-                    "offers VMX or SVM. "
-                    "Only ferry's test guest runs here",
-                    "guest ring 0 is emulated, %.1f million instructions a second", mips);
+                    "this KVM can only run ferry's test guest. For Linux and other standard "
+                    "guests, use a host with VMX or SVM",
+                    "guest ring 0 is emulated (%.1f million instructions per second)", mips);
 }
 
 static void explain_no_kvm(struct examination *e, int code)
@@ -172,28 +172,26 @@ static void explain_no_kvm(struct examination *e, int code)
     const char *which;
     struct stat st;
     if (code == EACCES || code == EPERM)
-        doctor_find(
-            e, DOCTOR_BAD, "kvm",
-            "no machine can run: join the group kvm (`usermod -aG kvm USER`) and log in again",
-            "this user has no permission to open /dev/kvm");
+        doctor_find(e, DOCTOR_BAD, "kvm",
+                    "to run machines, join the kvm group (`usermod -aG kvm USER`) and log in again",
+                    "you don't have permission to open /dev/kvm");
     else if (code != ENOENT && code != ENODEV && code != ENXIO)
-        doctor_find(e, DOCTOR_BAD, "kvm", "no machine can run", "opening /dev/kvm: %s",
+        doctor_find(e, DOCTOR_BAD, "kvm", "machines can't run", "cannot open /dev/kvm: %s",
                     strerror(code));
     else if (!cpu_has_virtualisation(&which)) // loading a module would not help
         doctor_find(e, DOCTOR_BAD, "kvm",
-                    "no machine can run: switch it on in the firmware. A virtual machine needs "
-                    "nested virtualisation",
-                    "there is no /dev/kvm, and the CPU offers no virtualisation");
+                    "to run machines, enable virtualization in the firmware settings, or nested "
+                    "virtualization if this host is a VM",
+                    "/dev/kvm is missing, and CPU virtualization is unavailable");
     else if (stat("/sys/module/kvm", &st) == 0)
         doctor_find(e, DOCTOR_BAD, "kvm",
-                    "no machine can run: load kvm_intel or kvm_amd (dmesg says why if that fails)",
-                    "the kernel has KVM, but there is no /dev/kvm");
+                    "to run machines, load kvm_intel or kvm_amd (check dmesg if that fails)",
+                    "the kernel supports KVM, but /dev/kvm is missing");
     else
-        doctor_find(
-            e, DOCTOR_BAD, "kvm",
-            "no machine can run: load the module kvm_intel or kvm_amd (modprobe). A container "
-            "needs the device passed in (--device /dev/kvm)",
-            "there is no /dev/kvm, although the CPU has %s", which);
+        doctor_find(e, DOCTOR_BAD, "kvm",
+                    "to run machines, load kvm_intel or kvm_amd with modprobe. For a container, "
+                    "pass --device /dev/kvm",
+                    "the CPU supports %s, but /dev/kvm is missing", which);
 }
 
 // Reports how long KVM polls when a vCPU halts, and whether a vCPU that spins in a PAUSE loop
@@ -206,23 +204,21 @@ static void examine_halts(struct examination *e, int kvm_fd)
     bool can_be_told = ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_HALT_POLL) > 0;
     bounded_read_line("/sys/module/kvm/parameters/halt_poll_ns", polls, sizeof(polls));
     if (*polls && strcmp(polls, "0") != 0)
-        doctor_find(
-            e, DOCTOR_NOTE, "halts",
-            can_be_told
-                ? "guests wake sooner, but polling takes CPU time from others; machines with "
-                  "ferry's own scheduler don't poll"
-                : "guests wake sooner, but polling takes CPU time from others",
-            "KVM polls for up to %s ns before a halted vCPU sleeps (halt_poll_ns)", polls);
+        doctor_find(e, DOCTOR_NOTE, "halts",
+                    can_be_told ? "guests wake up faster at the cost of host CPU time; machines "
+                                  "that use ferry's own scheduler don't poll"
+                                : "guests wake up faster at the cost of host CPU time",
+                    "KVM polls for up to %s ns before a halted vCPU sleeps (halt_poll_ns)", polls);
     else
         doctor_find(e, DOCTOR_NOTE, "halts", "", "KVM doesn't poll before a halted vCPU sleeps");
     for (unsigned i = 0; i < 2 && !*loop; i++)
         bounded_read_line(loops[i], loop, sizeof(loop));
     bool exits = *loop && strcmp(loop, "0") != 0;
     doctor_find(e, DOCTOR_NOTE, "spinning",
-                exits ? "a spinning vCPU yields to another vCPU of its machine"
+                exits ? "a spinning vCPU yields to another vCPU in the same machine"
                       : "a spinning vCPU keeps its CPU until its time slice ends",
-                exits ? "a vCPU that spins in PAUSE causes a VM exit"
-                      : "a vCPU that spins in PAUSE isn't noticed (no pause-loop exits)");
+                exits ? "PAUSE loops trigger a VM exit"
+                      : "spinning vCPUs aren't detected (no pause-loop exiting)");
 }
 
 static void examine_kvm(struct examination *e)
@@ -235,10 +231,11 @@ static void examine_kvm(struct examination *e)
     struct kvm kvm;
     struct error why = {0};
     if (kvm_check(&kvm, kvm_fd, &why)) {
-        doctor_find(e, DOCTOR_BAD, "kvm", "no machine can run", "%s", why.message);
+        doctor_find(e, DOCTOR_BAD, "kvm", "machines can't run", "%s", why.message);
     } else {
         e->summary->kvm_usable = true;
-        doctor_find(e, DOCTOR_GOOD, "kvm", "", "/dev/kvm opens, API version %d", KVM_API_VERSION);
+        doctor_find(e, DOCTOR_GOOD, "kvm", "", "/dev/kvm is accessible (API version %d)",
+                    KVM_API_VERSION);
         examine_abilities(e, kvm_fd);
         examine_halts(e, kvm_fd);
         examine_ring0(e, kvm_fd);
@@ -253,22 +250,22 @@ static void examine_cpu_time(struct examination *e)
 {
     struct error two = {0}, one = {0};
     bool has_two = cpu_cgroup_usable(2, &two) == 0, has_one = cpu_cgroup_usable(1, &one) == 0;
-    doctor_find(e, DOCTOR_GOOD, "cpu time", "--cpu-backend auto takes the first of these",
-                "shares can be enforced by %s%sferry's own scheduler (own)",
-                has_two ? "cgroup2, " : "", has_one ? "cgroup1, " : "");
+    doctor_find(e, DOCTOR_GOOD, "cpu time", "--cpu-backend auto uses the first one listed",
+                "available backends: %s%sferry's own scheduler (own)", has_two ? "cgroup2, " : "",
+                has_one ? "cgroup1, " : "");
     if (!has_two)
         doctor_find(
             e, DOCTOR_NOTE, "cpu time",
             geteuid() == 0 && systemd_scope_is_available()
-                ? "machines in the background aren't in this group: they have systemd scopes"
+                ? "this doesn't affect background machines, which run in their own systemd scopes"
                 : "",
-            "not by cgroup2: %s", two.message);
+            "cgroup2 is unavailable: %s", two.message);
     if (!has_one)
-        doctor_find(e, DOCTOR_NOTE, "cpu time", "", "not by cgroup1: %s", one.message);
+        doctor_find(e, DOCTOR_NOTE, "cpu time", "", "cgroup1 is unavailable: %s", one.message);
     int cookies = prctl(PR_SCHED_CORE, PR_SCHED_CORE_GET, 0, PR_SCHED_CORE_SCOPE_THREAD, 0);
     if (cookies != 0 && errno == EINVAL)
-        doctor_find(e, DOCTOR_NOTE, "cpu time", "--cpu-group is refused",
-                    "the kernel has no core scheduling");
+        doctor_find(e, DOCTOR_NOTE, "cpu time", "--cpu-group is unavailable",
+                    "the kernel doesn't support core scheduling");
 }
 
 static void examine_huge_pages(struct examination *e)
@@ -280,12 +277,12 @@ static void examine_huge_pages(struct examination *e)
                     "transparent huge pages: %s", line);
     else
         doctor_find(e, DOCTOR_NOTE, "huge pages",
-                    "guest RAM is backed by 4 KiB pages, which costs speed",
+                    "guest RAM is backed by 4 KiB pages, which is slower",
                     "transparent huge pages: %s", *line ? line : "none");
     bounded_read_line("/sys/kernel/mm/hugepages/hugepages-2048kB/nr_hugepages", pages,
                       sizeof(pages));
     if (*pages && strcmp(pages, "0") != 0)
-        doctor_find(e, DOCTOR_NOTE, "hugetlb", "", "%s pages of 2 MiB are reserved", pages);
+        doctor_find(e, DOCTOR_NOTE, "hugetlb", "", "%s huge pages (2 MiB) are reserved", pages);
 }
 
 static void examine_cgroups(struct examination *e)
@@ -298,7 +295,8 @@ static void examine_cgroups(struct examination *e)
     else if (stat("/sys/fs/cgroup/cpu/cpu.shares", &st) == 0)
         doctor_find(e, DOCTOR_GOOD, "cgroups", "", "version 1, with the cpu controller");
     else
-        doctor_find(e, DOCTOR_NOTE, "cgroups", "the kernel can't share CPU time between machines",
+        doctor_find(e, DOCTOR_NOTE, "cgroups",
+                    "the kernel can't enforce CPU shares between machines",
                     "no cpu controller is available");
 }
 
@@ -307,7 +305,7 @@ static void examine_io_uring(struct examination *e)
     struct io_uring_params params = {0};
     int fd = (int)syscall(SYS_io_uring_setup, 4, &params);
     if (fd < 0) {
-        doctor_find(e, DOCTOR_WARNING, "io_uring", "disks need it", "not usable: %s",
+        doctor_find(e, DOCTOR_WARNING, "io_uring", "required for disks", "not usable: %s",
                     strerror(errno));
         return;
     }
@@ -323,28 +321,27 @@ static void examine_sandbox(struct examination *e)
     sandbox_find_abilities(&has);
     if (has.filters)
         doctor_find(e, DOCTOR_GOOD, "call filters", "",
-                    "each thread can use only the system calls that it needs");
+                    "each thread is restricted to the system calls it needs");
     else
-        doctor_find(e, DOCTOR_WARNING, "call filters", "machines run only with --sandbox off",
-                    "this kernel has no seccomp filters");
+        doctor_find(e, DOCTOR_WARNING, "call filters", "machines can only run with --sandbox off",
+                    "the kernel doesn't support seccomp filters");
     if (sandbox_try_namespaces(&why) == 0)
         doctor_find(e, DOCTOR_GOOD, "namespaces", "",
-                    "each machine has its own users, files and network");
+                    "each machine has its own user, mount and network namespaces");
     else
         doctor_find(e, DOCTOR_NOTE, "namespaces",
-                    "only the other sandbox layers isolate a machine's process from this host's "
-                    "files and network",
-                    "can't be made: %s", why.message);
+                    "isolation from host files and networks relies on the other sandbox layers",
+                    "not available: %s", why.message);
     if (!has.landlock)
         doctor_find(e, DOCTOR_WARNING, "landlock",
-                    "only file permissions protect files from a machine's process: give each "
-                    "machine a user of its own",
+                    "host files are only protected by their permissions, so run each machine as a "
+                    "separate user",
                     "not available");
     else if (has.landlock < LANDLOCK_SCOPES)
         doctor_find(e, DOCTOR_NOTE, "landlock",
                     has.landlock < LANDLOCK_TRUNCATE
-                        ? "a machine's process could truncate other machines' files"
-                        : "a machine's process could signal other processes of the same user",
+                        ? "a machine process could truncate other machines' files"
+                        : "a machine process could signal other processes owned by the same user",
                     "version %d: files%s", has.landlock,
                     has.landlock < LANDLOCK_NETWORK ? "" : ", TCP ports");
     else
@@ -357,7 +354,7 @@ static void examine_tun(struct examination *e)
     int fd = open("/dev/net/tun", O_RDWR | O_CLOEXEC);
     if (fd >= 0) {
         close(fd);
-        doctor_find(e, DOCTOR_GOOD, "tap", "", "/dev/net/tun opens");
+        doctor_find(e, DOCTOR_GOOD, "tap", "", "/dev/net/tun is accessible");
     } else
         doctor_find(e, DOCTOR_NOTE, "tap", "--net tap=... doesn't work for this user",
                     "/dev/net/tun: %s", strerror(errno));
@@ -368,14 +365,13 @@ static void examine_firmware(struct examination *e)
     bool uefi = firmware_check_installed(FIRMWARE_UEFI, NULL) == 0,
          bios = firmware_check_installed(FIRMWARE_BIOS, NULL) == 0;
     if (uefi && bios)
-        doctor_find(e, DOCTOR_GOOD, "firmware", "",
-                    "machines can boot from disks by UEFI and BIOS");
+        doctor_find(e, DOCTOR_GOOD, "firmware", "", "UEFI and BIOS boot are available");
     if (!uefi)
-        doctor_find(e, DOCTOR_NOTE, "firmware", "machines from images don't start",
-                    "no UEFI: Debian's package ovmf is missing");
+        doctor_find(e, DOCTOR_NOTE, "firmware", "image-based machines won't start",
+                    "UEFI firmware not found (Debian package: ovmf)");
     if (!bios)
-        doctor_find(e, DOCTOR_NOTE, "firmware", "disks that only boot by BIOS don't start",
-                    "no BIOS: Debian's package seabios is missing");
+        doctor_find(e, DOCTOR_NOTE, "firmware", "BIOS-only disks won't boot",
+                    "BIOS firmware not found (Debian package: seabios)");
 }
 
 // Programs that machines from images need besides.
@@ -389,12 +385,14 @@ static void examine_images(struct examination *e)
         if (program_check_installed(programs[i][0], programs[i][1], &why) == 0)
             continue;
         missing = true;
-        doctor_find(e, DOCTOR_NOTE, "images", "machines from images need it", "%s", why.message);
+        doctor_find(e, DOCTOR_NOTE, "images", "required for image-based machines", "%s",
+                    why.message);
     }
     if (library_load(LIBRARY_SLIRP, "", NULL, &why) != 0)
-        doctor_find(e, DOCTOR_NOTE, "images", "machines from images need it", "%s", why.message);
+        doctor_find(e, DOCTOR_NOTE, "images", "required for image-based machines", "%s",
+                    why.message);
     else if (!missing)
-        doctor_find(e, DOCTOR_GOOD, "images", "", "the programs for images are installed");
+        doctor_find(e, DOCTOR_GOOD, "images", "", "the required image tools are installed");
 }
 
 // Libraries that ferry loads when it needs them.
@@ -403,12 +401,12 @@ static void examine_screens(struct examination *e)
     static const struct {
         enum library library;
         const char *consequence;
-    } libraries[] = {{LIBRARY_VNC, "no viewer can show the screens of machines"},
-                     {LIBRARY_PNG, "screenshots can only be PPM files"}};
+    } libraries[] = {{LIBRARY_VNC, "VNC viewers can't connect to machines"},
+                     {LIBRARY_PNG, "screenshots are limited to PPM format"}};
     bool missing = optional_feature_is_absent("vnc");
     if (missing)
         doctor_find(e, DOCTOR_NOTE, "screens", libraries[0].consequence,
-                    "this ferry was built without vnc");
+                    "ferry was built without VNC support");
     for (size_t i = missing ? 1 : 0; i < sizeof(libraries) / sizeof(libraries[0]); i++) {
         struct error why = {0};
         if (library_load(libraries[i].library, "", NULL, &why) == 0)
@@ -417,7 +415,7 @@ static void examine_screens(struct examination *e)
         doctor_find(e, DOCTOR_NOTE, "screens", libraries[i].consequence, "%s", why.message);
     }
     if (!missing)
-        doctor_find(e, DOCTOR_GOOD, "screens", "", "the libraries for VNC and PNG are installed");
+        doctor_find(e, DOCTOR_GOOD, "screens", "", "the VNC and PNG libraries are installed");
 }
 
 // What disks need that several hosts reach without a file system between them, such as LVM on a
@@ -427,18 +425,18 @@ static void examine_shared_disks(struct examination *e)
     const bool is_absent = optional_feature_is_absent("sanlock");
     if (is_absent || access("/run/sanlock/sanlock.sock", F_OK) != 0) {
         doctor_find(e, DOCTOR_NOTE, "shared disks",
-                    "a cluster's machine can't write to volumes that several hosts reach",
-                    is_absent ? "this ferry was built without sanlock"
-                              : "sanlock doesn't run (Debian: apt-get install sanlock)");
+                    "cluster machines can't write to volumes shared between hosts",
+                    is_absent ? "ferry was built without sanlock support"
+                              : "sanlock isn't running (Debian: apt-get install sanlock)");
         return;
     }
     if (access("/dev/watchdog", F_OK) == 0 && access("/run/wdmd/wdmd.sock", F_OK) == 0)
-        doctor_find(e, DOCTOR_GOOD, "shared disks", "", "sanlock runs, with a watchdog");
+        doctor_find(e, DOCTOR_GOOD, "shared disks", "", "sanlock is running with a watchdog");
     else
         doctor_find(
             e, DOCTOR_WARNING, "shared disks",
-            "nothing resets this host if it can't end a machine that has lost its disk",
-            "sanlock runs without a watchdog (is there a /dev/watchdog, and does wdmd run?)");
+            "this host won't be reset if it fails to kill a machine that lost its disk",
+            "sanlock is running without a watchdog (check /dev/watchdog and the wdmd service)");
 }
 
 static void examine_runtime_dir(struct examination *e)
@@ -446,7 +444,7 @@ static void examine_runtime_dir(struct examination *e)
     struct free_space space;
     char available[32];
     if (!e->dir)
-        doctor_find(e, DOCTOR_BAD, "runtime directory", "no machine can run", "it can't be used");
+        doctor_find(e, DOCTOR_BAD, "runtime directory", "machines can't run", "not usable");
     else if (free_space_measure(e->dir->fd, NULL, &space) == 0)
         doctor_find(e, DOCTOR_GOOD, "runtime directory", "", "%s, %s free", e->dir->path,
                     units_format_size(space.available, available, sizeof(available)));
@@ -459,15 +457,16 @@ void doctor_conclude(void (*report)(const struct doctor_finding *finding, void *
         &(struct examination){.report = report, .opaque = opaque, .summary = summary};
     if (summary->ring0_native && summary->worst != DOCTOR_BAD && summary->has_broken_helper)
         doctor_find(e, DOCTOR_WARNING, "result", "",
-                    "some machines can't start here: see the lines marked 'warning'");
+                    "some machines can't start on this host; see the warnings above");
     else if (summary->ring0_native && summary->worst != DOCTOR_BAD)
-        doctor_find(e, DOCTOR_GOOD, "result", "", "Linux and other stock systems can run here");
+        doctor_find(e, DOCTOR_GOOD, "result", "",
+                    "this host can run Linux and other standard guests");
     else if (e->summary->ring0_native)
         doctor_find(e, DOCTOR_BAD, "result", "",
-                    "stock systems can't run here: see the lines marked 'bad'");
+                    "this host can't run standard guests; see the lines marked 'bad'");
     else
         doctor_find(e, DOCTOR_WARNING, "result", "",
-                    "stock systems can't run here. " KVM_DEVICE_ADVICE);
+                    "this host can't run standard guests. " KVM_DEVICE_ADVICE);
 }
 
 void doctor_examine(const struct runtime_dir *dir,
@@ -490,5 +489,5 @@ void doctor_examine(const struct runtime_dir *dir,
     examine_shared_disks(&e);
     examine_runtime_dir(&e);
     if (doctor_noise_examine("", report, opaque) == 0)
-        doctor_find(&e, DOCTOR_GOOD, "noise", "", "nothing was found that disturbs benchmarks");
+        doctor_find(&e, DOCTOR_GOOD, "noise", "", "no sources of benchmark noise found");
 }

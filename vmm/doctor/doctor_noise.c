@@ -19,9 +19,9 @@ static const struct noise_source {
     const char *remedy;
 } noise_sources[] = {
     {"/proc/loadavg", NOISE_AT_LEAST, "1", "other work is running: the load average is ",
-     "stop that work, or give the machine CPUs of its own with --cpu-affinity and --io-affinity"},
+     "stop other workloads, or dedicate CPUs to the machine with --cpu-affinity and --io-affinity"},
     {"/proc/cpuinfo", NOISE_CONTAINS, " hypervisor", "this host is itself a virtual machine",
-     "use more runs or a physical host, because other guests take CPU time and caches"},
+     "use more runs or a physical host, because other guests compete for CPU time and cache"},
     {CPUS "cpufreq/policy*/scaling_governor", NOISE_DIFFERS, "performance\n",
      "the CPU frequency follows the load: the governor is ",
      "run `cpupower frequency-set -g performance`"},
@@ -34,7 +34,7 @@ static const struct noise_source {
     {CPUS "smt/active", NOISE_CONTAINS, "1", "SMT lets other threads share a core with a vCPU",
      "write off to " CPUS "smt/control, or keep the siblings of the machine's CPUs idle"},
     {"/sys/devices/system/node/has_memory", NOISE_DIFFERS, "0\n",
-     "memory may be on any of the NUMA nodes ", "choose one with --numa-node"},
+     "memory may be on any of the NUMA nodes ", "select a node with --numa-node"},
     {"/proc/sys/kernel/numa_balancing", NOISE_AT_LEAST, "1",
      "automatic NUMA balancing unmaps and moves pages",
      "use --numa-node, or run `sysctl kernel.numa_balancing=0`"},
@@ -45,7 +45,7 @@ static const struct noise_source {
     {"/proc/swaps", NOISE_CONTAINS, "\n/", "guest RAM can be swapped out",
      "use --hugepages, or run `swapoff -a`"},
     {"/sys/class/power_supply/BAT*/status", NOISE_CONTAINS, "Discharging",
-     "the host runs on its battery, and may slow down", "connect the power supply"},
+     "the host runs on its battery, and may slow down", "switch to AC power"},
 };
 
 static bool noise_test_holds(const struct noise_source *source, const char *text)

@@ -45,7 +45,7 @@ static struct kvm_msr_list *doctor_record_list_msrs(int kvm_fd, unsigned long re
         if (ioctl(kvm_fd, request, list) == 0)
             return list;
     }
-    error_set_errno(err, errno, "asking KVM for its MSRs");
+    error_set_errno(err, errno, "cannot get the MSR list from KVM");
     free(list);
     return NULL;
 }
@@ -85,7 +85,7 @@ static int doctor_record_answers(FILE *out, const struct kvm *kvm, struct error 
     auto_close int vcpu_fd = kvm_vm_ioctl(kvm, KVM_CREATE_VCPU, NULL);
     int r = vcpu_fd < 0 ? vcpu_fd : cpuid_set(vcpu_fd, &cpuid);
     if (r)
-        return error_set_errno(err, -r, "creating a trial vCPU");
+        return error_set_errno(err, -r, "cannot create a test vCPU");
     uname(&system);
     fprintf(out, "# The KVM of Linux %s, recorded by ferry %s.\n", system.release, FERRY_VERSION);
     fprintf(out, "ring0 %s\n", native ? "native" : "emulated");

@@ -55,7 +55,7 @@ static int set_cpuid(const struct probe *probe, int kvm_fd, struct error *err)
     if (r)
         return r;
     r = cpuid_set(probe->vcpu_fd, &cpuid);
-    return r ? error_set_errno(err, -r, "setting the CPUID of a trial vCPU") : 0;
+    return r ? error_set_errno(err, -r, "cannot set CPUID for the test vCPU") : 0;
 }
 
 static int probe_open(struct probe *probe, int kvm_fd, struct error *err)
@@ -64,28 +64,27 @@ static int probe_open(struct probe *probe, int kvm_fd, struct error *err)
     void *memory =
         mmap(NULL, MEMORY_SIZE, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0);
     if (memory == MAP_FAILED)
-        return error_set_errno(err, errno, "memory for a trial VM");
+        return error_set_errno(err, errno, "cannot allocate memory for a test VM");
     probe->memory = memory;
     probe->vm_fd = ioctl(kvm_fd, KVM_CREATE_VM, 0);
     if (probe->vm_fd < 0)
-        return error_set_errno(err, errno, "KVM can't create a VM (KVM_CREATE_VM)");
+        return error_set_errno(err, errno, "cannot create a VM (KVM_CREATE_VM)");
     struct kvm_userspace_memory_region region = {.memory_size = MEMORY_SIZE,
                                                  .userspace_addr = (uintptr_t)memory};
     // Old Intel CPUs need this for real mode. Other CPUs ignore it.
     ioctl(probe->vm_fd, KVM_SET_TSS_ADDR, 0xfffbd000UL);
     if (ioctl(probe->vm_fd, KVM_SET_USER_MEMORY_REGION, &region) != 0)
-        return error_set_errno(err, errno,
-                               "KVM can't register memory (KVM_SET_USER_MEMORY_REGION)");
+        return error_set_errno(err, errno, "cannot register memory (KVM_SET_USER_MEMORY_REGION)");
     // With a local APIC, KVM enters a guest in another way (APICv, AVIC), which can fail by itself.
     if (ioctl(probe->vm_fd, KVM_CREATE_IRQCHIP, 0) != 0)
-        return error_set_errno(err, errno, "KVM can't create a local APIC (KVM_CREATE_IRQCHIP)");
+        return error_set_errno(err, errno, "cannot create a local APIC (KVM_CREATE_IRQCHIP)");
     probe->vcpu_fd = ioctl(probe->vm_fd, KVM_CREATE_VCPU, 0);
     int size = ioctl(kvm_fd, KVM_GET_VCPU_MMAP_SIZE, 0);
     if (probe->vcpu_fd < 0 || size < 0)
-        return error_set_errno(err, errno, "KVM can't create a vCPU (KVM_CREATE_VCPU)");
+        return error_set_errno(err, errno, "cannot create a vCPU (KVM_CREATE_VCPU)");
     void *run = mmap(NULL, (size_t)size, PROT_READ | PROT_WRITE, MAP_SHARED, probe->vcpu_fd, 0);
     if (run == MAP_FAILED)
-        return error_set_errno(err, errno, "mapping a vCPU");
+        return error_set_errno(err, errno, "cannot map a vCPU");
     probe->run = run;
     probe->run_size = (size_t)size;
     return set_cpuid(probe, kvm_fd, err);
@@ -144,16 +143,16 @@ static int doctor_ring0_run_once(const struct probe *probe, unsigned loops, uint
 {
     int r = set_registers(probe, loops);
     if (r)
-        return error_set_errno(err, -r, "setting the registers of a trial vCPU");
+        return error_set_errno(err, -r, "cannot set the test vCPU's registers");
     uint64_t start = clock_read_ns(CLOCK_THREAD_CPUTIME_ID);
     while (ioctl(probe->vcpu_fd, KVM_RUN, 0) != 0) {
         if (errno != EINTR && errno != EAGAIN)
-            return error_set_errno(err, errno, "KVM can't run a vCPU (KVM_RUN)");
+            return error_set_errno(err, errno, "cannot run a vCPU (KVM_RUN)");
     }
     const uint64_t ns = clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start;
     *best_ns = ns < *best_ns ? ns : *best_ns;
     if (probe->run->exit_reason != KVM_EXIT_IO || probe->run->io.port != DONE_PORT)
-        return error_set(err, EIO, "a trial vCPU stopped early, with exit reason %u",
+        return error_set(err, EIO, "the test vCPU stopped unexpectedly (exit reason %u)",
                          probe->run->exit_reason);
     return 0;
 }
@@ -192,7 +191,7 @@ int doctor_ring0_is_native(int kvm_fd, const struct runtime_dir *dir, bool *nati
     double mips;
     int r = doctor_ring0_measure(kvm_fd, &mips, err);
     if (r)
-        return error_prefix(err, "testing this host's KVM");
+        return error_prefix(err, "KVM test failed");
     *native = mips > NATIVE_MIPS;
     if (dir)
         runtime_dir_remember(dir, "ring0", words[*native]);

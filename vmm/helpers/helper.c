@@ -17,14 +17,12 @@ int helper_await_connection(int socket, int limit_ms, struct error *err)
     char text[sizeof(err->message)];
     struct pollfd there = {.fd = socket, .events = POLLIN};
     if (poll(&there, 1, limit_ms) <= 0)
-        return error_set(err, ETIMEDOUT,
-                         "the helper process that opens connections doesn't answer");
+        return error_set(err, ETIMEDOUT, "the connection helper isn't responding");
     ssize_t n = recv(socket, text, sizeof(text) - 1, MSG_PEEK | MSG_DONTWAIT);
     if (n == 1 || (n > 1 && !text[0]))
         return 0; // "c", which is a connection, or a struct block_nbd_answer
     text[n > 0 ? n : 0] = 0;
-    return error_set(err, ENOTCONN, "%s",
-                     n > 0 ? text : "the helper process that opens connections has ended");
+    return error_set(err, ENOTCONN, "%s", n > 0 ? text : "the connection helper exited");
 }
 
 bool helper_wait(int control, int fd, short events, int timeout_ms)

@@ -53,7 +53,7 @@ static int connect_peer(const char *path, int control)
     char text[NET_STREAM_TEXT];
     int fd = connect_path(path);
     if (fd < 0) {
-        snprintf(text, sizeof(text), "no process listens there yet: %s: %s", strerror(-fd), path);
+        snprintf(text, sizeof(text), "nothing is listening yet (%s): %s", strerror(-fd), path);
         helper_report(control, text);
     }
     return fd;
@@ -110,7 +110,7 @@ static int connect_nbd(struct net_helper *h, int control)
     int machine;
     int fd = *place->path ? connect_path(place->path) : connect_host(control, place, &why);
     if (fd < 0) {
-        snprintf(text, sizeof(text), "its server can't be reached: %s", why ? why : strerror(-fd));
+        snprintf(text, sizeof(text), "cannot reach the server: %s", why ? why : strerror(-fd));
         helper_report(control, text);
     }
     if (fd < 0 || !place->tls)

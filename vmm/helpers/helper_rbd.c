@@ -52,7 +52,7 @@ static void on_refused(void *opaque)
 {
     struct rbd_helper *h = opaque;
     if (!atomic_exchange(&h->is_refused, true)) // not for each request
-        helper_rbd_tell(h, "Ceph refuses its writes: another owner has the image");
+        helper_rbd_tell(h, "Ceph rejected writes: the image has another owner");
 }
 
 // ---- the machine's connection ----
@@ -100,7 +100,7 @@ static void helper_rbd_claim(struct rbd_helper *h, const struct lock_helper_requ
                 ? rbd_image_claim(&h->image, &request->uuid, request->epoch,
                                   disk_epoch_most(request->epoch, request->most, h->claimed),
                                   request->create, err)
-                : error_set(err, EAGAIN, "Ceph has not answered earlier requests yet");
+                : error_set(err, EAGAIN, "Ceph hasn't completed earlier requests yet");
     if (r < 0)
         error_prefix(err, "disk 'rbd:%s/%s'", h->image.address.pool, h->image.address.image);
     if (r < 0 && r != -EAGAIN)
@@ -209,7 +209,7 @@ static int helper_rbd_serve(void *arguments, struct error *err)
     h.server.refused = on_refused;
     h.server.opaque = &h;
     if (pthread_create(&thread, NULL, serve_connections, &h) != 0)
-        return error_set(err, EAGAIN, "can't start a thread for the disk's requests");
+        return error_set(err, EAGAIN, "cannot start the disk I/O thread");
     serve_machine(&h);
     // The machine has closed its connection, and the thread ends with the last request. If Ceph
     // doesn't answer in time, the lock stays with this client, and the next owner takes it.
@@ -247,11 +247,11 @@ int helper_rbd_open_lock_socket(int socket, struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket to the disk's lock helper");
+        return error_set_errno(err, errno, "cannot create a socket for the disk lock helper");
     int r = helper_send(socket, "g", 1, ends[1]);
     close(ends[1]);
     if (r == 0)
         return ends[0];
     close(ends[0]);
-    return error_set(err, -r, "the helper process of a Ceph disk has ended");
+    return error_set(err, -r, "the Ceph disk helper exited");
 }

@@ -126,12 +126,12 @@ static int become_root_of_namespace(struct error *err)
 {
     int r = sandbox_enter_user_namespace(HELPER_SHARE_USER, err);
     if (r)
-        return error_prefix(err, "virtiofsd needs a user namespace");
+        return error_prefix(err, "cannot create a user namespace for virtiofsd");
     r = keep_capabilities();
     if (!r)
         r = ignore_setgroups();
     if (r)
-        error_set_errno(err, -r, "virtiofsd needs a user namespace with capabilities");
+        error_set_errno(err, -r, "virtiofsd requires a user namespace with capabilities");
     return r;
 }
 
@@ -179,16 +179,16 @@ static int helper_share_prepare(const struct share *share, int *listener, int *c
                                 struct error *err)
 {
     if (fchdir(HELPER_FIRST_FD) < 0)
-        return error_set_errno(err, errno, "opening the folder");
+        return error_set_errno(err, errno, "cannot open the directory");
     close(HELPER_FIRST_FD);
     int r = geteuid() ? become_root_of_namespace(err) : 0;
     if (r)
         return r;
     r = mount_folder(share->read_only);
     if (r)
-        return error_set_errno(err, -r, "mounting the folder for virtiofsd");
+        return error_set_errno(err, -r, "cannot mount the directory for virtiofsd");
     r = make_connection(listener, connection);
-    return r ? error_set_errno(err, -r, "connecting virtiofsd") : 0;
+    return r ? error_set_errno(err, -r, "cannot connect to virtiofsd") : 0;
 }
 
 // ---- virtiofsd ----
@@ -245,10 +245,10 @@ static void report_end(int control, int status, const char *last_line)
 {
     char text[FS_SERVER_REASON];
     if (WIFSIGNALED(status))
-        snprintf(text, sizeof(text), "virtiofsd was ended by signal %d", WTERMSIG(status));
+        snprintf(text, sizeof(text), "virtiofsd was killed by signal %d", WTERMSIG(status));
     else
         snprintf(text, sizeof(text),
-                 "virtiofsd has ended (`ferry restart` brings the folder back)%s%s",
+                 "virtiofsd exited (use `ferry restart` to restore the share)%s%s",
                  *last_line ? ": " : "", last_line);
     helper_send(control, text, strlen(text), -1);
 }
@@ -264,10 +264,10 @@ static int helper_share_serve(void *arguments, struct error *err)
         return r;
     helper_leave_directory(NULL);
     if (pipe2(errors, O_CLOEXEC | O_NONBLOCK) < 0)
-        return error_set_errno(err, errno, "starting virtiofsd");
+        return error_set_errno(err, errno, "cannot start virtiofsd");
     pid_t child = helper_share_spawn(&servers[share->server], listener, errors[1]);
     if (child < 0)
-        return error_set_errno(err, -child, "starting virtiofsd");
+        return error_set_errno(err, -child, "cannot start virtiofsd");
     close(listener);
     close(errors[1]);
     helper_send(control, "c", 1, connection);
@@ -299,12 +299,11 @@ static const struct server *find_server(void)
 
 int helper_share_check(struct error *err)
 {
-    return find_server()
-               ? 0
-               : error_set(err, ENOENT,
-                           "shared folders need virtiofsd, which isn't installed (Debian 13: "
-                           "apt-get install virtiofsd; Debian 12: apt-get install "
-                           "--no-install-recommends qemu-system-common)");
+    return find_server() ? 0
+                         : error_set(err, ENOENT,
+                                     "shared folders require virtiofsd, which isn't installed "
+                                     "(Debian 13: apt-get install virtiofsd; Debian 12: apt-get "
+                                     "install --no-install-recommends qemu-system-common)");
 }
 
 // Receives the helper's first message: the connection, or the reason why there is none.
@@ -313,13 +312,13 @@ static int receive_connection(int socket, int *connection, struct error *err)
     char text[sizeof(err->message)];
     struct pollfd there = {.fd = socket, .events = POLLIN};
     if (poll(&there, 1, START_MS) <= 0)
-        return error_set(err, ETIMEDOUT, "virtiofsd does not start");
+        return error_set(err, ETIMEDOUT, "timed out waiting for virtiofsd to start");
     ssize_t n =
         descriptor_message_receive(socket, text, sizeof(text) - 1, connection, MSG_DONTWAIT);
     if (*connection >= 0)
         return 0;
     text[n > 0 ? n : 0] = 0;
-    return error_set(err, EIO, "%s", n > 0 ? text : "its helper process has ended");
+    return error_set(err, EIO, "%s", n > 0 ? text : "the helper process exited");
 }
 
 int helper_share_start(const char *path, bool read_only, int *connection, int *socket,
@@ -330,7 +329,7 @@ int helper_share_start(const char *path, bool read_only, int *connection, int *s
         return helper_share_check(err);
     int folder = path_open(path, O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
     if (folder < 0)
-        return error_set_errno(err, errno, "opening the folder");
+        return error_set_errno(err, errno, "cannot open the directory");
     const struct share share = {.server = (unsigned)(server - servers), .read_only = read_only};
     const struct helper_request request = {.kind = &share_helper,
                                            .arguments = &share,

@@ -199,7 +199,7 @@ static int guard_run(void *arguments, struct error *err)
         return 0;
     close(HELPER_SOCKET);
     prctl(PR_SET_NAME, "ferry-user-net");
-    helper_report(control, "ferry-user-net was killed, and starts again");
+    helper_report(control, "ferry-user-net was killed; restarting it");
     return helper_user_net_run_for(arguments, control);
 }
 
@@ -283,7 +283,7 @@ static int helper_user_net_start_engine(struct user_net_helper *h, struct error 
     int ends[2];
     engine_read_search_domains(options.search);
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "starting %s", engine_helper.name);
+        return error_set_errno(err, errno, "cannot start %s", engine_helper.name);
     auto_close int frames = ends[0];
     auto_close int usage = helper_user_net_open(h->arguments, USER_USAGE_FILE, O_RDWR);
     const struct helper_request request = {.kind = &engine_helper,
@@ -347,7 +347,7 @@ static void helper_user_net_end_engine(struct user_net_helper *h)
     helper_user_net_retire_engine(h);
     if (!end.si_pid || end.si_code == CLD_EXITED)
         return;
-    snprintf(text, sizeof(text), "%s was ended by signal %d", engine_helper.name, end.si_status);
+    snprintf(text, sizeof(text), "%s was killed by signal %d", engine_helper.name, end.si_status);
     helper_report(h->control, text);
 }
 
@@ -356,7 +356,7 @@ static int helper_user_net_start_relay(struct user_net_helper *h, struct error *
     uint16_t login;
     auto_close int wire = helper_user_net_make_wire(h);
     if (wire < 0)
-        return error_set_errno(err, errno, "starting %s", relay_helper.name);
+        return error_set_errno(err, errno, "cannot start %s", relay_helper.name);
     json_auto_t *ports = helper_user_net_list_ports(h->arguments->forwards, &login);
     // All of a machine's NICs use the same host ports, even after a restart.
     const char *path = h->arguments->machine_path;
@@ -668,10 +668,10 @@ static void helper_user_net_log_end(const struct user_net_helper *h)
 {
     auto_close int fd = helper_user_net_open(h->arguments, "log", O_WRONLY | O_APPEND);
     log_open(fd, LOG_LEVEL_INFO);
-    log_info("net%u: the forwarding %s has ended: %s", h->migration.nic,
-             h->is_forwarding ? "by this host" : "by former hosts",
+    log_info("net%u: stopped forwarding %s: %s", h->migration.nic,
+             h->is_forwarding ? "from this host" : "from previous hosts",
              h->end_reason ? h->end_reason
-                           : "no connection is left, the machine has stopped, or a link is lost");
+                           : "all connections closed, the machine stopped, or a link went down");
     log_open(-1, LOG_LEVEL_ERROR);
 }
 
@@ -686,7 +686,7 @@ static void helper_user_net_end_for_client(struct user_net_helper *h, int client
     }
     if (keeps_others && h->is_forwarding && helper_user_net_close_ports(h))
         return;
-    h->end_reason = "a command has ended it";
+    h->end_reason = "requested by a command";
     helper_user_net_log_end(h);
     helper_user_net_stop_forwarding(h);
     h->ender = fcntl(client, F_DUPFD_CLOEXEC, 0);
@@ -736,8 +736,8 @@ static void helper_user_net_serve(struct user_net_helper *h)
         const uint64_t elapsed = clock_monotonic_ns() - h->limited_at;
         const bool is_limited = h->limit_ns && h->control < 0;
         if (is_limited && elapsed >= h->limit_ns) {
-            h->end_reason = h->is_waiting ? "the machine hasn't started again"
-                                          : "the time for this host's drain is over";
+            h->end_reason =
+                h->is_waiting ? "the machine didn't restart" : "the host drain deadline passed";
             return;
         }
         poll(fds, 4, is_limited ? MIN(clock_poll_ms(h->limit_ns - elapsed), 1000) : 1000);

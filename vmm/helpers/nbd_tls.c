@@ -66,14 +66,14 @@ static int load_certificates(struct nbd_tls *t, const char *directory, struct er
     char ca[PATH_MAX + 32];
     int code = gnutls_certificate_allocate_credentials(&t->certificates);
     if (code < 0)
-        return nbd_tls_fail(err, "credentials", code);
+        return nbd_tls_fail(err, "cannot allocate credentials", code);
     if (!*directory) {
         code = gnutls_certificate_set_x509_system_trust(t->certificates);
-        return code < 0 ? nbd_tls_fail(err, "the CAs of this host", code) : 0;
+        return code < 0 ? nbd_tls_fail(err, "cannot load the system CAs", code) : 0;
     }
     snprintf(ca, sizeof(ca), "%s/ca-cert.pem", directory);
     if (access(ca, R_OK) != 0)
-        return error_set_errno(err, errno, "TLS: '%s'", ca);
+        return error_set_errno(err, errno, "TLS: cannot read '%s'", ca);
     code = gnutls_certificate_set_x509_trust_file(t->certificates, ca, GNUTLS_X509_FMT_PEM);
     return code < 0 ? nbd_tls_fail(err, ca, code) : load_own_certificate(t, directory, err);
 }
@@ -98,13 +98,12 @@ static int load_key(struct nbd_tls *t, const struct block_nbd_endpoint *endpoint
     char line[1024];
     FILE *file = fopen(endpoint->psk_file, "re");
     if (!file)
-        return error_set_errno(err, errno, "TLS: '%s'", endpoint->psk_file);
+        return error_set_errno(err, errno, "TLS: cannot read '%s'", endpoint->psk_file);
     int r = find_key(file, endpoint->user, line, sizeof(line));
     fclose(file);
     if (r < 0)
-        return error_set(err, ENOENT, "TLS: '%s' has no key%s%s (lines are USER:KEY)",
-                         endpoint->psk_file, *endpoint->user ? " of the user " : "",
-                         endpoint->user);
+        return error_set(err, ENOENT, "TLS: '%s' contains no key%s%s (expected USER:KEY lines)",
+                         endpoint->psk_file, *endpoint->user ? " for user " : "", endpoint->user);
     char *key = line + strlen(line) + 1;
     const gnutls_datum_t datum = {(unsigned char *)key, (unsigned)strlen(key)};
     int code = gnutls_psk_allocate_client_credentials(&t->key);
@@ -139,7 +138,7 @@ static int open_session(struct nbd_tls *t, const struct block_nbd_endpoint *endp
                    ? gnutls_credentials_set(t->session, GNUTLS_CRD_PSK, t->key)
                    : gnutls_credentials_set(t->session, GNUTLS_CRD_CERTIFICATE, t->certificates);
     if (code < 0)
-        return nbd_tls_fail(err, "preparing a session", code);
+        return nbd_tls_fail(err, "cannot set up a session", code);
     if (!has_key)
         gnutls_session_set_verify_cert(t->session, endpoint->server.host, 0);
     gnutls_transport_set_int2(t->session, t->server.fd, t->server.fd);
@@ -154,25 +153,26 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
     uint8_t *greeting = t->greeting, request[CLIENT_FLAGS + OPTION] = {0}, reply[REPLY];
     int r = tls_stream_read_all(&t->server, greeting, GREETING, deadline);
     if (r < 0)
-        return error_set(err, -r, "TLS: its server sends nothing: is it an NBD server?");
+        return error_set(err, -r,
+                         "TLS: no greeting from the server. Check that it's an NBD server");
     if (memcmp(greeting, first_magic, MAGIC_LENGTH) != 0 ||
         memcmp(greeting + 8, option_magic, MAGIC_LENGTH) != 0 || !(greeting[17] & FIXED_NEWSTYLE))
-        return error_set(err, EPROTO, "TLS: its server is not an NBD server with TLS support");
+        return error_set(err, EPROTO, "TLS: the server doesn't support NBD over TLS");
     greeting[16] = 0;
     greeting[17] &= KNOWN_FLAGS;
     bytes_put_u32(request, htobe32(greeting[17]));
     memcpy(request + CLIENT_FLAGS, option_magic, MAGIC_LENGTH);
     bytes_put_u32(request + CLIENT_FLAGS + 8, htobe32(STARTTLS));
     if (tls_stream_write(&t->server, request, sizeof(request), deadline) < 0)
-        return error_set(err, EIO, "TLS: its server has closed the connection");
+        return error_set(err, EIO, "TLS: the server closed the connection");
     // Nothing after the reply is read here, so no plain text can be taken for data of the session.
     r = tls_stream_read_all(&t->server, reply, REPLY, deadline);
     if (r < 0)
-        return error_set(err, -r, "TLS: its server doesn't answer");
+        return error_set(err, -r, "TLS: the server isn't responding");
     static const uint8_t acknowledged[4] = {0, 0, 0, REPLY_ACKNOWLEDGED};
     return memcmp(reply + 12, acknowledged, 4) == 0
                ? 0
-               : error_set(err, ENOTSUP, "TLS: its server doesn't offer it (use nbd://)");
+               : error_set(err, ENOTSUP, "the server doesn't support TLS. Use nbd:// instead");
 }
 
 // In TLS 1.3, a client learns only from the server's first data that its certificate was refused.
@@ -225,8 +225,8 @@ static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_endpoint *en
         return error_set(err, -r, "TLS: %s", *fault ? fault : strerror(-r));
     r = nbd_tls_confirm(t, deadline);
     return r < 0 ? error_set(err, -r,
-                             "TLS: its server closed the connection; it may require a different "
-                             "certificate or key from this host (%s)",
+                             "TLS: the server closed the connection and may require a different "
+                             "client certificate or key (%s)",
                              *fault ? fault : strerror(-r))
                  : 0;
 }
@@ -244,7 +244,7 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint 
     int r = nbd_tls_secure(t, endpoint, err);
     int ends[2] = {-1, -1};
     if (r == 0 && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) < 0)
-        r = error_set_errno(err, errno, "TLS: creating a socket");
+        r = error_set_errno(err, errno, "TLS: cannot create a socket");
     t->machine = ends[0];
     *machine = ends[1];
     if (r < 0)

@@ -22,15 +22,15 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
     if (slash) {
         size_t length = strcspn(text, "%/");
         if (!length)
-            return error_set(err, EINVAL, "'%s': the address is missing", text);
+            return error_set(err, EINVAL, "missing address in '%s'", text);
         if ((size_t)(slash - text) >= sizeof(forward->address))
-            return error_set(err, EINVAL, "'%s': the address is too long", text);
+            return error_set(err, EINVAL, "the address in '%s' is too long", text);
         memcpy(forward->address, text, length);
         struct in6_addr address;
         if (inet_pton(AF_INET, forward->address, &address) != 1 &&
             inet_pton(AF_INET6, forward->address, &address) != 1)
-            return error_set(err, EINVAL, "'%s': '%s' is not an IP address", text,
-                             forward->address);
+            return error_set(err, EINVAL, "invalid port mapping '%s': '%s' is not an IP address",
+                             text, forward->address);
         if (text[length] == '%')
             snprintf(forward->interface, sizeof(forward->interface), "%.*s",
                      (int)(slash - text - length - 1), text + length + 1);
@@ -46,11 +46,10 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
         fits = !excludes && host_port_parse_range(colon + 1, 0, &guest_first, &guest_last) &&
                guest_last - guest_first == last - first;
     if (!fits)
-        return error_set(
-            err, EINVAL,
-            "'%s' is not a valid port to forward: [ADDRESS/]HOSTPORT[:GUESTPORT], each port from 1 "
-            "to 65535, or two ranges of the same length",
-            text);
+        return error_set(err, EINVAL,
+                         "invalid port mapping '%s': expected [ADDRESS/]HOSTPORT[:GUESTPORT], with "
+                         "ports from 1 to 65535 or two ranges of equal length",
+                         text);
     if (!excludes) {
         forward->first = first;
         forward->last = last;
@@ -104,20 +103,20 @@ static int port_forward_explain(const struct port_forward *forward, unsigned por
     const char *protocol = tcp ? "TCP" : "UDP";
     if (code == EADDRINUSE)
         return error_set(err, code,
-                         "%s port %u of this host is already in use. `ferry ps` shows whether a "
-                         "machine or its forwarding has it",
+                         "%s port %u is already in use on this host. To see whether ferry is "
+                         "publishing or forwarding it, run: ferry ps",
                          protocol, port);
     if (code == EADDRNOTAVAIL)
-        return error_set(err, code, "port %u is published at %s, which is no address of this host",
-                         port, forward->address);
+        return error_set(err, code, "cannot publish port %u: %s isn't assigned to this host", port,
+                         forward->address);
     if (code == EMFILE)
         return error_set(err, code,
-                         "too many ports are published, from %s port %u on; with an address, such "
-                         "as 0.0.0.0/, twice as many fit",
+                         "too many published ports (limit reached at %s port %u). Specify an "
+                         "address such as 0.0.0.0/ to double the limit",
                          protocol, port);
     if (code == EACCES)
-        return error_set(err, code, "only root may publish port %u", port);
-    return error_set_errno(err, code, "publishing %s port %u", protocol, port);
+        return error_set(err, code, "publishing port %u requires root privileges", port);
+    return error_set_errno(err, code, "cannot publish %s port %u", protocol, port);
 }
 
 // Opens one port at one address. Returns 0 or -errno.
@@ -153,7 +152,7 @@ int port_forwards_open(const char *forwards, port_forward_taker *take, void *opa
 {
     auto_free char *entries = strdup(forwards);
     if (!entries)
-        return error_set_errno(err, ENOMEM, "publishing ports");
+        return error_set_errno(err, ENOMEM, "cannot publish ports");
     for (char *rest = entries, *entry; (entry = strsep(&rest, ","));) {
         struct port_forward forward;
         if (strlen(entry) <= 4 || strcmp(entry + 4, "none") == 0)
@@ -162,7 +161,7 @@ int port_forwards_open(const char *forwards, port_forward_taker *take, void *opa
         if (r)
             return r;
         if (!forward.first)
-            return error_set(err, EINVAL, "'%s' can't be published: name the ports, or a range",
+            return error_set(err, EINVAL, "cannot publish '%s': specify a port number or range",
                              entry);
         r = port_forward_open(&forward, *entry == 't', take, opaque, err);
         if (r)
@@ -305,8 +304,8 @@ int port_forwards_check_distinct(const char *forwards, struct error *err)
             const unsigned port = port_forwards_find_common(entry, other);
             if (port)
                 return error_set(err, EINVAL,
-                                 "port %u of the host would be published twice (%.*s and %.*s): "
-                                 "choose another port, or unpublish this one first",
+                                 "host port %u would be published twice (%.*s and %.*s). Choose "
+                                 "another port, or unpublish this one first",
                                  port, (int)strcspn(entry, ","), entry, (int)strcspn(other, ","),
                                  other);
         }

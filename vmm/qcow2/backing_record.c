@@ -177,12 +177,11 @@ int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, 
     if (use == BACKING_INHERIT)
         return 0;
     if (fd < 0 || (first.is_known && file_range_read_all(fd, entries, sizeof(entries), 0) != 0))
-        return error_set(
-            err, EBADMSG,
-            "cannot check the backing files: '%s' is unreadable, damaged or owned by "
-            "another user. Give it the same owner as the disk, or if the backing files "
-            "haven't changed, run: ferry disk accept-backing %s",
-            path, chain->layers[0].path);
+        return error_set(err, EBADMSG,
+                         "cannot check the backing files: '%s' is unreadable, corrupt or owned by "
+                         "another user. Change its owner to match the disk, or if the backing "
+                         "files haven't changed, run: ferry disk accept-backing %s",
+                         path, chain->layers[0].path);
     const int r = backing_examine(chain, use, entries, err);
     if (!r && use >= BACKING_UPDATE &&
         (file_range_write(fd, entries, sizeof(entries), 0) != 0 || fdatasync(fd) != 0))

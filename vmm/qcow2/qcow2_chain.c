@@ -34,14 +34,15 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
     if (!r)
         r = fcntl(fd, F_OFD_GETLK, &writer);
     if (r && errno != EAGAIN && errno != EACCES)
-        return error_set_errno(err, errno, "disk image '%s' can't be locked", path);
+        return error_set_errno(err, errno, "cannot lock disk image '%s'", path);
     // A shared lock from the first byte on is that of a raw disk's reader, which is about to
     // release QEMU's bytes.
     if (!r && (writer.l_type == F_UNLCK || writer.l_start == 0))
         return 0;
-    return error_set(err, EAGAIN,
-                     "disk image '%s' is being written by another process; stop that machine first",
-                     path);
+    return error_set(
+        err, EAGAIN,
+        "another process is writing to disk image '%s'. Stop the machine that's using it first",
+        path);
 }
 
 // Afterwards QEMU's bytes claim everything, and allow nothing but `qemu-img info --force-share`.
@@ -85,14 +86,15 @@ int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *heade
     const int directory = *header->backing == '/' ? 0 : (int)(basename(path) - path);
     return snprintf(backing, PATH_MAX, "%.*s%s", directory, path, header->backing) < PATH_MAX
                ? 0
-               : error_set_errno(err, ENAMETOOLONG, "the backing file of '%s'", path);
+               : error_set_errno(err, ENAMETOOLONG, "cannot resolve the backing file of '%s'",
+                                 path);
 }
 
 int qcow2_chain_peek(const char *path, struct qcow2_header *header, char backing[PATH_MAX],
                      struct error *err)
 {
     auto_close int fd = path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
-    return fd < 0 ? error_set_errno(err, -fd, "disk image '%s' can't be opened", path)
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open disk image '%s'", path)
                   : qcow2_chain_read_header(fd, path, header, backing, err);
 }
 
@@ -100,15 +102,16 @@ static int qcow2_chain_check_header(const char *path, const struct qcow2_header 
                                     struct error *err)
 {
     if (header->is_encrypted || header->has_data_file)
-        return error_set(err, EINVAL, "disk image '%s' %s: make a plain copy with qemu-img convert",
-                         path, header->is_encrypted ? "is encrypted" : "has an external data file");
+        return error_set(
+            err, EINVAL,
+            "disk image '%s' %s, which isn't supported. Create a plain copy with qemu-img convert",
+            path, header->is_encrypted ? "is encrypted" : "has an external data file");
     if (!*header->backing || strcmp(header->backing_format, "raw") == 0 ||
         strcmp(header->backing_format, "qcow2") == 0)
         return 0;
     return error_set(err, EINVAL,
-                     "disk image '%s' doesn't say that its backing file is raw or qcow2, and ferry "
-                     "doesn't guess: record the format with `qemu-img rebase -u -b FILE -F FORMAT "
-                     "%s`",
+                     "disk image '%s' doesn't specify a supported backing format (raw or qcow2). "
+                     "To set it, run: qemu-img rebase -u -b FILE -F FORMAT %s",
                      path, path);
 }
 
@@ -120,7 +123,8 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
 {
     struct stat named, allowed;
     if (stat(backing, &named) != 0) {
-        error_set_errno(err, errno, "the backing file '%s' of disk image '%s'", backing, path);
+        error_set_errno(err, errno, "cannot access backing file '%s' for disk image '%s'", backing,
+                        path);
         return NULL;
     }
     for (unsigned i = 0; i < DISK_BACKING_LIMIT && disk->backing[i]; i++)
@@ -128,9 +132,9 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
             allowed.st_ino == named.st_ino)
             return disk->backing[i];
     error_set(err, EPERM,
-              "disk image '%s' names a backing file that isn't allowed. If the guest may read that "
-              "file, add ,backing=%s to the disk's other backing files (for an existing disk: "
-              "ferry set NAME --disk ID,backing=...; with libvirt: <backingStore>)",
+              "disk image '%s' refers to a backing file that isn't allowed. To let the guest read "
+              "it, add ,backing=%s alongside any other backing files (existing disk: ferry set "
+              "NAME --disk ID,backing=...; libvirt: <backingStore>)",
               path, backing);
     return NULL;
 }
@@ -141,9 +145,9 @@ static int qcow2_chain_add(struct qcow2_chain *chain, const struct disk_config *
     const struct block_file_config config = {.read_only = layer.read_only};
     struct stat st = {0};
     if (chain->count == QCOW2_CHAIN_LIMIT)
-        return error_set(err, EINVAL, "the backing files of '%s' form a loop", disk->path);
+        return error_set(err, EINVAL, "the backing chain of '%s' contains a loop", disk->path);
     if (stat(layer.path, &st) == 0 && !S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))
-        return error_set(err, EINVAL, "'%s' is neither a file nor a block device", layer.path);
+        return error_set(err, EINVAL, "'%s' is not a regular file or block device", layer.path);
     layer.is_device = S_ISBLK(st.st_mode);
     layer.fd = block_image_open(layer.path, &config, err);
     if (layer.fd < 0)
@@ -167,10 +171,10 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
             return r;
         r = qcow2_chain_read_header(layer->fd, layer->path, &header, backing, err);
         if (r == -ENODATA && chain->count == 1)
-            return error_set(err, EINVAL,
-                             "disk image '%s' is not in the qcow2 format: if it is a raw disk, add "
-                             ",format=raw",
-                             disk->path);
+            return error_set(
+                err, EINVAL,
+                "disk image '%s' is not in qcow2 format. If it's a raw disk, add ,format=raw",
+                disk->path);
         if (r)
             return r;
         r = qcow2_chain_check_header(layer->path, &header, err);
@@ -200,14 +204,14 @@ int qcow2_chain_allow_backing(struct disk_config *disk, qcow2_backing_rule *allo
         if (r || !*named)
             return r;
         if (!allows(opaque, named, path))
-            return error_set(err, EPERM, "disk image '%s' names a backing file that isn't allowed",
-                             file);
+            return error_set(err, EPERM,
+                             "disk image '%s' refers to a backing file that isn't allowed", file);
         r = disk_config_allow_backing(disk, path, err);
         if (r || strcmp(header.backing_format, "qcow2") != 0)
             return r;
         file = path;
     }
-    return error_set(err, EINVAL, "the backing files of '%s' form a loop", disk->path);
+    return error_set(err, EINVAL, "the backing chain of '%s' contains a loop", disk->path);
 }
 
 void qcow2_chain_close(struct qcow2_chain *chain)

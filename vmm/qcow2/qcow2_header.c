@@ -66,14 +66,14 @@ int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header 
 {
     *header = (struct qcow2_header){0};
     if (length < 4 || memcmp(bytes, "QFI\xfb", 4) != 0)
-        return error_set(err, ENODATA, "the file is not in the qcow2 format");
+        return error_set(err, ENODATA, "the file is not in qcow2 format");
     const uint64_t version = length < FIELDS_END ? 0 : qcow2_number(bytes + AT_VERSION, 4);
     if ((version != 2 && version != 3) || qcow2_number(bytes + AT_SIZE, 8) > INT64_MAX ||
         !qcow2_parse_backing(bytes, length,
                              version == 2 ? AT_FEATURES : qcow2_number(bytes + AT_HEADER_LENGTH, 4),
                              header))
         return error_set(err, EINVAL,
-                         "the qcow2 header is damaged, or its version is neither 2 nor 3");
+                         "corrupt qcow2 header or unsupported version (expected 2 or 3)");
     header->size = qcow2_number(bytes + AT_SIZE, 8);
     header->is_encrypted = qcow2_number(bytes + AT_ENCRYPTION, 4);
     const uint64_t features = version == 3 ? qcow2_number(bytes + AT_FEATURES, 8) : 0;
@@ -86,7 +86,7 @@ int qcow2_header_read(int fd, struct qcow2_header *header, struct error *err)
 {
     auto_free uint8_t *bytes = malloc(READ_SIZE);
     ssize_t n = bytes ? file_range_read(fd, bytes, READ_SIZE, 0) : -ENOMEM;
-    return n < 0 ? error_set_errno(err, (int)-n, "reading the qcow2 header")
+    return n < 0 ? error_set_errno(err, (int)-n, "cannot read the qcow2 header")
                  : qcow2_header_parse(bytes, (size_t)n, header, err);
 }
 

@@ -103,7 +103,7 @@ static int qcow2_program_start(struct qcow2_program *program, const struct qcow2
     if (program->pid > 0)
         return 0;
     cleanup_close(&program->errors);
-    return error_set_errno(err, -program->pid, "starting %s", program->arguments[0]);
+    return error_set_errno(err, -program->pid, "cannot start %s", program->arguments[0]);
 }
 
 static int qcow2_program_wait(const struct qcow2_program *program, const struct qcow2_task *task,
@@ -118,9 +118,8 @@ static int qcow2_program_wait(const struct qcow2_program *program, const struct 
     close(program->errors);
     const char *name = basename(program->arguments[0]), *after_image = strstr(line, "}': ");
     if (WIFSIGNALED(status))
-        return error_set(err, EIO, "%s was ended by signal %d", name, WTERMSIG(status));
-    return status ? error_set(err, EIO, "%s has failed: %s", name,
-                              after_image ? after_image + 4 : line)
+        return error_set(err, EIO, "%s was killed by signal %d", name, WTERMSIG(status));
+    return status ? error_set(err, EIO, "%s failed: %s", name, after_image ? after_image + 4 : line)
                   : 0;
 }
 
@@ -183,7 +182,7 @@ static int qcow2_server_start(struct qcow2_server *server, struct error *err)
     server->process.arguments = server->arguments;
     int r = qcow2_server_connect(listener, connection)
                 ? qcow2_program_start(&server->process, server->task, listener, err)
-                : error_set_errno(err, errno, "creating a socket for qemu-nbd");
+                : error_set_errno(err, errno, "cannot create a socket for qemu-nbd");
     cleanup_close(&listener);
     if (r) {
         cleanup_close(&connection);
@@ -195,7 +194,7 @@ static int qcow2_server_start(struct qcow2_server *server, struct error *err)
         helper_provide(HELPER_SOCKET, connection) == 0)
         return 0;
     r = qcow2_server_stop(server, err);
-    return r ? r : error_set(err, EIO, "qemu-nbd has ended without serving the disk");
+    return r ? r : error_set(err, EIO, "qemu-nbd exited without serving the disk");
 }
 
 static int qcow2_server_open(struct qcow2_server *server, struct error *err)
@@ -203,7 +202,7 @@ static int qcow2_server_open(struct qcow2_server *server, struct error *err)
     if (!server->is_closed)
         return 0;
     if (qcow2_chain_lock_for_writing(FD_LAYERS, "", err) != 0)
-        return err->code == EAGAIN ? error_set(err, EAGAIN, "another process has locked the file")
+        return err->code == EAGAIN ? error_set(err, EAGAIN, "the file is locked by another process")
                                    : -err->code;
     int r = qcow2_server_start(server, err);
     if (r)
@@ -243,7 +242,7 @@ static int qcow2_server_mark(const struct qcow2_task *task, uint64_t probe, stru
         block_image_unmark(fd);
         r = probe ? block_image_set_probe(fd, i > 0 || task->read_only, probe) : 0;
     }
-    return r ? error_set_errno(err, -r, "setting a probe lock") : 0;
+    return r ? error_set_errno(err, -r, "cannot set a probe lock") : 0;
 }
 
 // The machine may be hostile. It can't shrink the disk, or write without the lock.
@@ -254,7 +253,7 @@ static int qcow2_server_perform(struct qcow2_server *server,
         return qcow2_server_mark(server->task,
                                  request->command == BLOCK_NBD_MARK ? request->value : 0, err);
     if (server->task->read_only)
-        return error_set(err, EROFS, "it is read-only");
+        return error_set(err, EROFS, "the disk is read-only");
     switch (request->command) {
     case BLOCK_NBD_OPEN:
         return qcow2_server_open(server, err);
@@ -380,7 +379,7 @@ static int qcow2_helper_reopen(const struct disk_config *disk, int layer, struct
                    first.st_dev == second.st_dev && first.st_ino == second.st_ino))
         return fd;
     close(fd);
-    return error_set(err, ESTALE, "disk image '%s' has just been replaced", disk->path);
+    return error_set(err, ESTALE, "disk image '%s' was replaced while being opened", disk->path);
 }
 
 // Without `files`, waits for the end of the task. The caller closes `files` even after a failure.
@@ -390,9 +389,8 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     auto_chain struct qcow2_chain chain = {0};
     const char *program = files ? QEMU_NBD : QEMU_IMG;
     if (access(program, X_OK) != 0)
-        return error_set(err, ENOENT,
-                         "the qcow2 disk '%s' needs %s: install the package qemu-utils", disk->path,
-                         program);
+        return error_set(err, ENOENT, "qcow2 disk '%s' requires %s. Install the qemu-utils package",
+                         disk->path, program);
     const bool locks_all = !task.is_closed && !task.is_shared;
     int r = qcow2_chain_open(&chain, disk, locks_all, err);
     for (unsigned i = 1; !locks_all && i < chain.count && !r; i++)
@@ -418,7 +416,7 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
         file_range_write(library, descriptors_library, sizeof(descriptors_library), 0) != 0 ||
         !qcow2_helper_name_image(&chain, &task) ||
         (target >= 0 && ftruncate(target, (off_t)chain.size) != 0))
-        return error_set_errno(err, errno, "disk '%s': preparing %s", disk->path, program);
+        return error_set_errno(err, errno, "disk '%s': cannot set up %s", disk->path, program);
     task.layers = chain.count;
     task.read_only = disk->read_only;
     struct helper_request request = {.kind = &qcow2_helper,
@@ -429,7 +427,7 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     for (const struct qcow2_layer *layer = chain.layers; layer < chain.layers + chain.count;
          layer++) {
         if (task.is_direct && fcntl(layer->fd, F_SETFL, O_DIRECT) != 0)
-            return error_set_errno(err, errno, "disk image '%s': cache=none needs direct I/O",
+            return error_set_errno(err, errno, "disk image '%s': cache=none requires direct I/O",
                                    layer->path);
         request.fds[request.fd_count++] = layer->fd;
     }
@@ -490,8 +488,8 @@ static int qcow2_helper_refuse_corrupt(const struct disk_config *disk, struct er
     if (r || disk->read_only || !header.is_corrupt)
         return r;
     return error_set(err, EINVAL,
-                     "disk image '%s' is marked as corrupt: repair it while its machine is "
-                     "stopped (qemu-img check -r all)",
+                     "disk image '%s' is marked as corrupt. Stop the machine and repair the image "
+                     "with `qemu-img check -r all`",
                      disk->path);
 }
 
@@ -529,7 +527,7 @@ int qcow2_helper_probe(const struct disk_config *disk, struct boot_disk *found, 
         return r;
     r = boot_disk_probe(found, backend->size, qcow2_helper_read, backend);
     backend->ops->destroy(backend);
-    return r ? error_set_errno(err, -r, "reading disk '%s'", disk->path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read disk '%s'", disk->path) : 0;
 }
 
 int qcow2_helper_convert(const struct disk_config *disk, int target, struct error *err)

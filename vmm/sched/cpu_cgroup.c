@@ -65,7 +65,7 @@ static int find_parents(int version, struct cpu_cgroup_mounts *parents, struct e
 {
     *parents = (struct cpu_cgroup_mounts){0};
     if (!find_parent(version, "cpu", parents->cpu))
-        return error_set(err, ENOTSUP, "this host has no cgroup v%d with the cpu controller",
+        return error_set(err, ENOTSUP, "the cgroup v%d cpu controller isn't available on this host",
                          version);
     if (version == 1 && !find_parent(1, "cpuset", parents->cpuset))
         *parents->cpuset = 0;
@@ -116,12 +116,11 @@ static bool has_word(const char *text, const char *word)
 
 static const char *shared_group_message(const char *directory, char message[TEXT_SIZE])
 {
-    snprintf(
-        message, TEXT_SIZE,
-        "the control group '%.500s' contains other processes, so that no group below it can have "
-        "its own share: start ferry in its own group (systemd-run --scope -p "
-        "Delegate=yes ferry ...), or choose another --cpu-backend",
-        directory);
+    snprintf(message, TEXT_SIZE,
+             "cannot set CPU shares under cgroup '%.500s' because it contains other processes. "
+             "Choose another --cpu-backend, or start ferry in its own cgroup: systemd-run --scope "
+             "-p Delegate=yes ferry ...",
+             directory);
     return message;
 }
 
@@ -207,7 +206,7 @@ int cpu_cgroup_usable(int version, struct error *err)
     if (r < 0)
         return r;
     if (access(parents.cpu, W_OK) != 0)
-        return error_set_errno(err, ENOTSUP, "no permission to create control groups in '%s'",
+        return error_set_errno(err, ENOTSUP, "no permission to create cgroups in '%s'",
                                parents.cpu);
     if (version == 1)
         return 0;
@@ -351,13 +350,13 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
     char message[TEXT_SIZE];
     h->parent_fd = open_cgroup_directory(directory);
     if (h->parent_fd < 0)
-        return error_set_errno(err, errno, "opening the control group '%s'", directory);
+        return error_set_errno(err, errno, "cannot open cgroup '%s'", directory);
     remove_stale_groups(h->parent_fd);
     h->machine_fd = make_group(h->parent_fd, g->name);
     if (h->machine_fd < 0) {
         int r = h->machine_fd;
         h->machine_fd = -1;
-        return error_set_errno(err, -r, "making the control group '%s/%s'", directory, g->name);
+        return error_set_errno(err, -r, "cannot create cgroup '%s/%s'", directory, g->name);
     }
     int r = cpuset ? inherit_cpuset(h->parent_fd, h->machine_fd) : 0;
     if (g->version == 2) {
@@ -384,9 +383,7 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
     // machine with a unit of its own gets them only when single vCPUs need them.
     if (r == 0 && g->version == 2 && g->outer_weight_fd < 0)
         r = cpu_cgroup_make_threaded(g);
-    return r < 0
-               ? error_set_errno(err, -r, "preparing the control group '%s/%s'", directory, g->name)
-               : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot set up cgroup '%s/%s'", directory, g->name) : 0;
 }
 
 int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
@@ -394,7 +391,7 @@ int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
 {
     struct cpu_cgroup *g = calloc(1, sizeof(*g));
     if (!g)
-        return error_set_errno(err, ENOMEM, "creating control groups");
+        return error_set_errno(err, ENOMEM, "cannot create cgroups");
     g->version = version;
     g->vcpus = vcpus;
     g->outer_weight_fd = -1;
@@ -406,7 +403,7 @@ int cpu_cgroup_create_at(struct cpu_cgroup **out, int version, unsigned vcpus,
         struct error why = {0};
         g->has_cpuset = make_hierarchy(g, &g->cpuset, parents->cpuset, true, &why) == 0;
         if (!g->has_cpuset)
-            log_info("no cpuset: %s; threads get their CPUs by sched_setaffinity", why.message);
+            log_info("cpuset is unavailable: %s; falling back to sched_setaffinity", why.message);
     }
     if (r < 0) {
         cpu_cgroup_destroy(g);
@@ -463,7 +460,7 @@ int cpu_cgroup_give(const struct cpu_cgroup *g, uid_t user, struct error *err)
         for (unsigned k = 0; k < g->vcpus && !r && both[i]->vcpu_fds[k] >= 0; k++)
             r = cpu_cgroup_give_group(both[i]->vcpu_fds[k], user);
     }
-    return r ? error_set_errno(err, -r, "changing the owner of its control groups") : 0;
+    return r ? error_set_errno(err, -r, "cannot change cgroup ownership") : 0;
 }
 
 static void destroy_hierarchy(struct cpu_cgroup *g, struct hierarchy *h)
@@ -614,7 +611,7 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
         const struct cpu_setting *own = &settings->vcpu[i];
         const int r = own->weight || own->cap ? cpu_cgroup_make_threaded(g) : 0;
         if (r < 0)
-            return error_set_errno(err, -r, "making the control groups of the vCPUs");
+            return error_set_errno(err, -r, "cannot create the vCPU cgroups");
     }
     for (unsigned i = 0; i < count; i++) {
         struct sched_params params;
@@ -622,10 +619,10 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
         int r = apply_vcpu(g, i, &params, settings->vcpu[i].cap, tids[i]);
         if (r == -EINVAL && cpu_cgroup_is_real_time(tids[i]))
             return error_set(err, EINVAL,
-                             "CPU weights and caps don't apply to real-time threads: start the "
-                             "machine without chrt, or without these settings");
+                             "CPU weights and caps don't apply to real-time threads. Start the "
+                             "machine without chrt, or remove these settings");
         if (r < 0)
-            return error_set_errno(err, -r, "setting the control group of vCPU %u", i);
+            return error_set_errno(err, -r, "cannot configure the cgroup for vCPU %u", i);
         sum += params.weight;
     }
     // A weight is the weight of one vCPU. The machine's group has the sum.
@@ -635,5 +632,5 @@ int cpu_cgroup_apply(struct cpu_cgroup *g, const struct cpu_settings *settings, 
     const unsigned outer = cpu_cgroup_outer_weight(settings, count);
     if (r == 0 && outer && g->outer_weight_fd >= 0)
         r = cpu_cgroup_write_outer_weight(g, outer);
-    return r < 0 ? error_set_errno(err, -r, "setting the machine's control group") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot configure the machine's cgroup") : 0;
 }

@@ -170,9 +170,9 @@ static const struct kind {
     json_t *(*to_json)(const struct cpu_setting *setting);
 } kinds[] = {
     {"weight", "a weight from 1 to 10000", parse_weight, clear_weight, weight_to_json},
-    {"cap", "a share of a CPU from 1% to 25600%, such as 50%", parse_cap, clear_cap, cap_to_json},
+    {"cap", "a CPU percentage from 1% to 25600%, such as 50%", parse_cap, clear_cap, cap_to_json},
     {"slice", "a duration from 100us to 100ms", parse_slice, clear_slice, slice_to_json},
-    {"affinity", "a list of host CPUs such as 0-1,4 (below 256)", parse_affinity, clear_affinity,
+    {"affinity", "a list of host CPUs below 256, such as 0-1,4", parse_affinity, clear_affinity,
      affinity_to_json},
 };
 enum { KINDS = sizeof(kinds) / sizeof(kinds[0]) };
@@ -194,7 +194,7 @@ static int set_value(struct cpu_setting *setting, const struct kind *kind, const
     }
     if (kind->parse(setting, text) == 0)
         return 0;
-    return error_set(err, EINVAL, "'%s' is not %s", text, kind->wanted);
+    return error_set(err, EINVAL, "invalid value '%s': expected %s", text, kind->wanted);
 }
 
 int cpu_settings_parse(struct cpu_settings *settings, const char *key, const char *text,
@@ -204,16 +204,16 @@ int cpu_settings_parse(struct cpu_settings *settings, const char *key, const cha
     const char *equals = strchr(text, '='), *value = equals ? equals + 1 : text;
     // Who writes "50" means 50%, and not 50 CPUs. Saved descriptions may have such numbers.
     if (kind->parse == parse_cap && *value && !value[strspn(value, "0123456789")])
-        return error_set(err, EINVAL, "'%s' is not %s", value, kind->wanted);
+        return error_set(err, EINVAL, "invalid value '%s': expected %s", value, kind->wanted);
     if (!equals)
         return set_value(&settings->machine, kind, text, err);
     char number[16];
     uint64_t index;
     if ((size_t)(equals - text) >= sizeof(number))
-        return error_set(err, EINVAL, "'%s': not a vCPU's number", text);
+        return error_set(err, EINVAL, "invalid vCPU number in '%s'", text);
     snprintf(number, sizeof(number), "%.*s", (int)(equals - text), text);
     if (units_parse_number(number, CPU_SETTINGS_VCPUS - 1, &index) != 0)
-        return error_set(err, EINVAL, "'%s': not a vCPU's number (0 to %d)", number,
+        return error_set(err, EINVAL, "invalid vCPU number '%s': expected 0 to %d", number,
                          CPU_SETTINGS_VCPUS - 1);
     return set_value(&settings->vcpu[index], kind, equals + 1, err);
 }
@@ -221,10 +221,10 @@ int cpu_settings_parse(struct cpu_settings *settings, const char *key, const cha
 int cpu_settings_parse_group(struct cpu_settings *settings, const char *text, struct error *err)
 {
     if (!text || strcmp(text, "own") != 0)
-        return error_set(err, EINVAL,
-                         "'%s' is not a group: the only group is 'own' (vCPUs share a core with no "
-                         "other machine's)",
-                         text ? text : "");
+        return error_set(
+            err, EINVAL,
+            "invalid CPU group '%s': expected 'own' (never share a core with another machine)",
+            text ? text : "");
     settings->core_group = true;
     return 0;
 }
@@ -255,12 +255,12 @@ int cpu_settings_check(const struct cpu_settings *settings, unsigned cpus, struc
     for (unsigned i = cpus; i < CPU_SETTINGS_VCPUS; i++)
         if (is_set(&settings->vcpu[i]))
             return error_set(err, EINVAL,
-                             "CPU time of vCPU %u: the machine has %u vCPUs, from 0 to %u", i, cpus,
-                             cpus - 1);
+                             "cannot configure vCPU %u: the machine only has %u vCPUs (0 to %u)", i,
+                             cpus, cpus - 1);
     if (settings->backend == CPU_BACKEND_NONE && cpu_settings_any(settings))
         return error_set(err, EINVAL,
-                         "weight, cap, slice and affinity need a backend that enforces them: "
-                         "'none' doesn't (a machine keeps the --cpu-backend it was started with)");
+                         "CPU backend 'none' doesn't support weight, cap, slice or affinity. Start "
+                         "the machine with a different --cpu-backend");
     return 0;
 }
 
@@ -346,7 +346,7 @@ static int setting_from_json(struct cpu_setting *setting, const json_t *object, 
     json_object_foreach ((json_t *)object, key, value) {
         const struct kind *kind = find_kind(key);
         if (!kind)
-            return error_set(err, EINVAL, "'%s' is not a known key", key);
+            return error_set(err, EINVAL, "unknown key '%s'", key);
         if (value_from_json(setting, kind, value, err) != 0)
             return -EINVAL;
     }
@@ -362,7 +362,7 @@ static int vcpus_from_json(struct cpu_settings *settings, const json_t *object, 
     json_object_foreach ((json_t *)object, key, value) {
         uint64_t index;
         if (units_parse_number(key, CPU_SETTINGS_VCPUS - 1, &index) != 0)
-            return error_set(err, EINVAL, "vcpus: '%s' is not a vCPU's number (0 to %d)", key,
+            return error_set(err, EINVAL, "vcpus: invalid vCPU number '%s': expected 0 to %d", key,
                              CPU_SETTINGS_VCPUS - 1);
         if (setting_from_json(&settings->vcpu[index], value, err) != 0)
             return error_prefix(err, "vcpus: %s", key);
@@ -373,7 +373,7 @@ static int vcpus_from_json(struct cpu_settings *settings, const json_t *object, 
 void cpu_settings_note_removed_backend(const struct cpu_settings *settings)
 {
     if (settings->names_removed_backend)
-        fputs("note: the CPU backend 'sched' no longer exists: the default, 'auto', replaces it\n",
+        fputs("note: CPU backend 'sched' was removed; using the default ('auto') instead\n",
               stderr);
 }
 
@@ -409,7 +409,7 @@ int cpu_settings_from_json(struct cpu_settings *settings, const json_t *object, 
         else if (strcmp(key, "vcpus") == 0)
             r = vcpus_from_json(settings, value, err);
         else
-            r = error_set(err, EINVAL, "'%s' is not a known key", key);
+            r = error_set(err, EINVAL, "unknown key '%s'", key);
         if (r)
             return r;
     }

@@ -242,7 +242,8 @@ static int register_mapping(struct run_queue *q, struct error *err)
         if (atomic_compare_exchange_strong(&mapped[i], &none, q))
             return 0;
     }
-    return error_set(err, EMFILE, "more than %d shared run queues in one process", MAPPED_LIMIT);
+    return error_set(err, EMFILE, "too many shared run queues (maximum: %d per process)",
+                     MAPPED_LIMIT);
 }
 
 static void unmap(struct run_queue *q)
@@ -261,9 +262,8 @@ static void log_switch(struct run_queue *q)
     if (q->switch_is_logged || !atomic_load(&q->is_private))
         return;
     q->switch_is_logged = true;
-    log_warning(
-        "the shared run queue (.cpu-board in the runtime directory) is unusable: this machine "
-        "stops using it, and the host's scheduler shares the CPUs between the machines");
+    log_warning("the shared run queue (.cpu-board in the runtime directory) is unusable; falling "
+                "back to the host scheduler");
 }
 
 // ---- the lock ----
@@ -313,7 +313,7 @@ static void reset_corrupt_header(struct run_queue *q, uint64_t generation)
     write_header(q, 0);
     if (!atomic_compare_exchange_strong(&header_of(q)->generation, &generation, generation % AREAS))
         return; // another member was faster
-    log_warning("the header of the shared run queue is corrupt: it is written again");
+    log_warning("the shared run queue header is corrupt; rewriting it");
     if (++q->corruptions > CORRUPTIONS_LIMIT)
         switch_to_private_memory(q);
 }
@@ -324,7 +324,7 @@ static void abandon_corrupt_area(struct run_queue *q, struct area *area, uint64_
     write_header(q, 0); // the header may be corrupt as well
     sched_run_queue_unlock(area);
     q->corruptions++;
-    log_warning("the shared run queue is corrupt (generation %llu): a new one replaces it",
+    log_warning("the shared run queue is corrupt (generation %llu); replacing it",
                 (unsigned long long)generation);
     if (!switch_area(q, generation) || q->corruptions > CORRUPTIONS_LIMIT)
         switch_to_private_memory(q);
@@ -614,12 +614,11 @@ static int lock_for_joining(const struct run_queue *q, struct error *err)
         short type = F_WRLCK;
         int r = member_lock(q->fd, F_OFD_SETLK, JOINING, &type);
         if (r != -EAGAIN && r != -EACCES)
-            return r < 0 ? error_set_errno(err, -r, "locking the shared run queue") : 0;
+            return r < 0 ? error_set_errno(err, -r, "cannot lock the shared run queue") : 0;
     } while (retry_pause(&retry));
-    return error_set(
-        err, EBUSY,
-        "another machine has been joining the shared run queue for several seconds: it "
-        "seems to be stopped");
+    return error_set(err, EBUSY,
+                     "timed out waiting for the shared run queue lock; the machine process holding "
+                     "it may be suspended");
 }
 
 static void unlock_after_joining(const struct run_queue *q)
@@ -644,25 +643,25 @@ static int prepare_file(const struct run_queue *q, struct error *err)
     struct stat status;
     uint64_t head[2] = {0};
     if (fstat(q->fd, &status) < 0)
-        return error_set_errno(err, errno, "checking the shared run queue");
+        return error_set_errno(err, errno, "cannot check the shared run queue");
     if (!S_ISREG(status.st_mode))
         return error_set(err, EPERM,
                          "the shared run queue (.cpu-board in the runtime directory) is not a "
-                         "regular file: remove it, and ferry makes a new one");
+                         "regular file. Remove it so that ferry can recreate it");
     if (!has_members(q) && ftruncate(q->fd, 0) < 0)
-        return error_set_errno(err, errno, "emptying the shared run queue");
+        return error_set_errno(err, errno, "cannot clear the shared run queue");
     if (pread(q->fd, head, sizeof(head), 0) < 0)
-        return error_set_errno(err, errno, "reading the shared run queue");
+        return error_set_errno(err, errno, "cannot read the shared run queue");
     if ((head[0] && head[0] != RUN_QUEUE_MAGIC) || (head[1] && head[1] != RUN_QUEUE_VERSION))
         return error_set(
             err, ENOTSUP,
-            "the shared run queue belongs to another version of ferry (%llu, this ferry uses %d), "
-            "whose machines still use it: end them first, or use another --runtime-dir",
+            "the shared run queue is in use by machines from another version of ferry (format "
+            "%llu, expected %d). Stop them first, or use a different --runtime-dir",
             (unsigned long long)head[1], RUN_QUEUE_VERSION);
     // It must never become shorter: other members have it mapped.
     if (fstat(q->fd, &status) < 0 ||
         ((size_t)status.st_size < q->size && ftruncate(q->fd, (off_t)q->size) < 0))
-        return error_set_errno(err, errno, "growing the shared run queue");
+        return error_set_errno(err, errno, "cannot grow the shared run queue");
     return 0;
 }
 
@@ -672,7 +671,7 @@ static int run_queue_map(struct run_queue *q, struct error *err)
                      q->fd < 0 ? MAP_SHARED | MAP_ANONYMOUS : MAP_SHARED, q->fd, 0);
     if (q->memory == MAP_FAILED) {
         q->memory = NULL;
-        return error_set_errno(err, errno, "mapping the shared run queue");
+        return error_set_errno(err, errno, "cannot map the shared run queue");
     }
     int r = q->fd < 0 ? 0 : register_mapping(q, err);
     if (r == 0)
@@ -691,8 +690,7 @@ static int join_file(struct run_queue *q, struct error *err)
     if (r == 0) {
         r = become_member(q);
         if (r < 0)
-            error_set_errno(err, -r,
-                            "joining the shared run queue (it has capacity for %d machines)",
+            error_set_errno(err, -r, "cannot join the shared run queue (maximum: %d machines)",
                             RUN_QUEUE_MEMBERS);
     }
     unlock_after_joining(q);
@@ -704,7 +702,7 @@ int run_queue_open(struct run_queue **out, int fd, const struct sched_cpus *cpus
     struct run_queue *q = calloc(1, sizeof(*q));
     if (!q) {
         cleanup_close(&fd);
-        return error_set_errno(err, ENOMEM, "opening the shared run queue");
+        return error_set_errno(err, ENOMEM, "cannot open the shared run queue");
     }
     q->fd = fd;
     q->cpus = *cpus;

@@ -118,7 +118,7 @@ static void slicer_join(struct slicer *s, struct sched_policy *p, uint64_t gener
         if (s->group != SCHED_NONE)
             s->slots[i].id = sched_policy_add(p, s->group, &params, now);
         if (s->slots[i].id == SCHED_NONE && !s->warned) {
-            log_warning("the shared run queue is full: vCPU %u is left to the host's scheduler", i);
+            log_warning("the shared run queue is full; using the host scheduler for vCPU %u", i);
             s->warned = true;
         }
     }
@@ -161,7 +161,7 @@ static void set_placement(struct slot *slot, unsigned index, const struct sched_
 {
     int r = sched_attributes_set_affinity(0, placement);
     if (r < 0)
-        log_warning("the host refused the CPU affinity of vCPU %u: %s", index, strerror(-r));
+        log_warning("cannot set CPU affinity for vCPU %u: %s", index, strerror(-r));
     slot->placement = *placement;
 }
 
@@ -520,7 +520,7 @@ int slicer_create(struct slicer **out, unsigned count, void *const *vcpus,
 {
     struct slicer *s = calloc(1, sizeof(*s) + count * sizeof(s->slots[0]));
     if (!s)
-        return error_set_errno(err, ENOMEM, "creating the slicer");
+        return error_set_errno(err, ENOMEM, "cannot create the vCPU scheduler");
     s->ops = *ops;
     s->run_queue = run_queue;
     s->count = count;

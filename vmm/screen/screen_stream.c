@@ -16,9 +16,9 @@ static int screen_stream_read(int fd, void *bytes, size_t length, struct error *
     for (size_t done = 0; done < length;) {
         ssize_t n = recv(fd, (char *)bytes + done, length - done, MSG_DONTWAIT);
         if (n == 0 || (n < 0 && errno != EAGAIN))
-            return error_set(err, ECONNRESET, "the machine has ended, or has left its host");
+            return error_set(err, ECONNRESET, "the machine stopped or moved to another host");
         if (n < 0 && wait_ready(fd, POLLIN, deadline) < 0)
-            return error_set(err, ETIMEDOUT, "the machine doesn't send its screen");
+            return error_set(err, ETIMEDOUT, "timed out waiting for screen data");
         done += n > 0 ? (size_t)n : 0;
     }
     return 0;

@@ -306,7 +306,7 @@ int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop,
     if (r < 0) {
         free(v);
         close(fd);
-        return error_set_errno(err, -r, "the viewer's socket");
+        return error_set_errno(err, -r, "cannot set up the viewer socket");
     }
     v->owner = viewer;
     v->machine = clipboard->machine;

@@ -87,13 +87,13 @@ static int vnc_login_read_password(struct vnc_login *login, const char *path, st
     if (fd < 0)
         return fd;
     if (read(fd, line, sizeof(line) - 1) < 0)
-        return error_set_errno(err, errno, "reading '%s'", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     bool fits = strcspn(line, "\r\n") == VNC_PASSWORD_LENGTH;
     memcpy(login->password, line, VNC_PASSWORD_LENGTH);
     explicit_bzero(line, sizeof(line));
     return fits ? 0
                 : error_set(err, EINVAL,
-                            "the password in '%s' must have %d characters, as VNC requires", path,
+                            "the VNC password in '%s' must be exactly %d characters long", path,
                             VNC_PASSWORD_LENGTH);
 }
 
@@ -104,7 +104,7 @@ static int vnc_login_make_password(struct vnc_login *login, struct error *err)
         uint32_t number;
         int r = random_bytes(&number, sizeof(number));
         if (r < 0)
-            return error_set_errno(err, -r, "generating a password");
+            return error_set_errno(err, -r, "cannot generate a password");
         login->password[i] = letters[number % (sizeof(letters) - 1)];
     }
     return 0;
@@ -139,7 +139,7 @@ static int vnc_login_begin_tls(const struct vnc_session *login, struct vnc_peer 
     gnutls_certificate_server_set_request(viewer->stream.session, GNUTLS_CERT_IGNORE);
     r = tls_stream_handshake(&viewer->stream, viewer->deadline_ns);
     return r < 0 ? error_set(err, -r, "TLS: %s",
-                             r == -EPROTO ? tls_stream_fault(&viewer->stream) : "no handshake")
+                             r == -EPROTO ? tls_stream_fault(&viewer->stream) : "handshake failed")
                  : 0;
 }
 
@@ -160,8 +160,8 @@ static int vnc_login_greet(const struct vnc_session *login, struct vnc_peer *vie
             ? vnc_peer_write(viewer, (uint8_t[]){0, 0, 0, kind}, 4)
             : vnc_peer_write(viewer, (uint8_t[]){1, kind}, 2) && vnc_peer_expect(viewer, &kind, 1);
     if (!agrees)
-        return error_set(err, EPROTO, "the viewer doesn't accept %s",
-                         login->credentials ? "TLS (VeNCrypt)" : "a password");
+        return error_set(err, EPROTO, "the viewer doesn't support %s",
+                         login->credentials ? "TLS (VeNCrypt)" : "password authentication");
     return login->credentials ? vnc_login_begin_tls(login, viewer, err) : 0;
 }
 
@@ -176,7 +176,7 @@ static int vnc_login_ask(const struct vnc_session *login, struct vnc_peer *viewe
     if (random_bytes(challenge, sizeof(challenge)) < 0 ||
         !vnc_peer_write(viewer, challenge, sizeof(challenge)) ||
         !vnc_peer_read(viewer, answer, sizeof(answer)))
-        return error_set(err, EPROTO, "the viewer sent no password");
+        return error_set(err, EPROTO, "the viewer didn't send a password");
     // If the cipher fails, the challenge stays as it is.
     bool is_echo = memcmp(challenge, answer, sizeof(answer)) == 0;
     cipher(challenge, login->password);
@@ -193,7 +193,7 @@ static int vnc_login_connect(struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket to the machine's screen");
+        return error_set_errno(err, errno, "cannot create a socket for the machine's screen");
     int r = helper_send(ADMITTED_FD, "v", 1, ends[1]);
     close(ends[1]);
     struct vnc_peer server = {.stream.fd = ends[0],
@@ -204,7 +204,7 @@ static int vnc_login_connect(struct error *err)
         vnc_peer_write(&server, (uint8_t[]){SECURITY_NONE}, 1) &&
         vnc_peer_expect(&server, "\0\0\0\0", 4))
         return server.stream.fd;
-    return error_set(err, ENOTCONN, "the machine's screen can't be reached now");
+    return error_set(err, ENOTCONN, "the machine's screen is currently unavailable");
 }
 
 // ---- the helper ----

@@ -201,7 +201,7 @@ static int vnc_receive_picture(struct vnc_server *server, struct error *err)
 static int vnc_load_library(struct vnc_server *server, struct error *err)
 {
     int r = library_load(LIBRARY_VNC, VNC_FUNCTIONS(LIBRARY_NAME), server, err);
-    return r ? error_prefix(err, "the machine's host has no VNC server") : 0;
+    return r ? error_prefix(err, "VNC isn't available on the machine's host") : 0;
 }
 
 static int vnc_confine(void *name, struct error *err)
@@ -273,7 +273,7 @@ static int vnc_await_ready(int helper, struct error *err)
     char text[sizeof(err->message)] = "";
     poll(&(struct pollfd){.fd = helper, .events = POLLIN}, 1, START_MS);
     if (recv(helper, text, sizeof(text) - 1, 0) <= 0)
-        return error_set(err, EIO, "the VNC server doesn't start");
+        return error_set(err, EIO, "the VNC server failed to start");
     return *text ? error_set(err, EIO, "%s", text) : 0;
 }
 
@@ -309,7 +309,7 @@ int vnc_server_start(int stream, const char *name, struct error *err)
     auto_close int guard = -1;
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket for the VNC server");
+        return error_set_errno(err, errno, "cannot create a socket for the VNC server");
     const struct helper_request request = {.kind = &vnc_watchdog_helper,
                                            .arguments = name,
                                            .size = strlen(name) + 1,

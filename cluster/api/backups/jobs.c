@@ -51,8 +51,7 @@ static int backup_job_write(struct api_call *call, const char *subject,
     enum change_outcome outcome =
         record_client_commit(&call->records, &change, &revision, &call->err);
     if (outcome == CHANGE_REFUSED)
-        return error_refuse(&call->err, "busy", EBUSY,
-                            "another backup has begun or ended just now");
+        return error_refuse(&call->err, "busy", EBUSY, "another backup just started or finished");
     return outcome == CHANGE_COMMITTED ? 0 : -EAGAIN;
 }
 
@@ -98,7 +97,7 @@ static int backup_job_record_end(struct api_call *call, const char *subject,
     backup.job[0] = 0;
     int r = backup_job_write(call, subject, &backup);
     if (!r && backup.failure[0])
-        log_warning("the backup job for %s has failed: %s", subject, backup.failure);
+        log_warning("backup job for %s failed: %s", subject, backup.failure);
     return r;
 }
 
@@ -128,7 +127,7 @@ static int backup_job_check_here(struct api_call *call, const char *subject,
     auto_close int fd = openat(call->api->dir->fd, backup_job_file(backup->job, file),
                                O_RDONLY | O_CLOEXEC | O_NOFOLLOW);
     if (fd < 0 ? errno != ENOENT : fcntl(fd, F_OFD_GETLK, &lock) != 0)
-        return error_set_errno(&call->err, errno, "checking the backup job");
+        return error_set_errno(&call->err, errno, "cannot check the backup job");
     json_auto_t *report = fd < 0 ? NULL : json_file_read(fd, JSON_DISABLE_EOF_CHECK, NULL);
     if (fd >= 0 && lock.l_type != F_UNLCK) {
         call->result = json_pack("{s:O*}", "progress", json_object_get(report, "progress"));
@@ -138,7 +137,7 @@ static int backup_job_check_here(struct api_call *call, const char *subject,
     int r = backup_job_record_end(
         call, subject, *backup, json_object_get(report, "result"),
         failure ? failure
-                : "the job was interrupted: its process was killed, or its host has rebooted");
+                : "the job was interrupted because its process was killed or the host rebooted");
     if (!r)
         unlinkat(call->api->dir->fd, file, 0);
     return r;
@@ -153,7 +152,7 @@ static int backup_job_launch(struct api_call *call, const char *subject,
     auto_close int report = openat(dir->fd, backup_job_file(backup->job, file),
                                    O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
     int r = report < 0 || fcntl(report, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK})
-                ? error_set_errno(&call->err, errno, "creating '%s/%s'", dir->path, file)
+                ? error_set_errno(&call->err, errno, "cannot create '%s/%s'", dir->path, file)
                 : backup_job_write(call, subject, backup);
     if (!r)
         r = worker_start_detached("backup", request, report, input, &call->err);
@@ -173,7 +172,8 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
         return -call->err.code;
     if (backup->job[0])
         return error_refuse(&call->err, "busy", EBUSY,
-                            "host '%s' is making another backup of the machine", backup->host);
+                            "a backup of this machine is already running on host '%s'",
+                            backup->host);
     if (uuid_generate_random(&job) ||
         json_object_update_new(owned, json_pack("{s:O, s:s, s:s}", "target", secrets, "subject",
                                                 subject, "runtime_dir", call->api->dir->path)))
@@ -236,7 +236,8 @@ int backup_job_check(struct api_call *call, const char *subject, const struct ba
     if (strcmp(backup->host, call->api->host) == 0)
         return backup_job_check_here(call, subject, backup);
     if (!host || !host->host.mod || host->status.fenced)
-        return backup_job_record_end(call, subject, *backup, NULL, "the job's host was lost");
+        return backup_job_record_end(call, subject, *backup, NULL,
+                                     "the host running the job was lost");
     return reach_host(call, backup->host, "backup.job", json_pack("{s:s}", "name", subject));
 }
 
@@ -287,7 +288,7 @@ int api_backup_job(struct api_call *call)
     if (!host)
         return -call->err.code;
     if (strcmp(host, call->api->host) != 0)
-        return error_refuse(&call->err, "busy", EBUSY, "'%s' has just migrated",
+        return error_refuse(&call->err, "busy", EBUSY, "'%s' just migrated to another host",
                             entry->machine.name);
     return backup_job_start_machine(call, entry, &repository, options);
 }
@@ -299,7 +300,7 @@ int api_vm_backup_create(struct api_call *call)
     struct record repository;
     if (call->caller->tenant[0] && json_object_get(call->params, "buffer"))
         return api_refuse(call, EPERM,
-                          "a tenant can't choose the buffer, which takes space on the host");
+                          "tenants can't set the buffer size because the buffer uses host storage");
     const char *host = backup_job_admit(call, call->params, &entry, &repository);
     // The first check ends an interrupted job, which would be in the way.
     if (!host || backup_job_read_checked(call, entry->uuid, &record) ||
@@ -368,12 +369,13 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
     const char *location = json_field_text(status, "location"), *id = json_field_text(status, "id");
     const time_t seconds = (time_t)(json_field_number(status, "good_ms") / 1000);
     const char *quote = strpbrk(location, " &;?*$()<>|\"") ? "'" : "";
-    char name[RECORD_NAME_SIZE], when[40] = "", newest[120] = "The cluster knows no backup of it.";
+    char name[RECORD_NAME_SIZE], when[40] = "",
+                                 newest[120] = "The cluster has no record of a backup.";
     struct tm fields;
     record_name_of(call->caller->tenant[0] ? "" : entry->machine.tenant, entry->machine.name, name);
     if (seconds && gmtime_r(&seconds, &fields) &&
         strftime(when, sizeof(when), "%F %R UTC", &fields))
-        snprintf(newest, sizeof(newest), "Its newest backup is %.8s, of %s.", id, when);
+        snprintf(newest, sizeof(newest), "The latest backup is %.8s, taken at %s.", id, when);
     auto_whereabouts struct whereabouts where = {0};
     whereabouts_declared(&where, &call->view, entry, entry->machine.config_text, NULL);
     if (!whereabouts_needs_backup(&where)) // a restore would only roll back the intact disks
@@ -382,13 +384,14 @@ static json_t *backup_status_describe_loss(const struct api_call *call,
     json_t *action =
         location[0] && first
             ? json_sprintf(
-                  "If the host won't come back: %sferry vm backup restore %s --from %s%s%s",
+                  "If the host can't be recovered, run: %sferry vm backup restore %s --from %s%s%s",
                   json_string_value(first), name, quote, location, quote)
             : json_string(
-                  seconds ? "Ask an operator of the cluster to restore that backup."
-                          : "The machine can start again when the host is back with its disks.");
+                  seconds
+                      ? "Ask a cluster operator to restore that backup."
+                      : "The machine can be started once the host and its disks are back online.");
     return json_pack("{s:o, s:o}", "text",
-                     json_sprintf("The only disks of '%s' are on host '%s', which is lost. %s",
+                     json_sprintf("The disks for '%s' exist only on host '%s', which was lost. %s",
                                   name, entry->owner.holder.host, newest),
                      "action", action);
 }
@@ -432,7 +435,8 @@ int api_backup_ages(struct api_call *call)
     auto_backup_record struct record record = {0};
     json_auto_t *times = json_object(), *damaged = json_array();
     if (json_array_size(machines) > AGES_LIMIT)
-        return error_set(&call->err, EINVAL, "\"machines\" can have at most %d UUIDs", AGES_LIMIT);
+        return error_set(&call->err, EINVAL, "too many UUIDs in \"machines\" (maximum: %d)",
+                         AGES_LIMIT);
     call->records.stale = true; // `ferry ps` must not wait for a leader
     int r = backup_records_read(&all, &call->records, RECORD_REPOSITORY, &call->err);
     for (size_t i = 0; !r && all.repositories.count && i < json_array_size(machines); i++) {
@@ -455,7 +459,7 @@ int api_backup_damage(struct api_call *call)
     auto_backup_record struct record record = {0};
     struct record repository;
     if (uuid_parse(uuid, &(struct uuid){0}) != 0)
-        return error_set(&call->err, EINVAL, "'%s' is not a UUID", uuid);
+        return error_set(&call->err, EINVAL, "invalid UUID '%s'", uuid);
     if (backup_repository_find(call, api_text(call, "location"), &repository) ||
         backup_job_read(call, uuid, &record))
         return -call->err.code;

@@ -19,7 +19,7 @@ static int backup_repository_read(struct api_call *call, const char *location,
     if (r)
         return r;
     if (!secret_digest(target.location, id))
-        return error_set(&call->err, EIO, "GnuTLS can't compute a digest");
+        return error_set(&call->err, EIO, "GnuTLS failed to compute a digest");
     id[REPOSITORY_ID_SIZE - 1] = 0;
     r = record_client_get(&call->records, RECORD_REPOSITORY, id, repository, &call->err);
     if (!r && !repository->value.mod) {
@@ -37,8 +37,8 @@ int backup_repository_find(struct api_call *call, const char *location, struct r
     if (r || (repository->value.mod && api_sees(call, repository->value.repository.tenant)))
         return r;
     return error_refuse(&call->err, "not-found", ENOENT,
-                        "the cluster has no repository '%.300s'%s: an administrator adds it on a "
-                        "host, with `ferry backup repository add`",
+                        "repository '%.300s' is not registered with the cluster%s. An "
+                        "administrator can add it on a host with `ferry backup repository add`",
                         location, call->caller->tenant[0] ? " for this tenant" : "");
 }
 
@@ -59,8 +59,8 @@ int backup_repository_check_machine(struct api_call *call, const struct record *
     if (!tenant[0] || strcmp(tenant, machine->tenant) == 0)
         return 0;
     return error_set(&call->err, EPERM,
-                     "the tenant '%s' can read this repository, and '%s' isn't its machine: use "
-                     "another repository",
+                     "this repository is readable by tenant '%s', which doesn't own '%s'. Use a "
+                     "different repository",
                      tenant, machine->name);
 }
 
@@ -88,14 +88,14 @@ static int backup_repository_admit(struct api_call *call, struct record *record)
         return -call->err.code;
     if (tenant && repository->mod && strcmp(tenant, repository->tenant) != 0)
         return error_refuse(&call->err, "exists", EEXIST,
-                            "the repository may have backups that the tenant '%s' must not read: "
-                            "give that tenant a new repository",
+                            "the repository may contain backups that tenant '%s' isn't allowed to "
+                            "read. Create a new repository for this tenant",
                             tenant);
     if (call->api->client_host)
-        return error_set(
-            &call->err, EPERM,
-            "'%s' is a client host: add the repository on a member (`ferry backup repository add`)",
-            call->api->host);
+        return error_set(&call->err, EPERM,
+                         "'%s' is a client host. Run this on a store member instead: ferry backup "
+                         "repository add",
+                         call->api->host);
     return 0;
 }
 
@@ -147,8 +147,8 @@ int api_backup_repository_remove(struct api_call *call, struct change *change)
         const struct machine_entry *entry = uuid ? record_view_machine(&call->view, uuid) : NULL;
         if (entry ? entry->machine.mod != 0 : uuid && strcmp(uuid, SCHEDULE_ALL) == 0)
             return error_set(&call->err, EBUSY,
-                             "a schedule uses the repository: remove the schedule first (`ferry "
-                             "backup schedule ls`)");
+                             "the repository is in use by a backup schedule. Remove the schedule "
+                             "first (see `ferry backup schedule ls`)");
     }
     change_compare(change, RECORD_REPOSITORY, repository.key.name, repository.value.mod);
     change_remove(change, RECORD_REPOSITORY, repository.key.name);
@@ -164,8 +164,8 @@ int backup_repositories_check_tenant_removal(struct api_call *call, const char *
         const struct repository_record *one = &all.repositories.items[i].value.repository;
         if (strcmp(one->tenant, tenant) == 0)
             r = error_set(&call->err, EBUSY,
-                          "the tenant '%s' still has a repository for backups (`ferry backup "
-                          "repository rm %.300s`)",
+                          "tenant '%s' still has a backup repository. To remove it, run: ferry "
+                          "backup repository rm %.300s",
                           tenant, one->location);
     }
     return r;
@@ -202,7 +202,7 @@ int api_backup_schedule_set(struct api_call *call, struct change *change)
         backup_schedule_locate(call, change, name))
         return -call->err.code;
     if (call->caller->tenant[0] && times.every_ms < BACKUP_HOUR_MS)
-        return api_refuse(call, EPERM, "a tenant can schedule at most one backup an hour");
+        return api_refuse(call, EPERM, "tenants can schedule at most one backup per hour");
     struct schedule_record *schedule = &change_put(change, RECORD_SCHEDULE, name)->schedule;
     schedule->every_ms = times.every_ms;
     schedule->offset_ms = times.offset_ms;
@@ -221,7 +221,7 @@ int api_backup_schedule_remove(struct api_call *call, struct change *change)
         return -call->err.code;
     if (!schedule.value.mod)
         return error_refuse(&call->err, "not-found", ENOENT,
-                            "there is no such schedule (`ferry backup schedule ls`)");
+                            "schedule not found. To list schedules, run: ferry backup schedule ls");
     change_remove(change, RECORD_SCHEDULE, name);
     return 0;
 }
@@ -251,7 +251,7 @@ static void backup_schedule_list(struct api_call *call, const struct backup_reco
     const char *failure =
         record_list_find(&all->backups, repository->key.name)->value.backup.failure;
     const struct verdict retention =
-        verdict_make(VERDICT_STUCK, "old backups can't be removed: %s", failure);
+        verdict_make(VERDICT_STUCK, "cannot remove old backups: %s", failure);
     const uint64_t now_ms = record_client_time_ms(&call->records);
     for (size_t i = 0; i < all->schedules.count; i++) {
         const struct record *record = &all->schedules.items[i];

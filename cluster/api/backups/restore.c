@@ -88,7 +88,7 @@ static json_t *backup_restore_read(struct api_call *call, struct record *reposit
     return api_ask_worker(call, "read-backups",
                           json_pack("{s:O, s:O, s:b, s:s*}", "target", secrets, "names", names,
                                     "open", open, "at", api_text(call, "at")),
-                          "reading the repository");
+                          "cannot read the repository");
 }
 
 int api_backup_list(struct api_call *call)
@@ -154,14 +154,16 @@ static int restore_decide_known(struct restoring *restoring)
     const char *name = is_deleted ? entry->tombstone.name : entry->machine.name;
     if (strcmp(name, machine->name) != 0 ||
         strcmp(is_deleted ? entry->tombstone.tenant : entry->machine.tenant, machine->tenant) != 0)
-        return restore_is_declared_dead(call)
-                   ? api_refuse(call, EBUSY,
-                                "the original is '%s' in this cluster: delete it first", name)
-                   : 0;
+        return restore_is_declared_dead(call) ? api_refuse(call, EBUSY,
+                                                           "the original machine still exists in "
+                                                           "this cluster as '%s'. Delete it first",
+                                                           name)
+                                              : 0;
     if (is_deleted)
-        return error_refuse(
-            &call->err, "busy", EBUSY,
-            "a host hasn't confirmed the deletion of '%s' yet (`ferry vm ls --all`)", name);
+        return error_refuse(&call->err, "busy", EBUSY,
+                            "'%s' is still waiting for a host to confirm its deletion. For "
+                            "details, run: ferry vm ls --all",
+                            name);
     if (restore_may_replace(&call->view, entry)) {
         const struct machine_lineage lineage = restore_lineage_of(entry);
         if (backup_shows_successor(restoring->newest, &lineage) && !restore_is_declared_dead(call))
@@ -174,13 +176,14 @@ static int restore_decide_known(struct restoring *restoring)
         return 0;
     }
     if (backup_judge_disks(&call->view, entry) == DISKS_UNREACHABLE)
-        return api_refuse(call, EBUSY,
-                          "'%s' may come back with host '%s', and with newer disks: `ferry vm why` "
-                          "has the steps that replace it, and --name restores a copy",
-                          name, entry->owner.holder.host);
+        return api_refuse(
+            call, EBUSY,
+            "'%s' may still be recovered, with newer data, if host '%s' reconnects. Pass --name to "
+            "restore a copy, or see `ferry vm why` for how to replace the machine",
+            name, entry->owner.holder.host);
     return error_refuse(&call->err, "exists", EEXIST,
-                        "there is a machine named '%s': restore a copy with --name, or first "
-                        "remove the machine with `ferry rm --keep-disks`",
+                        "machine '%s' already exists. Pass --name to restore a copy, or remove the "
+                        "machine first with `ferry rm --keep-disks`",
                         name);
 }
 
@@ -212,8 +215,8 @@ static int restore_decide(struct restoring *restoring)
         restoring->kind = RESTORE_REVIVES;
     else if (removal.time_ns)
         json_array_append_new(restoring->notes,
-                              json_string("the machine is a copy, because the original has made "
-                                          "backups elsewhere, and may still run there"));
+                              json_string("restoring as a copy because the original was backed up "
+                                          "elsewhere and may still be running there"));
     return r;
 }
 
@@ -288,19 +291,22 @@ static void restore_note_claims(const struct restoring *restoring,
         claimed_settings_format(claims, is_accepted ? CONFIG_NETS : CLAIMS_IN_CLUSTER);
     if (!restore_trusts_claims(restoring) &&
         constraints_need_operator(json_object_get(restoring->extra, "placement")))
-        json_array_append_new(restoring->notes,
-                              json_string("the backup's raised priority, or its exclusion from "
-                                          "balancing, needs an operator's `ferry set`"));
+        json_array_append_new(
+            restoring->notes,
+            json_string("the backup's raised priority or balancing exclusion was not restored. An "
+                        "operator can apply it with `ferry set`"));
     if (claims->closed_nics)
-        json_array_append_new(restoring->notes,
-                              json_string("a card that doesn't get its network reaches nothing"));
+        json_array_append_new(
+            restoring->notes,
+            json_string("NICs whose network isn't restored will have no connectivity"));
     if (options && *options)
         json_array_append_new(
             restoring->notes,
             json_sprintf("%s: %s",
-                         is_accepted ? "the machine can't use these networks of the backup here"
-                                     : "these settings of the backup need --accept-settings, or an "
-                                       "operator's `ferry set`",
+                         is_accepted
+                             ? "these networks from the backup aren't available to the machine"
+                             : "these settings from the backup require --accept-settings, or an "
+                               "operator can apply them with `ferry set`",
                          options));
 }
 
@@ -329,7 +335,8 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
         config->debug_exit = false;
         json_array_append_new(
             restoring->notes,
-            json_string("the backup's --debug-exit needs an operator's `ferry set`"));
+            json_string(
+                "--debug-exit was not restored. An operator can enable it with `ferry set`"));
     }
     if (restoring->kind == RESTORE_REVIVES)
         config->lineage = claimed_settings_lineage(&claims);
@@ -380,7 +387,7 @@ static int restore_describe_disks(const struct restoring *restoring,
             json_array_append_new(restoring->notes,
                                   json_sprintf("disk%u isn't in the backup", disk.number));
         else
-            r = error_set(err, EBADMSG, "the backup lacks disk%u", disk.number);
+            r = error_set(err, EBADMSG, "disk%u is missing from the backup", disk.number);
     }
     if (!r)
         r = guest_hardware_apply(&restoring->hardware, CONFIG_BOOT, config, err);
@@ -574,7 +581,8 @@ static int restore_plan_disk(const struct restoring *restoring, struct copy_plan
         json_sprintf("%s%s", json_field_text(pool, "name"), strchr(first, ':'));
     if (pool && !json_equal(directory, json_object_get(plan->copy, "directory"))) {
         if (api_check_format(restoring->call, FORMAT_EDITS, "multi-pool restores"))
-            return error_prefix(err, "pass --pool to restore all disks into one pool");
+            return error_prefix(err,
+                                "cannot restore to multiple pools (pass --pool to use just one)");
         if (!restore_is_lvm(pool))
             json_object_set(source, "directory", directory);
     }
@@ -582,8 +590,7 @@ static int restore_plan_disk(const struct restoring *restoring, struct copy_plan
         pool_name_length(restore_former_path(restoring, present, disk->number)))
         json_array_append_new(
             restoring->notes,
-            json_sprintf("disk%u is restored to pool '%.*s', because its original "
-                         "pool is unavailable",
+            json_sprintf("restoring disk%u to pool '%.*s' because its original pool is unavailable",
                          disk->number, (int)pool_name_length(first), first));
     int r = copy_plan_add_disk(plan, disk, json_field_number(restoring->files, disk->path),
                                json_incref(source), err);
@@ -677,12 +684,12 @@ static void restore_note_former_disks(const struct restoring *restoring)
         if (!json_object_get(restoring->files, json_string_value(file)))
             json_array_append_new(
                 restoring->notes,
-                json_sprintf("the backup lacks %s, so '%s' is detached", id, path));
+                json_sprintf("%s isn't in the backup, so '%s' will be detached", id, path));
         else if (!config.disks[i].read_only && restore_file_is_shared(restoring, path))
-            json_array_append_new(
-                restoring->notes,
-                json_sprintf("%s is restored, too. Its newer data stays in '%s', which is detached",
-                             id, path));
+            json_array_append_new(restoring->notes,
+                                  json_sprintf("%s will also be restored. Its newer data is kept "
+                                               "in '%s', which will be detached",
+                                               id, path));
     }
 }
 
@@ -706,7 +713,7 @@ static int restore_fill_replacement(struct restoring *restoring, struct change *
     if (machine->host[0] && strcmp(machine->host, entry->owner.holder.host) == 0) {
         machine->host[0] = 0;
         json_array_append_new(restoring->notes,
-                              json_string("the machine is no longer bound to the lost host"));
+                              json_string("the machine is no longer pinned to the lost host"));
     }
     const uint64_t first = generation_first_epoch(call->view.settings.generation);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
@@ -751,11 +758,12 @@ static int restore_fill(struct api_call *call, struct change *change)
     const bool replaces = restoring->kind == RESTORE_REPLACES;
     if (replaces && call->caller->tenant[0])
         return api_refuse(call, EPERM,
-                          "only an operator of the cluster can replace the disks of '%s': delete "
-                          "the machine first, or restore a copy with --name",
+                          "cannot restore over '%s': only a cluster operator can replace its "
+                          "disks. Delete the machine first, or pass --name to restore a copy",
                           machine->name);
     if (replaces && json_object_get(call->params, "nets"))
-        return api_refuse(call, EINVAL, "--net has no effect, because '%s' keeps its settings",
+        return api_refuse(call, EINVAL,
+                          "--net cannot be used because '%s' keeps its existing settings",
                           machine->name);
     machine->path_policy = path_policy_update(replaces ? &restoring->original->machine : NULL,
                                               machine, api_trust_level(call));
@@ -786,8 +794,7 @@ static int restore_choose_names(struct restoring *restoring)
     if (!tenant)
         return -call->err.code;
     if (!name_is_free(name))
-        return api_refuse(call, EINVAL, "'%.60s' is not a machine name: a name has " NAME_RULE,
-                          name);
+        return api_refuse(call, EINVAL, "invalid machine name '%.60s': expected " NAME_RULE, name);
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     if (!tenant[0] && !api_text(call, "tenant"))
         tenant = known                ? known->machine.tenant
@@ -823,23 +830,22 @@ static int restore_take_backup(struct restoring *restoring, const json_t *backup
     restoring->settings = settings ? settings : json_object_get(restoring->record, "description");
     restoring->image = machine_spec_image_in(settings);
     if (!restoring->record)
-        return api_refuse(
-            call, EINVAL,
-            "the backup has a cluster's records, which `ferry cluster restore` takes");
+        return api_refuse(call, EINVAL,
+                          "this backup contains cluster records, not a machine. To restore it, use "
+                          "`ferry cluster restore`");
     if (guest_hardware_read(&restoring->hardware, json_object_get(restoring->record, "description"),
                             ORIGIN_BACKUP, &call->err))
-        return error_prefix(&call->err, "the backup's description");
+        return error_prefix(&call->err, "invalid configuration in the backup");
     if (settings && machine_offer_read(&restoring->claims, settings, ORIGIN_BACKUP, &call->err))
-        return error_prefix(&call->err, "the backup's settings");
+        return error_prefix(&call->err, "invalid settings in the backup");
     if (machine_config_nic_count(restoring->asked) > restoring->hardware.nic_count)
-        return api_refuse(call, EINVAL,
-                          "cannot restore with more --net options than the backup has NICs (%u)",
+        return api_refuse(call, EINVAL, "too many --net options (NICs in the backup: %u)",
                           restoring->hardware.nic_count);
     json_auto_t *placement = restore_take_placement(restoring);
     auto_config struct machine_config guest = {0};
     if (guest_hardware_apply(&restoring->hardware, CONFIG_GUEST_SETTINGS, &guest, &call->err) ||
         constraints_check(placement, &guest, &call->err))
-        return error_prefix(&call->err, "the backup's placement rules");
+        return error_prefix(&call->err, "invalid placement rules in the backup");
     machine->placement = placement ? json_dumps(placement, JSON_COMPACT) : NULL;
     machine->no_ha = json_is_false(json_object_get(restoring->extra, "ha"));
     cluster_restart_parse(json_field_text(restoring->extra, "restart"), &machine->restart);
@@ -850,7 +856,8 @@ int api_backup_restore(struct api_call *call)
 {
     if (call->caller->tenant[0] &&
         (restore_is_declared_dead(call) || restore_accepts_settings(call)))
-        return api_refuse(call, EPERM, "a tenant can't declare a machine dead or accept settings");
+        return api_refuse(call, EPERM,
+                          "tenants can't declare a machine dead or accept settings from a backup");
     if (cluster_machine_check_pool(api_text(call, "pool"), &call->err))
         return -call->err.code;
     json_auto_t *hosts = NULL, *notes = json_array(),

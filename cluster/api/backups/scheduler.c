@@ -53,11 +53,11 @@ static int backup_round_save_records(struct backup_round *round, const struct ba
     snprintf(path, sizeof(path), "/proc/self/fd/%d", fd);
     FILE *file = fd < 0 ? NULL : fopen(path, "we");
     if (!file)
-        return error_set_errno(&call->err, errno, "creating a file in memory");
+        return error_set_errno(&call->err, errno, "cannot create an in-memory file");
     int r = store_backup_write(call->api->records.local, call->view.revision, file,
                                "the cluster's records", &call->err);
     if (fclose(file) && !r)
-        r = error_set_errno(&call->err, errno, "copying the cluster's records");
+        r = error_set_errno(&call->err, errno, "cannot copy the cluster's records");
     return r ? r
              : backup_job_start(call, duty->subject, duty->repository,
                                 json_pack("{s:I}", "time_ms", (json_int_t)round->now_ms), fd);
@@ -256,5 +256,5 @@ int backup_scheduler_start(struct backup_scheduler *scheduler, const struct api 
     scheduler->api = api;
     scheduler->manages = manages;
     return sleeping_thread_start(&scheduler->thread, backup_scheduler_main, scheduler,
-                                 "starting the thread for scheduled backups", err);
+                                 "the backup scheduler thread", err);
 }

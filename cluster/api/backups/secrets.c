@@ -48,7 +48,7 @@ int backup_secrets_save(struct api_call *call, const char *repository_id, const 
         r = -ENOMEM;
     else
         r = replace_file(directory, repository_id, text, 0600);
-    return r ? error_set_errno(&call->err, -r, "saving the repository's password in '%s'",
+    return r ? error_set_errno(&call->err, -r, "cannot save the repository password in '%s'",
                                call->api->data)
              : 0;
 }
@@ -93,12 +93,12 @@ static json_t *backup_secrets_require(struct api_call *call, const struct record
 {
     if (!secrets && call->api->client_host)
         error_refuse(&call->err, "busy", EBUSY,
-                     "no member has sent the repository's password to the client host '%s'",
+                     "client host '%s' hasn't received the repository password from a store member",
                      call->api->host);
     else if (!secrets)
         error_set(&call->err, ENOKEY,
-                  "host '%s' can't get the repository's password from any member. Run this on a "
-                  "member: ferry backup repository add %.300s --password-file FILE",
+                  "host '%s' can't retrieve the repository password from any store member. Run "
+                  "this on a member: ferry backup repository add %.300s --password-file FILE",
                   call->api->host, repository->value.repository.location);
     return secrets;
 }

@@ -87,7 +87,7 @@ static void balancer_act(struct balancer *balancer)
     balancer->plan_after = now + MIN(REST_FACTOR * (now - began), 60 * NSEC_PER_SEC);
     if (json_array_size(json_object_get(plan, "moves")) && !atomic_load(&balancer->thread.stop) &&
         api_run(caller, "cluster.balance", NULL, &result, &err))
-        log_warning("balancing: %s", err.message);
+        log_warning("cannot balance the cluster: %s", err.message);
 }
 
 static void *balancer_main(void *opaque)
@@ -119,6 +119,6 @@ int balancer_start(struct balancer *balancer, const struct api *api, const atomi
                    struct error *err)
 {
     *balancer = (struct balancer){.api = api, .manages = manages, .meter.dir = api->dir};
-    return sleeping_thread_start(&balancer->thread, balancer_main, balancer,
-                                 "starting the thread for balancing", err);
+    return sleeping_thread_start(&balancer->thread, balancer_main, balancer, "the balancer thread",
+                                 err);
 }

@@ -105,9 +105,10 @@ void survey_add_warning(const json_t *survey, json_t *warnings)
         if (!json_field_number(host, "unplaced"))
             continue;
         json_array_append_new(
-            warnings, json_sprintf("the cluster should keep room for a failure, but couldn't take "
-                                   "the loss of host '%s': add a host, or stop machines",
-                                   json_field_text(host, "host")));
+            warnings,
+            json_sprintf("the cluster is set to reserve failover capacity but doesn't have enough "
+                         "to cover the loss of host '%s'. Add a host or stop some machines",
+                         json_field_text(host, "host")));
         return;
     }
 }
@@ -126,10 +127,9 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
         has_option |= strcmp(param->name, "use_room") == 0;
     return error_refuse(
         &call->err, "no-room", EBUSY,
-        "'%s' would use up the room that the cluster keeps for a failure: %s. Add a "
-        "host, stop machines, or %s",
+        "'%s' would use capacity reserved for failover: %s. Add a host, stop some machines, or %s",
         name, reason,
-        has_option ? "override this with --use-room" : "run `ferry cluster set --keep-room off`");
+        has_option ? "pass --use-room to override" : "run: ferry cluster set --keep-room off");
 }
 
 // No machine finds a host in a stopped cluster, so all starts would seem harmless.
@@ -138,8 +138,8 @@ static int survey_check_not_stopped(struct api_call *call)
     for (size_t i = 0; i < call->view.host_count; i++)
         if (restart_misses_host(&call->view.hosts[i]))
             return error_refuse(&call->err, "no-room", EBUSY,
-                                "the cluster keeps room for a failure, and can't check that while "
-                                "it is stopped: try again when it has started");
+                                "failover capacity can't be checked while the cluster is stopped. "
+                                "Try again once it has started");
     return 0;
 }
 
@@ -258,9 +258,9 @@ static int survey_request_move(struct api_call *call, const struct balance_move 
     enum change_outcome outcome =
         record_client_commit(&call->records, &change, &revision, &call->err);
     if (outcome == CHANGE_UNKNOWN)
-        return error_prefix(&call->err, "it is unknown whether '%s' will migrate", move->name);
+        return error_prefix(&call->err, "'%s' may or may not migrate", move->name);
     if (outcome == CHANGE_COMMITTED)
-        log_info("balancing: '%s' is to migrate to host '%s', because %s", move->name, move->to,
+        log_info("balancing: migrating '%s' to host '%s' because %s", move->name, move->to,
                  move->reason);
     return outcome == CHANGE_REFUSED;
 }
@@ -271,7 +271,8 @@ static int survey_apply(struct api_call *call, const struct balance_plan *plan)
     for (unsigned i = 0; i < plan->move_count; i++) {
         int r = survey_request_move(call, &plan->moves[i]);
         if (r > 0)
-            r = error_refuse(&call->err, "changed", EAGAIN, "'%s' has changed meanwhile: try again",
+            r = error_refuse(&call->err, "changed", EAGAIN,
+                             "'%s' was modified by another request. Try again",
                              plan->moves[i].name);
         if (r && i)
             return error_prefix(&call->err, "only %u of %u migrations were requested", i,
@@ -397,9 +398,9 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
         snprintf(fate.reason, sizeof(fate.reason), "%s", entry->state.reason);
     json_auto_t *store = fate.reason[0] ? NULL : api_store_json(call, REQUEST_MEMBERS);
     if (!fate.reason[0] && !store)
-        strcpy(fate.reason, "the cluster's store isn't responding");
+        strcpy(fate.reason, "the cluster store isn't responding");
     if (survey_store_needs(store, fate.host))
-        strcpy(fate.reason, "the cluster would lose its majority. Add another voter or a witness");
+        strcpy(fate.reason, "the cluster would lose quorum. Add another voter or a witness");
     json_t *violations = json_array();
     const struct resource *tie = whereabouts_tie(&where, RESOURCES_ALL);
     placement_visit_violations(survey.placement, fate.name, survey_add_violation, violations);

@@ -31,7 +31,7 @@ void change_waiters_add(struct change_waiters *waiters, struct control_request *
 {
     if (!waiters->shared || waiters->count == CHANGE_WAITERS_MAX) {
         control_request_fail(request, "busy",
-                             "this host can't wait for changes now: try again later");
+                             "this host can't watch for changes right now. Try again later");
         return;
     }
     // Subscribe before reading changed_at, so that no change in between is missed.

@@ -280,8 +280,7 @@ int event_feed_start(struct event_feed *feed, struct error *err)
     feed->log = event_log_create();
     if (!feed->log)
         return error_set(err, ENOMEM, "out of memory");
-    return sleeping_thread_start(&feed->thread, event_feed_run, feed, "starting the event thread",
-                                 err);
+    return sleeping_thread_start(&feed->thread, event_feed_run, feed, "the event thread", err);
 }
 
 void event_feed_free(struct event_feed *feed)

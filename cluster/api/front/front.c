@@ -27,7 +27,7 @@ static int front_resolve(const char *text, struct resolved *found, struct error 
 {
     struct host_port parsed;
     if (!host_port_parse(text, &parsed))
-        return error_set(err, EINVAL, "'%s': not an address of the form ADDRESS:PORT", text);
+        return error_set(err, EINVAL, "invalid address '%s': expected ADDRESS:PORT", text);
     if (!resolve_host(parsed.host, parsed.port, RESOLVE_LISTEN, found))
         return error_set(err, EINVAL, "'%s': %s", text, found->failure);
     return 0;
@@ -47,7 +47,7 @@ static int front_listen(struct front *front, struct error *err)
         (address->any.sa_family == AF_INET6 &&
          setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &(int){0}, sizeof(int))) ||
         bind(fd, &address->any, address->length) || listen(fd, BACKLOG)) {
-        r = error_set_errno(err, errno, "the web server can't listen at '%s'",
+        r = error_set_errno(err, errno, "the web server cannot listen on '%s'",
                             front->options.address);
         cleanup_close(&fd);
     }
@@ -185,7 +185,7 @@ static int front_run_process(struct front *front, struct error *err)
     helper_child_close(&child);
     front_channels_end(front);
     front_sockets_check(front, true);
-    return r ? error_set_errno(err, -r, "connecting to the web server's process") : 0;
+    return r ? error_set_errno(err, -r, "cannot connect to the web server process") : 0;
 }
 
 static void *front_supervise(void *opaque)
@@ -198,8 +198,8 @@ static void *front_supervise(void *opaque)
         bool last;
         int r = front_run_process(front, &err);
         if (!front->supervisor.stop && log_limit_allows(&limit, clock_monotonic_ns(), &last))
-            log_warning("the web server at %s starts again: %s%s", front->options.address,
-                        r ? err.message : "its process has ended", LOG_LIMIT_NOTE(last));
+            log_warning("restarting the web server on %s: %s%s", front->options.address,
+                        r ? err.message : "the process exited", LOG_LIMIT_NOTE(last));
         while (!front->supervisor.stop && clock_boottime_ns() < next_ns)
             sleeper_sleep(&front->supervisor.sleeper, next_ns);
     }
@@ -216,7 +216,7 @@ int front_check(const struct front_options *options, struct error *err)
     if (r)
         return r;
     if (!options->certificate != !options->key)
-        return error_set(err, EINVAL, "--web-certificate and --web-key must be given together");
+        return error_set(err, EINVAL, "--web-certificate and --web-key must be used together");
     r = options->certificate ? front_key_load(options, &key, err) : 0;
     front_key_free(key);
     return r;
@@ -255,14 +255,14 @@ int front_start(struct front **out, const struct front_options *options, struct 
         r = front_events_start(front, err);
     if (!r)
         r = sleeping_thread_start(&front->supervisor, front_supervise, front,
-                                  "starting the web server's supervisor", err);
+                                  "the web server supervisor", err);
     front->is_started = !r;
     pthread_mutex_unlock(&front->lock);
     if (r) {
         front_stop(front);
         return r;
     }
-    log_info("the web server listens at %s://%s%s", has_api ? "https" : "http", options->address,
+    log_info("web server listening on %s://%s%s", has_api ? "https" : "http", options->address,
              has_api ? "" : "/metrics");
     *out = front;
     return 0;

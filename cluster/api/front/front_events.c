@@ -57,7 +57,8 @@ static int front_events_check_future(struct front_request *request, uint64_t aft
     record_client_close(&records);
     tenant_view_error(request->caller.tenant, "event.list", err);
     if (!r && after > revision)
-        r = error_set(err, EINVAL, "the store has no revision %" PRIu64 " yet: it is at %" PRIu64,
+        r = error_set(err, EINVAL,
+                      "revision %" PRIu64 " is in the future: the store is at revision %" PRIu64,
                       after, revision);
     return r;
 }
@@ -74,8 +75,8 @@ int front_events_begin(struct front_request *request)
     if (after < oldest)
         return error_refuse(err, "compacted", ENODATA,
                             "events after revision %" PRIu64
-                            " aren't available any more: read the current state, and continue with "
-                            "its revision. The oldest available revision is %" PRIu64,
+                            " are no longer available. Fetch the current state and resume from its "
+                            "revision. The oldest available revision is %" PRIu64,
                             after, oldest);
     byte_writer_u64(&request->answer, after);
     return after > newest ? front_events_check_future(request, after, err) : 0;

@@ -101,15 +101,15 @@ static int front_key_read(struct front_key *key, const struct front_options *opt
 {
     int code = front_key_read_chain(key, options);
     if (code < 0)
-        return error_set(err, EINVAL, "the web server's certificate '%s': %s", options->certificate,
-                         gnutls_strerror(code));
+        return error_set(err, EINVAL, "cannot load web server certificate '%s': %s",
+                         options->certificate, gnutls_strerror(code));
     code = front_key_read_key(key, options);
     if (code < 0)
-        return error_set(err, EINVAL, "the web server's key '%s': %s", options->key,
+        return error_set(err, EINVAL, "cannot load web server key '%s': %s", options->key,
                          gnutls_strerror(code));
     if (!front_key_fits_chain(key))
-        return error_set(err, EINVAL, "the key '%s' doesn't belong to the certificate '%s'",
-                         options->key, options->certificate);
+        return error_set(err, EINVAL, "key '%s' doesn't match certificate '%s'", options->key,
+                         options->certificate);
     return 0;
 }
 
@@ -136,13 +136,13 @@ static void front_key_refresh(struct front *front)
         return;
     // Perhaps only one file has been replaced so far.
     if (front_key_load(&front->options, &fresh, &err)) {
-        log_warning("the web server keeps its old certificate: %s", err.message);
+        log_warning("keeping the previous web server certificate: %s", err.message);
         return;
     }
     front_key_free(front->key);
     front->key = fresh;
     front->key_version++;
-    log_info("the web server now uses the new certificate in '%s'", front->options.certificate);
+    log_info("reloaded the web server certificate from '%s'", front->options.certificate);
 }
 
 // Sends the parsed certificates, because their file may contain the key, too.
@@ -224,7 +224,7 @@ int front_key_sign(struct front_request *request)
     int code = front_key_make_signature(front->key, &signing, &signature);
     pthread_mutex_unlock(&front->key_lock);
     if (code < 0)
-        return error_set(&request->err, EPERM, "ferryd refuses to sign the TLS handshake: %s",
+        return error_set(&request->err, EPERM, "cannot sign the TLS handshake: %s",
                          gnutls_strerror(code));
     byte_writer_blob(&request->answer, signature.data, signature.size);
     gnutls_free(signature.data);

@@ -13,7 +13,7 @@ enum { METHOD_NAME_SIZE = 64, SCROLLBACK_BYTES = 64 * 1024, CALL_MS = 15000 };
 
 static int front_request_refuse(struct front_request *request)
 {
-    return error_set(&request->err, EINVAL, "a part of the request is too long or malformed");
+    return error_set(&request->err, EINVAL, "a request field is too long or malformed");
 }
 
 int front_request_check_fields(struct front_request *request)
@@ -72,7 +72,7 @@ static int front_metrics(struct front_request *request)
     if (request->caller.tenant[0])
         return error_set(
             &request->err, EPERM,
-            "the metrics show the whole cluster, and this token is for the tenant '%s'",
+            "metrics require cluster-wide access, but this token is limited to tenant '%s'",
             request->caller.tenant);
     return front_answer_text(request, metrics_collect(request->front->options.metrics, since_ns));
 }
@@ -100,7 +100,7 @@ static int front_connect_machine(struct api_call *call)
     // The output begins when the control proxy gets this byte.
     if (send(fd, "", 1, MSG_NOSIGNAL) == 1)
         return fd;
-    r = error_set_errno(&call->err, errno, "console");
+    r = error_set_errno(&call->err, errno, "cannot attach to the console");
     close(fd);
     return r;
 }
@@ -117,7 +117,7 @@ static int front_sockets_add(struct front_request *request)
     }
     pthread_mutex_unlock(&front->lock);
     sleeper_wake(&front->supervisor.sleeper);
-    return fd < 0 ? error_refuse(&request->err, "busy", EAGAIN, "too many consoles are open") : 0;
+    return fd < 0 ? error_refuse(&request->err, "busy", EAGAIN, "too many open consoles") : 0;
 }
 
 static bool front_socket_stays(const struct front *front, const struct front_socket *one)

@@ -26,7 +26,7 @@ int api_cluster_backup(struct api_call *call)
     if (is_full)
         return error_set(
             &call->err, EFBIG,
-            "the backup has more than %d MiB: run `ferry cluster backup FILE` on a host",
+            "the backup exceeds %d MiB. Run this on a host instead: ferry cluster backup FILE",
             BACKUP_LIMIT >> 20);
     if (r)
         return r;

@@ -14,9 +14,10 @@ static int api_clients_failed(struct api_call *call, enum store_status status)
         return -call->err.code;
     if (status == STORE_NO_CA)
         return error_set(&call->err, ENOTSUP,
-                         "this cluster issues no certificates: it was created with --tls-cert (use "
-                         "that CA to issue one for client authentication only) or without TLS");
-    return error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
+                         "this cluster can't issue certificates because it was created with "
+                         "--tls-cert or without TLS. If you used --tls-cert, have that CA issue a "
+                         "certificate for client authentication only");
+    return error_set(&call->err, EAGAIN, "cluster store: %s", store_status_text(status));
 }
 
 // Connects to the store, if that hasn't happened yet.
@@ -28,10 +29,9 @@ static int open_store(struct api_call *call)
 
 static int api_clients_check_name(struct api_call *call, const char *name)
 {
-    return name_is_free(name)
-               ? 0
-               : error_set(&call->err, EINVAL,
-                           "'%s' is not a name for a client: a name has " NAME_RULE, name);
+    return name_is_free(name) ? 0
+                              : error_set(&call->err, EINVAL,
+                                          "invalid client name '%s': expected " NAME_RULE, name);
 }
 
 // Returns the addresses of all hosts that aren't dead, for the new client.
@@ -76,7 +76,9 @@ static int ask_for_certificate(struct api_call *call, const char *name, uint64_t
     if (own && ca)
         call->result = json_pack("{s:O, s:O, s:s, s:o}", "certificate", own, "ca", ca, "key",
                                  request->key, "addresses", addresses_of(&call->view));
-    return call->result ? 0 : error_set(&call->err, EBADMSG, "store: the answer can't be decoded");
+    return call->result
+               ? 0
+               : error_set(&call->err, EBADMSG, "malformed response from the cluster store");
 }
 
 // The key is created here, and only goes to the caller over the local socket.
@@ -118,14 +120,14 @@ int api_cluster_client_revoke(struct api_call *call)
     enum store_status status =
         store_client_send(call->records.client, REQUEST_CLIENT_REVOKE, &body, &answer, &call->err);
     if (status == STORE_MEMBER_NOT_FOUND)
-        return error_refuse(&call->err, "not-found", ENOENT,
-                            "no client has a certificate under the name or id '%s' (`ferry cluster "
-                            "clients`)",
-                            name);
+        return error_refuse(
+            &call->err, "not-found", ENOENT,
+            "client certificate '%s' not found. To list names and IDs, run: ferry cluster clients",
+            name);
     if (status == STORE_TOO_LARGE)
         return error_set(&call->err, E2BIG,
-                         "too many certificates have the name '%s', and none was revoked: revoke "
-                         "them by their IDs (`ferry cluster clients`)",
+                         "too many certificates are named '%s', so none were revoked. Revoke them "
+                         "by ID instead (see `ferry cluster clients`)",
                          name);
     return status == STORE_OK ? 0 : api_clients_failed(call, status);
 }

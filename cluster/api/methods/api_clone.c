@@ -46,8 +46,8 @@ static int api_clone_ask_host(struct api_call *call, json_t *task, bool only_her
     if (!host)
         return -call->err.code;
     if (strcmp(host, call->api->host) != 0)
-        return only_here ? error_refuse(&call->err, "busy", EBUSY, "'%s' has just migrated",
-                                        entry->machine.name)
+        return only_here ? error_refuse(&call->err, "busy", EBUSY,
+                                        "'%s' just migrated to another host", entry->machine.name)
                          : reach_host(call, host, "vm.template",
                                       json_pack("{s:s, s:O}", "name", entry->uuid, "task", task));
     json_auto_t *request = api_snapshots_make_request(call, entry, READS_DATA);
@@ -60,7 +60,8 @@ static int api_clone_ask_host(struct api_call *call, json_t *task, bool only_her
     json_object_set_new(request, "needed", api_clone_list_needed(&call->view));
     json_object_set_new(request, "action", json_string("template"));
     json_object_update_missing(request, task);
-    call->result = api_ask_worker(call, "snapshots", json_incref(request), "making the template");
+    call->result =
+        api_ask_worker(call, "snapshots", json_incref(request), "cannot create the template");
     json_object_set(call->result, "host", holder);
     return call->result ? 0 : -call->err.code;
 }
@@ -148,7 +149,7 @@ static int api_clone_plan_disk(const struct cloning *cloning, struct copy_plan *
     json_t *source = api_clone_source(cloning, file);
     if (!source)
         return error_set(err, ENOTSUP,
-                         "the machine has got %s since the snapshot: clone a newer snapshot", file);
+                         "%s was added after the snapshot was taken. Clone a newer snapshot", file);
     uint64_t size = json_field_number(json_object_get(cloning->template, "files"), file);
     if (size < disk->size && !api_text(cloning->call, "snapshot"))
         size = disk->size; // the clone inherits the pending growth
@@ -191,8 +192,8 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
     if (state && !config->guest_program)
         json_array_append_new(
             cloning->notes,
-            json_string("the guest lacks ferry's program, so it keeps the original's addresses, "
-                        "host name, keys and random state until it boots"));
+            json_string("without ferry's guest agent, a clone keeps the original's addresses, "
+                        "hostname, keys and RNG state until it reboots"));
     return copy_plan_renew(plan, name, seed, cloning->notes, err);
 }
 
@@ -223,7 +224,8 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     auto_copy_plan struct copy_plan plan = {0};
     const bool starts = !json_is_false(json_object_get(call->params, "start"));
     if (!starts && !json_is_true(json_object_get(call->params, "disks_only")))
-        return api_refuse(call, EINVAL, "clones that don't start need \"disks_only\"");
+        return api_refuse(call, EINVAL,
+                          "creating clones without starting them requires \"disks_only\"");
     struct machine_record machine = {.desired = starts ? DESIRED_RUNNING : DESIRED_STOPPED,
                                      .restart = original->restart,
                                      .no_ha = original->no_ha,
@@ -233,7 +235,7 @@ static int api_clone_create(struct cloning *cloning, const char *name)
     if (snprintf(machine.restore, sizeof(machine.restore), "%s",
                  json_field_text(plan.copy, "state")) >= RECORD_FILES_SIZE)
         return error_set(&call->err, ENAMETOOLONG,
-                         "the path of the machine's first disk is too long");
+                         "the path to the machine's first disk is too long");
     snprintf(machine.name, sizeof(machine.name), "%.*s", (int)sizeof(machine.name) - 1, name);
     memcpy(machine.tenant, original->tenant, sizeof(machine.tenant));
     memcpy(machine.host, original->host, sizeof(machine.host));
@@ -279,15 +281,14 @@ static int api_clone_choose_name(struct cloning *cloning, char name[RECORD_NAME_
         if (api_clone_has_numbers(call))
             snprintf(name, RECORD_NAME_SIZE, "%s-%u", stem, ++cloning->number);
         if (!name_is_free(name))
-            return api_refuse(call, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE,
-                              name);
+            return api_refuse(call, EINVAL, "invalid machine name '%s': expected " NAME_RULE, name);
         record_name_of(cloning->original.tenant, name, full);
         struct record record;
         int r = record_client_get(&call->records, RECORD_NAME, full, &record, &call->err);
         if (r || !record.value.mod)
             return r;
     } while (api_clone_has_numbers(call));
-    return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s'", name);
+    return error_refuse(&call->err, "exists", EEXIST, "machine '%s' already exists", name);
 }
 
 // Tries the clones in call->view, so that a request over the quota fails before anything is copied.
@@ -304,7 +305,7 @@ static int api_clone_check_quota(struct cloning *cloning)
         snprintf(key, sizeof(key), "clone-%u", i);
         change_clear(&change);
         if (i == count && api_reserve(call, key, &clone, &change))
-            return error_prefix(&call->err, "the last of %u clones wouldn't fit", i);
+            return error_prefix(&call->err, "cannot create all %u clones", i);
         change_put(&change, RECORD_MACHINE, key)->machine = clone;
         if (record_view_apply(&call->view, &change, call->view.revision))
             r = error_set(&call->err, ENOMEM, "out of memory");
@@ -331,9 +332,9 @@ static int api_clone_admit(struct cloning *cloning)
         api_clone_choose_name(cloning, name))
         return -call->err.code;
     if (cloning->configs.now.vsock.socket || cloning->configs.next.vsock.socket)
-        return api_refuse(
-            call, ENOTSUP,
-            "a cluster can't clone a machine with vsock, whose socket only one machine can use");
+        return api_refuse(call, ENOTSUP,
+                          "cloning a machine with vsock isn't supported in a cluster because the "
+                          "socket can't be shared");
     cloning->number -= cloning->number > 0;
     return api_clone_check_quota(cloning);
 }
@@ -373,7 +374,7 @@ static int api_clone_undo(struct cloning *cloning)
         json_auto_t *params = json_pack("{s:s}", "name", json_field_text(clone, "uuid")),
                     *result = NULL;
         if (api_run(&call->api->here, "vm.delete", params, &result, &call->err)) {
-            error_prefix(&why, "%zu clones remain, from '%s' on, after this failure",
+            error_prefix(&why, "cloning failed and left %zu clones behind, starting with '%s'",
                          json_array_size(cloning->clones) - i, json_field_text(clone, "name"));
             break;
         }
@@ -400,7 +401,7 @@ static int api_clone_run(struct cloning *cloning)
     if (json_is_true(json_object_get(cloning->template, "busy")))
         return error_refuse(
             &call->err, "busy", EBUSY,
-            "another command is saving '%s', or its earlier clones haven't started yet",
+            "'%s' is being saved by another command, or its previous clones haven't started yet",
             cloning->original.name);
     const bool is_complete = json_object_get(cloning->template, "files");
     if (is_complete && api_clone_create_all(cloning))

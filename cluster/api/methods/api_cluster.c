@@ -72,9 +72,9 @@ int api_cluster_init(struct api_call *call)
         call->result = json_pack("{s:s}", "cluster", settings.cluster);
         return 0;
     case CHANGE_REFUSED:
-        return error_set(&call->err, EBUSY, "this cluster is set up already");
+        return error_set(&call->err, EBUSY, "the cluster is already initialized");
     default:
-        return error_prefix(&call->err, "the outcome is unknown");
+        return error_prefix(&call->err, "the cluster may or may not have been initialized");
     }
 }
 
@@ -273,16 +273,16 @@ int api_cluster_hosts(struct api_call *call)
 int api_cluster_join(struct api_call *call)
 {
     return error_set(&call->err, EBUSY,
-                     "this host is a %s of a cluster already (`ferry cluster status`). To join "
-                     "another cluster, stop ferryd, empty its data directory, and start it again",
+                     "this host is already a cluster %s (see `ferry cluster status`). To join a "
+                     "different cluster, stop ferryd, empty its data directory, and start it again",
                      call->api->client_host ? "client" : "member");
 }
 
 int api_cluster_restore(struct api_call *call)
 {
     return error_set(&call->err, EBUSY,
-                     "this host belongs to a cluster: restore on a host whose ferryd has an empty "
-                     "data directory");
+                     "this host already belongs to a cluster. Restore on a host with an empty "
+                     "ferryd data directory");
 }
 
 // Reads the members of the store. In failsafe mode (`confirmed`) with etcd as the store, etcd
@@ -314,18 +314,18 @@ static void api_cluster_name_held(const struct record_view *view, const struct m
 static json_t *api_cluster_describe_brake(struct api_call *call)
 {
     static const char *const reasons[] = {
-        [BRAKE_OUTAGE] = "the cluster has just had an outage, so they get more time",
-        [BRAKE_MANY] = "they stopped responding at the same time, so they get more time",
-        [BRAKE_MAJORITY] = "they are the majority, so they may well be running",
+        [BRAKE_OUTAGE] = "the cluster is recovering from an outage",
+        [BRAKE_MANY] = "they all stopped responding at the same time",
+        [BRAKE_MAJORITY] = "they form a majority and may still be running",
     };
     const struct record_view *view = &call->view;
     char names[RECORD_TEXT_SIZE] = "";
     for (size_t i = 0; i < view->host_count; i++)
         if (!view->hosts[i].status.fenced && record_view_renewal_is_old(view, &view->hosts[i]))
             text_list_add(names, sizeof(names), ", ", "%s", view->hosts[i].name);
-    return json_sprintf("silent hosts aren't fenced (%u%s%s): %s. If no other warning has the "
-                        "cause, check the network. If a host is certainly off, "
-                        "`ferry cluster declare-dead HOST` starts its machines elsewhere",
+    return json_sprintf("fencing is on hold for unresponsive hosts (%u%s%s) because %s. If no "
+                        "other warning explains this, check the network. If you're sure a host is "
+                        "powered off, fail over its machines with: ferry cluster declare-dead HOST",
                         view->manager.overdue, names[0] ? ": " : "", names,
                         reasons[view->manager.brake]);
 }
@@ -341,15 +341,14 @@ static void api_cluster_warn_of_voters(const json_t *members, const json_t *verd
             !json_list_find(verdicts, "name", name))
             json_array_append_new(
                 list, json_sprintf(
-                          "the store's voter '%s' doesn't answer: check that host and its network",
+                          "voter '%s' isn't responding. Check the host and its network connection",
                           name));
         if (!api_member_votes(member) &&
             strcmp(json_field_text(member, "desired_role"), "voter") == 0)
             json_array_append_new(
-                list,
-                json_sprintf("a change of the voters waits until '%s' is up and has copied the "
-                             "store (`ferry cluster voter` can undo the change)",
-                             name));
+                list, json_sprintf("a voter change is waiting for '%s' to come online and sync the "
+                                   "store. To undo the change, use `ferry cluster voter`",
+                                   name));
     }
 }
 
@@ -375,12 +374,11 @@ static void api_cluster_warn_of_shared_pools(const struct record_view *view, jso
                                        json_field_text(first, "stamp")))
                 continue;
             json_array_append_new(
-                list,
-                json_sprintf(
-                    "hosts '%s' and '%s' share their local pool '%.*s': remove \",local\" from "
-                    "their ferryd.conf. If one is a clone, delete its " STORAGE_MARKER_NAME
-                    ", and run `ferry cluster adopt-storage`",
-                    json_field_text(first, "host"), host->name, (int)strcspn(key, ":"), key));
+                list, json_sprintf(
+                          "hosts '%s' and '%s' share pool '%.*s', which is declared as local. "
+                          "Remove \",local\" from ferryd.conf on both. If one is a clone, delete "
+                          "its " STORAGE_MARKER_NAME " and run `ferry cluster adopt-storage`",
+                          json_field_text(first, "host"), host->name, (int)strcspn(key, ":"), key));
             return;
         }
     }
@@ -400,18 +398,17 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
     if (lost)
         json_array_append_new(
             list,
-            json_sprintf("etcd has lost changes, as host '%s' has noticed: no machine starts, "
-                         "and no host is fenced (docs/guide/etcd.md, \"After etcd has lost "
-                         "changes\")",
+            json_sprintf("host '%s' detected data loss in etcd, so machine starts and fencing are "
+                         "suspended (see \"After etcd has lost changes\" in docs/guide/etcd.md)",
                          lost));
     if (call->view.manager.brake != BRAKE_NONE)
         json_array_append_new(list, api_cluster_describe_brake(call));
     if (call->view.settings.held && call->view.settings.unasked[0])
         json_array_append_new(
             list,
-            json_sprintf("machines may have migrated to clusters that haven't answered yet (%s): "
-                         "copy clusters/ from the old data directory into the new one. Or delete "
-                         "the machines that have left, and run `ferry cluster release`",
+            json_sprintf("machines may have migrated to clusters that haven't responded yet (%s). "
+                         "Either copy clusters/ from the old data directory to the new one, or "
+                         "delete the migrated machines and run: ferry cluster release",
                          call->view.settings.unasked));
     if (call->api->unprotected)
         json_array_append_new(list, json_string(API_UNPROTECTED));
@@ -524,7 +521,7 @@ int api_cluster_release(struct api_call *call)
     uint64_t up = clock_boottime_ns() - call->api->started_at;
     if (settings->held && up < settings->lease_ns)
         return error_refuse(&call->err, "wrong-state", EAGAIN,
-                            "leases of the old cluster may still be valid: try again in %.1f s",
+                            "leases from the old cluster may still be valid. Try again in %.1f s",
                             (double)(settings->lease_ns - up) / 1e9);
     return api_change(call, fill_release);
 }
@@ -539,9 +536,9 @@ int api_cluster_token(struct api_call *call)
     if (call->caller->role != API_LOCAL && !call->api->admins_add_hosts)
         return error_set(
             &call->err, EPERM,
-            "a new host can change everything in the cluster, so only users of a host can create "
-            "join tokens: run `ferry cluster token` on '%s'. To allow it here, write "
-            "`admins-add-hosts = yes` into its ferryd.conf, and restart ferryd",
+            "join tokens grant full control of the cluster, so they can only be created locally. "
+            "Run `ferry cluster token` on '%s', or allow remote creation by setting "
+            "`admins-add-hosts = yes` in its ferryd.conf and restarting ferryd",
             call->api->host);
     int r = record_client_get(&call->records, RECORD_SETTINGS, "", &none, &call->err);
     if (r)
@@ -551,7 +548,7 @@ int api_cluster_token(struct api_call *call)
     if (status != STORE_OK)
         return call->err.code
                    ? -call->err.code
-                   : error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
+                   : error_set(&call->err, EAGAIN, "cluster store: %s", store_status_text(status));
     call->result = json_pack("{s:s, s:s}", "token", token, "address", call->api->address);
     return 0;
 }
@@ -584,8 +581,8 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     const struct host_entry *host = record_view_host(&call->view, name);
     if (!host || !host->host.mod)
         return error_refuse(&call->err, "not-found", ENOENT,
-                            "there is no host '%s' that runs machines (`ferry cluster hosts`). A "
-                            "witness needs no drain",
+                            "host '%s' doesn't exist or is a witness, which doesn't need draining. "
+                            "To list hosts, run: ferry cluster hosts",
                             name);
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
@@ -657,22 +654,22 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
     const char *host = entry->owner.host, *name = entry->machine.name;
     if (owner_is_transferred(&entry->owner))
         return error_set(&call->err, EBUSY,
-                         "host '%s' may get '%s' back from '%s': resolve that migration first "
-                         "(`ferry vm migrate %s --cancel` says how)",
+                         "host '%s' has an unresolved migration of '%s' to '%s'. To see how to "
+                         "resolve it, run: ferry vm migrate %s --cancel",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
         return error_set(&call->err, EBUSY,
-                         "host '%s' may still run '%s', which has no deadline: run `ferry vm "
-                         "declare-dead %s` if you are sure that the machine has stopped",
+                         "host '%s' may still be running '%s', which has no deadline. If you're "
+                         "sure the machine has stopped, run: ferry vm declare-dead %s",
                          host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
-                         "'%s' may only run on host '%s': `ferry vm set %s --any-host`, or delete "
-                         "it",
+                         "'%s' is pinned to host '%s'. Delete the machine, or unpin it with: ferry "
+                         "vm set %s --any-host",
                          name, host, name);
     return error_set(&call->err, EBUSY,
-                     "host '%s' still has a machine, '%s', which fits nowhere else (`ferry vm "
-                     "explain %s`)",
+                     "host '%s' still has machine '%s', which doesn't fit on any other host. For "
+                     "details, run: ferry vm explain %s",
                      host, name, name);
 }
 
@@ -687,17 +684,17 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                                  host->name);
         const char *bound = entry->machine.host, *name = entry->machine.name;
         if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))
-            return error_set(&call->err, EBUSY,
-                             "cannot remove host '%s': it may have the only disks of '%s', which "
-                             "has never run. Record their host first: ferry set %s %s",
-                             host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
+            return error_set(
+                &call->err, EBUSY,
+                "cannot remove host '%s': it may hold the only copy of the disks for '%s', which "
+                "has never run. To record where they are, run: ferry set %s %s",
+                host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0] ? error_set(&call->err, EBUSY,
-                                "host '%s' has the only disks of %s, or other files or NICs that "
-                                "they need: drain it while it runs, or "
-                                "delete these machines (if the host is lost for good: `ferry "
-                                "cluster declare-dead %s`)",
+                                "host '%s' is the only host with the disks, files or NICs needed "
+                                "by %s. Drain it while it's running, or delete those machines. If "
+                                "the host is permanently lost, run: ferry cluster declare-dead %s",
                                 host->name, names, host->name)
                     : 0;
 }
@@ -713,14 +710,14 @@ static int fill_removal(struct api_call *call, struct change *change)
         return 1;
     if (restored_host_is_missing(&call->view, host))
         return error_set(&call->err, EBUSY,
-                         "host '%s' hasn't joined since the restore: if it never will, run `ferry "
-                         "cluster declare-dead %s`",
+                         "host '%s' hasn't rejoined since the restore. If it's permanently lost, "
+                         "run: ferry cluster declare-dead %s",
                          name, name);
     if (host->status.mod && !host->status.fenced && !(call->leaves && host->host.draining))
-        return error_set(
-            &call->err, EBUSY,
-            "host '%s' is alive: drain it, stop its ferryd, and wait until it counts as dead",
-            name);
+        return error_set(&call->err, EBUSY,
+                         "host '%s' is still alive. Drain it, stop its ferryd, and wait until it's "
+                         "reported as dead",
+                         name);
     if (call->leaves && api_leave_check(call, change))
         return -call->err.code;
     for (size_t i = 0; i < call->view.machine_count; i++) {
@@ -807,10 +804,9 @@ static int api_cluster_remove_member(struct api_call *call, const char *name)
     if (status == STORE_OK || status == STORE_MEMBER_NOT_FOUND)
         return 0;
     const struct error why = call->err;
-    return error_set(
-        &call->err, EAGAIN,
-        "the host is removed, but is still a member of the store (repeat this command): %s",
-        why.message);
+    return error_set(&call->err, EAGAIN,
+                     "the host was removed but is still a store member: %s. Run this command again",
+                     why.message);
 }
 
 int api_cluster_remove(struct api_call *call)

@@ -10,7 +10,7 @@ static int check_host(struct api_call *call, const char *name)
 {
     struct record record;
     if (!name_is_valid(name))
-        return api_refuse(call, EINVAL, "'%s' is not the name of a host", name);
+        return api_refuse(call, EINVAL, "invalid host name '%s'", name);
     // A host has this record as soon as it has joined.
     int r = record_client_get(&call->records, RECORD_HOST_STATUS, name, &record, &call->err);
     if (r)
@@ -31,7 +31,7 @@ static int api_create_read_request(struct api_call *call, const struct machine_s
     const char *restart = api_text(call, "restart");
     if (!(spec->given & CONFIG_CPUS) || !(spec->given & CONFIG_MEMORY))
         return api_refuse(call, EINVAL,
-                          "\"description\" must have \"cpus\" and \"memory\" as numbers");
+                          "\"description\" requires numeric \"cpus\" and \"memory\" fields");
     *machine = (struct machine_record){
         .restart = CLUSTER_RESTART_ON_FAILURE,
         .desired = json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED
@@ -64,16 +64,15 @@ static int check_tenant_request(struct api_call *call)
     if (!call->caller->tenant[0])
         return 0;
     if (constraints_need_operator(placement))
-        return api_refuse(
-            call, EPERM,
-            "a tenant can't raise a machine's priority, or exclude it from balancing: "
-            "ask an operator of the cluster");
+        return api_refuse(call, EPERM,
+                          "tenants can't raise a machine's priority or exclude it from balancing. "
+                          "Ask a cluster operator");
     if (api_text(call, "image"))
         return api_blame_caller(
             call, config_origin_check(ORIGIN_TENANT, json_object_get(call->params, "description"),
                                       &call->err));
     return api_refuse(call, EPERM,
-                      "a tenant creates machines from an \"image\", in a \"pool\" of the cluster");
+                      "tenants can only create machines from an \"image\" in a cluster \"pool\"");
 }
 
 // Describes the machine: as the client does, or from the image that it names.
@@ -85,14 +84,14 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
     json_auto_t *described = NULL;
     int r = 0;
     if (!name_is_free(name))
-        r = api_refuse(call, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+        r = api_refuse(call, EINVAL, "invalid machine name '%s': expected " NAME_RULE, name);
     else if (api_text(call, "image"))
         r = api_image_describe(call, &described);
     else
         described = json_incref(json_object_get(call->params, "description"));
     for (size_t i = 0; i < sizeof(for_images) / sizeof(for_images[0]) && !r; i++)
         if (!api_text(call, "image") && json_object_get(call->params, for_images[i]))
-            r = api_refuse(call, EINVAL, "\"%s\" is for machines from an \"image\"", for_images[i]);
+            r = api_refuse(call, EINVAL, "\"%s\" requires \"image\"", for_images[i]);
     if (!r && api_blame_caller(call, machine_spec_read(&spec, described, &call->err)))
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
@@ -122,7 +121,7 @@ int api_create_fill(struct api_call *call, struct change *change)
     if (!r && record.value.mod && call->result && strcmp(record.value.uuid.uuid, uuid) == 0)
         return 1; // an attempt whose outcome was unknown has created the machine
     if (!r && record.value.mod)
-        return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s'",
+        return error_refuse(&call->err, "exists", EEXIST, "machine '%s' already exists",
                             machine->name);
     if (r)
         return r;

@@ -25,7 +25,7 @@ int api_vm_declare_dead(struct api_call *call)
     call->read = api_read_machine_and_hosts;
     int r = api_change(call, fill_machine);
     if (!r)
-        log_warning("an operator has declared machine '%s' dead", api_text(call, "name"));
+        log_warning("machine '%s' was declared dead by an operator", api_text(call, "name"));
     return r;
 }
 
@@ -40,6 +40,6 @@ int api_cluster_declare_dead(struct api_call *call)
 {
     int r = api_change(call, fill_host);
     if (!r)
-        log_warning("an operator has declared host '%s' dead", api_text(call, "host"));
+        log_warning("host '%s' was declared dead by an operator", api_text(call, "host"));
     return r;
 }

@@ -102,7 +102,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
                                            &call->err))
         return -call->err.code;
     if (!disk && !machine_config_nic_count(&added))
-        return error_set(&call->err, EINVAL, "the network 'none' can't be added");
+        return error_set(&call->err, EINVAL, "'none' is not a valid network for a new NIC");
     if (machine_options_add_devices(config, &added, &call->err))
         return -call->err.code;
     snprintf(change->id, sizeof(change->id), "%s",
@@ -110,8 +110,8 @@ static int device_add_to(struct api_call *call, struct device_change *change,
                   : NET_ID(config->nets[config->net_count - 1].number));
     if (record->has_host && machine_config_has_device(&record->now.config, change->id))
         return error_set(&call->err, EBUSY,
-                         "the new device needs the ID of %s, which the guest hasn't released yet. "
-                         "Remove that device first (--remove %s), or restart the machine",
+                         "device ID %s is still in use because the guest hasn't released the old "
+                         "device. Remove it first (--remove %s) or restart the machine",
                          change->id, change->id);
     return volumes_choose_names(config, record->name, &call->err);
 }
@@ -197,7 +197,7 @@ static int device_follow(struct api_call *call, struct device_change *change,
 {
     if (device_edit_record(call, change, edit) == 0)
         return 0;
-    return error_prefix(&call->err, "'%s' was changed, but its record wasn't updated",
+    return error_prefix(&call->err, "changed '%s' but failed to update its cluster record",
                         api_text(call, "name"));
 }
 
@@ -237,7 +237,7 @@ int api_vm_device_add(struct api_call *call)
 {
     struct device_change change = {0};
     if (!json_object_get(call->params, "disk") == !json_object_get(call->params, "net"))
-        return error_set(&call->err, EINVAL, "give either \"disk\" or \"net\"");
+        return error_set(&call->err, EINVAL, "specify either \"disk\" or \"net\"");
     int r = device_edit_record(call, &change, device_edit_add);
     if (r)
         return r;
@@ -281,7 +281,8 @@ int api_vm_device_set(struct api_call *call)
     const int r = api_vm_forward(call);
     if (r || device_edit_record(call, &change, device_edit_settings) == 0)
         return r;
-    return error_prefix(&call->err, "%s was changed, but only until the next start", change.id);
+    return error_prefix(
+        &call->err, "the change to %s was applied but won't persist after a restart", change.id);
 }
 
 // ---- vm.device.resize ----
@@ -335,13 +336,13 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
     const bool is_live = disk && entry->owner.stage == OWNER_STARTED;
     disk = disk ?: machine_config_find_disk_id(&where.spec.config, id);
     if (!disk)
-        return error_refuse(&call->err, "not-found", ENOENT, "there is no disk '%.40s'", id);
+        return error_refuse(&call->err, "not-found", ENOENT, "disk '%.40s' not found", id);
     const json_t *pool = whereabouts_pool_of(where.facts, disk->path);
     const bool is_file = pool ? !json_object_get(pool, "type") : managed_disk_is_file(disk);
     const uint64_t mib = usage_size_of(&now.config, entry->owner.usage.disks, disk->path);
     uint64_t current = device_recall_size(&now, disk, mib);
     int r = is_live ? reach_control(call, client)
-                    : api_check_format(call, FORMAT_EDITS, "way to grow a stopped machine's disk");
+                    : api_check_format(call, FORMAT_EDITS, "growing a stopped machine's disk");
     if (!r && is_live)
         r = device_call_measure(*client, id, &current, &call->err);
     if (r)
@@ -349,8 +350,8 @@ static int device_resize(struct api_call *call, const struct machine_entry *entr
     const uint64_t increase = api_number(call, "increase", 0);
     if (increase && !current)
         return error_set(&call->err, EINVAL,
-                         "its size is unknown until the machine has started with it. Specify the "
-                         "new size instead of an increase");
+                         "the disk's size is unknown until the machine starts with it attached. "
+                         "Specify an absolute size instead");
     const uint64_t size = api_number(call, "size", current + increase);
     // A size that is still pending can be lowered again.
     if (!is_live && mib)

@@ -38,7 +38,7 @@ static int api_disks_ask_worker(struct api_call *call, const struct host_entry *
         json_object_update_new(task, json_pack("{s:s, s:O*}", "file", file, "rules", rules));
     }
     json_object_update_missing(task, (json_t *)(uintptr_t)call->params);
-    call->result = api_ask_worker(call, "disks", json_incref(task), "reading the host's pools");
+    call->result = api_ask_worker(call, "disks", json_incref(task), "cannot read the host's pools");
     return call->result ? 0 : -call->err.code;
 }
 
@@ -61,14 +61,14 @@ static int api_disks_check_other_names(struct api_call *call, const char *path)
         json_array_append_new(asked, json_string(host->name));
         if (api_step(call, "disk.list", json_pack("{s:s, s:s}", "host", host->name, "file", file),
                      &result))
-            return error_prefix(&call->err, "cannot remove '%s', which '%s' may use", path,
+            return error_prefix(&call->err, "cannot remove '%s', which may be in use by '%s'", path,
                                 entry->machine.name);
         const json_t *disk = json_array_get(json_object_get(result, "disks"), 0);
         const char *user = json_string_value(json_array_get(json_object_get(disk, "used_by"), 0));
         if (user)
             return error_set(&call->err, EBUSY,
-                             "'%s' needs '%s': remove the disk from that machine first", user,
-                             path);
+                             "machine '%s' is using '%s'. Remove the disk from that machine first",
+                             user, path);
     }
     return 0;
 }
@@ -88,7 +88,7 @@ static int api_disks_call(struct api_call *call, const char *action)
         return api_disks_ask_worker(call, host, action);
     if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
         return error_refuse(&call->err, "wrong-state", EHOSTUNREACH,
-                            "'%s' is down, and only the host itself knows its disks", name);
+                            "host '%s' is down, so its disk inventory is unavailable", name);
     json_t *params = json_deep_copy(call->params);
     json_object_del(params, "request");
     return reach_host(call, name, call->method->name, params);
@@ -143,15 +143,14 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
             continue;
         if (api_disks_is_unstarted_clone(other, directory))
             r = api_refuse(call, EBUSY,
-                           "the clone '%s' gets its disks from '%s' at its first start: start the "
-                           "clone once, or delete it",
+                           "clone '%s' depends on disks from '%s' until its first start. Start or "
+                           "delete the clone first",
                            other->machine.name, entry->machine.name);
         else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
-            r = error_set(
-                &call->err, EBUSY,
-                "'%s' needs a disk that would be deleted with '%s': remove it from one of "
-                "the machines, or use --keep-disks",
-                other->machine.name, entry->machine.name);
+            r = error_set(&call->err, EBUSY,
+                          "'%s' uses a disk that would be deleted along with '%s'. Remove the disk "
+                          "from either machine, or pass --keep-disks",
+                          other->machine.name, entry->machine.name);
     }
     api_all_end(call, &own);
     return r;

@@ -124,17 +124,17 @@ static int api_events_take_frame(struct history *history, struct watch_frame fra
         return -ENODATA; // the caller retries from the oldest revision
     }
     if (frame.status == STORE_COMPACTED)
-        return error_refuse(&call->err, "compacted", ENODATA,
-                            "the store has no events since that revision any more: its history "
-                            "begins at revision %lu",
-                            frame.oldest);
+        return error_refuse(
+            &call->err, "compacted", ENODATA,
+            "events from that revision are no longer available (oldest revision: %lu)",
+            frame.oldest);
     if (frame.status != STORE_OK)
-        return error_set(&call->err, EAGAIN, "store: %s", store_status_text(frame.status));
+        return error_set(&call->err, EAGAIN, "cluster store: %s", store_status_text(frame.status));
     int error = 0;
     while (!error && watch_frame_next(&frame, &kv))
         error = api_events_add_event(history, frame.kind != STORE_PUT, &kv);
     if (error || frame.bytes.failed)
-        return error_set(&call->err, EBADMSG, "the store has sent an event that can't be decoded");
+        return error_set(&call->err, EBADMSG, "malformed event from the cluster store");
     history->through = frame.through;
     return 0;
 }
@@ -179,10 +179,10 @@ static const char *uuid_of(struct api_call *call, const char *name)
         return entry->uuid;
     if (uuid_parse(name, &uuid) == 0)
         return name; // perhaps of a deleted machine
-    error_refuse(
-        &call->err, "not-found", ENOENT,
-        "there is no machine '%s' (`ferry vm ls` lists them; for a deleted machine, give its UUID)",
-        name);
+    error_refuse(&call->err, "not-found", ENOENT,
+                 "machine '%s' not found. If it was deleted, specify its UUID. To list machines, "
+                 "run: ferry vm ls",
+                 name);
     return NULL;
 }
 

@@ -167,9 +167,10 @@ static json_t *api_image_find(struct api_call *call)
         return NULL;
     const json_t *image = cluster_machine_find_image(images, api_text(call, "name"));
     if (!image)
-        error_refuse(&call->err, "not-found", ENOENT,
-                     "no host has an image '%s' (`ferry image ls --cluster`)",
-                     api_text(call, "name"));
+        error_refuse(
+            &call->err, "not-found", ENOENT,
+            "image '%s' not found on any host. To list images, run: ferry image ls --cluster",
+            api_text(call, "name"));
     return json_incref((json_t *)(uintptr_t)image);
 }
 
@@ -269,15 +270,17 @@ static int api_image_choose_hosts(struct api_call *call, json_t *chosen)
     }
     return json_array_size(chosen)
                ? 0
-               : error_set(&call->err, EINVAL, "no host has these labels (`ferry cluster hosts`)");
+               : error_set(&call->err, EINVAL,
+                           "no host matches these labels. To list hosts, run: ferry cluster hosts");
 }
 
 static int api_image_check_tls(struct api_call *call)
 {
-    return call->api->records.ca ? 0
-                                 : error_set(&call->err, ENOTSUP,
-                                             "this cluster has no certificates, so its hosts can't "
-                                             "share images: use `ferry image pull` on each host");
+    return call->api->records.ca
+               ? 0
+               : error_set(&call->err, ENOTSUP,
+                           "hosts can't share images in a cluster without certificates. Run `ferry "
+                           "image pull` on each host instead");
 }
 
 int api_image_spread(struct api_call *call)
@@ -293,7 +296,7 @@ int api_image_spread(struct api_call *call)
         r = api_image_choose_hosts(call, hosts);
     const char *checksum = json_string_value(json_object_get(version, "checksum"));
     if (!r && (!checksum || !image_checksum_id(checksum, id)))
-        r = error_set(&call->err, EINVAL, "the image '%s' has no checksum", api_text(call, "name"));
+        r = error_set(&call->err, EINVAL, "image '%s' has no checksum", api_text(call, "name"));
     return r ? r : api_image_add_jobs(call, hosts, id, version);
 }
 
@@ -301,16 +304,17 @@ static int api_image_check_address(const char *url, bool *is_http, struct error 
 {
     *is_http = strncmp(url, "http://", 7) == 0;
     if (!*is_http && strncmp(url, "https://", 8) != 0)
-        return error_set(err, EINVAL, "\"url\" must begin with https:// or http://");
+        return error_set(err, EINVAL, "\"url\" must start with https:// or http://");
     const char *server = strstr(url, "//") + 2;
     if (memchr(server, '@', strcspn(server, "/")))
         return error_set(
             err, EINVAL,
-            "\"url\" must not contain a password, because other users can see the URL");
+            "\"url\" must not contain a password because it is visible to other users");
     for (const char *at = url; *at; at++)
         if (*at <= ' ' || *at > '~')
-            return error_set(err, EINVAL,
-                             "\"url\" contains a space or a special character: write it as %%XX");
+            return error_set(
+                err, EINVAL,
+                "spaces and special characters in \"url\" must be percent-encoded (%%XX)");
     return 0;
 }
 
@@ -322,14 +326,14 @@ static int api_image_read_import(struct api_call *call, struct image_version *ve
     char published[IMAGE_NAME_SIZE];
     struct checksum checksum;
     if (!image_name_is_valid(name))
-        return error_set(&call->err, EINVAL,
-                         "'%s' is not a name for an image (examples: mine, mine:2)", name);
+        return error_set(&call->err, EINVAL, "invalid image name '%s' (examples: mine, mine:2)",
+                         name);
     const int is_published = catalogue_find_name(name, published, &call->err);
     if (is_published < 0)
         return is_published;
     if (is_published)
-        return error_set(&call->err, EINVAL, "the catalogue has an image '%s': choose another name",
-                         name);
+        return error_set(&call->err, EINVAL,
+                         "image '%s' already exists in the catalog. Choose a different name", name);
     if (checksum_parse(api_text(call, "checksum"), &checksum) != 0)
         return error_set(&call->err, EINVAL, "\"checksum\" must be sha256:DIGITS or sha512:DIGITS");
     snprintf(version->name, sizeof(version->name), "%s", name);
@@ -355,11 +359,11 @@ static int api_image_check_name(struct api_call *call, const char *name, const c
             (!json_array_size(json_object_get(image, "holders")) &&
              !json_array_size(json_object_get(image, "pending"))))
             continue;
-        r = is_same
-                ? error_set(&call->err, EEXIST, "the cluster has this image already, as '%s'",
-                            its_name)
-                : error_set(&call->err, EEXIST,
-                            "another image has this name: remove it first, or choose another name");
+        r = is_same ? error_set(&call->err, EEXIST,
+                                "this image already exists in the cluster as '%s'", its_name)
+                    : error_set(&call->err, EEXIST,
+                                "an image with this name already exists. Remove it first or choose "
+                                "a different name");
     }
     return r;
 }
@@ -383,7 +387,7 @@ static int api_image_check_published(struct api_call *call, const char *name, co
         return 0;
     return error_set(
         &call->err, EEXIST,
-        "the catalogue's image of this name has another checksum: choose another name");
+        "this name is used by a catalog image with a different checksum. Choose another name");
 }
 
 int api_image_check_version(struct api_call *call, const json_t *version)
@@ -395,7 +399,7 @@ int api_image_check_version(struct api_call *call, const json_t *version)
     if (!json_field_text(version, "url")[0] || api_text(call, "image"))
         return 0;
     if (!image_checksum_id(json_field_text(version, "checksum"), id))
-        return error_set(&call->err, EINVAL, "the image '%.64s' has no valid checksum", name);
+        return error_set(&call->err, EINVAL, "image '%.64s' has no valid checksum", name);
     // A local user of a member host is trusted: its command has just asked the publisher, and it
     // could modify the image store anyway.
     int r = catalogue_find_name(name, published, &call->err);
@@ -405,7 +409,7 @@ int api_image_check_version(struct api_call *call, const json_t *version)
         r = api_trust_level(call) == TRUST_LOCAL ? 0 : api_image_check_published(call, name, id);
     if (r == -EEXIST)
         call->err.answer = "exists";
-    return r ? error_prefix(&call->err, "image '%.64s'", name) : 0;
+    return r ? error_prefix(&call->err, "cannot use image '%.64s'", name) : 0;
 }
 
 int api_image_import(struct api_call *call)
@@ -457,7 +461,7 @@ int api_image_remove(struct api_call *call)
     api_image_list_hosts(image, all);
     json_array_foreach (named, i, host) {
         if (!json_list_has(all, json_string_value(host)))
-            return error_refuse(&call->err, "not-found", ENOENT, "host '%s' doesn't have the image",
+            return error_refuse(&call->err, "not-found", ENOENT, "image not found on host '%s'",
                                 json_string_value(host));
     }
     const char *id = json_string_value(json_object_get(image, "checksum_id"));
@@ -506,7 +510,7 @@ static json_t *api_image_ask_peer(const struct api_call *call, const struct tls_
         error_set(&err, EHOSTDOWN, "the host is dead");
     else if (!tls)
         error_set(&err, ETIMEDOUT,
-                  "not queried, because other hosts took too long: ask for this host by name");
+                  "skipped because other hosts took too long. Query this host by name");
     else
         status = image_wire_ask_status(tls, name, host->host.address,
                                        json_string_value(json_object_get(image, "digest")), &err);

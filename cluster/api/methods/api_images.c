@@ -13,7 +13,7 @@
 // Returns the worker's result, or NULL with an error. Takes ownership of `request`.
 static json_t *api_images_ask_worker(struct api_call *call, const char *task, json_t *request)
 {
-    json_t *result = api_ask_worker(call, task, request, "looking up the image");
+    json_t *result = api_ask_worker(call, task, request, "cannot look up the image");
     if (!result && call->err.code != ETIMEDOUT)
         call->err.code = EINVAL; // report it as an invalid parameter
     return result;
@@ -57,7 +57,7 @@ static int api_images_check_tenant(struct api_call *call, const json_t *images)
         strspn(reference, HEX_DIGITS) != length ||
         strcmp(json_field_text(image, "name"), reference) == 0)
         return 0;
-    return api_refuse(call, EPERM, "a tenant can only use images that have a name");
+    return api_refuse(call, EPERM, "tenants can only use named images");
 }
 
 int api_image_describe(struct api_call *call, json_t **config_json)

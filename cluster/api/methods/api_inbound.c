@@ -55,7 +55,7 @@ static bool inbound_is_of_caller(const struct api_call *call, const struct machi
 
 static int inbound_refuse(struct api_call *call, const char *what)
 {
-    return api_refuse(call, EPERM, "a machine from another cluster can't have %s", what);
+    return api_refuse(call, EPERM, "machines migrating from another cluster can't have %s", what);
 }
 
 // The files are named like those of a machine from an image, so that deleting the machine removes
@@ -84,7 +84,7 @@ static int inbound_take_disks(struct api_call *call, const struct machine_offer 
         return inbound_refuse(call, "more than one read-only disk");
     const bool has_vars = offer->firmware_vars.unchecked;
     if ((read_only || has_vars) && !writable)
-        return inbound_refuse(call, "files, but no writable disk");
+        return inbound_refuse(call, "files without a writable disk");
     snprintf(path, sizeof(path), "%s/uefi-variables", directory);
     return machine_config_set_text(&config->firmware_vars, has_vars ? path : NULL, &call->err);
 }
@@ -96,7 +96,7 @@ static int inbound_take_nets(struct api_call *call, const struct machine_offer *
     for (unsigned i = 0; i < offer->hardware.nic_count; i++) {
         struct net_config net = {.kind = NET_USER};
         if (offer->nics[i].kind != NET_USER)
-            return inbound_refuse(call, "other networks than `user`");
+            return inbound_refuse(call, "networks other than `user`");
         if (offer->nics[i].forwards.unchecked)
             return inbound_refuse(call, "published ports");
         guest_nic_apply(&offer->hardware.nics[i], &net);
@@ -118,7 +118,7 @@ static int inbound_take_image(struct api_call *call, struct claim claimed, char 
     while (file > path && (isalnum((unsigned char)file[-1]) || strchr("+_.-", file[-1])))
         file--;
     if (!directory)
-        return inbound_refuse(call, "a kernel, unless its tenant has --accept-kernels");
+        return inbound_refuse(call, "a kernel unless --accept-kernels is set for the tenant");
     if (!isalnum((unsigned char)*file) || (file > path && !strchr("/:", file[-1])))
         return inbound_refuse(call, "a kernel or initrd with special characters in its name");
     if (asprintf(own, "%s/%s", directory, file) >= 0)
@@ -144,7 +144,7 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
     if (offer.hardware.vsock_cid || offer.has_shares)
         return inbound_refuse(call, "vsock or shared folders");
     if (!pool && offer.hardware.disk_count)
-        return inbound_refuse(call, "disks, unless its tenant has --accept-pool");
+        return inbound_refuse(call, "disks unless --accept-pool is set for the tenant");
     if (random_bytes(&number, sizeof(number)))
         return error_set(&call->err, EIO, "getrandom() failed");
     snprintf(directory, sizeof(directory), "%s:%s-%08x", pool ? pool : "", machine->name, number);
@@ -192,8 +192,9 @@ static int inbound_choose_host(struct api_call *call, const char *uuid, char hos
     placement_destroy(placement);
     return host[0]
                ? 0
-               : api_refuse(call, EBUSY,
-                            "no host there has enough CPUs, memory and pool space for the machine");
+               : api_refuse(
+                     call, EBUSY,
+                     "no host in the destination cluster has enough CPUs, memory and pool space");
 }
 
 // Handles an offer for a UUID that this cluster already has records of.
@@ -203,15 +204,17 @@ static int inbound_fill_repetition(struct api_call *call, const struct machine_e
     bool is_own = inbound_is_of_caller(call, entry);
     if (entry->tombstone.mod || owner_is_transferred(&entry->owner))
         return error_refuse(&call->err, "busy", EBUSY,
-                            "the target cluster is still cleaning up an earlier copy of the "
-                            "machine: try again later");
+                            "the destination cluster is still cleaning up an earlier copy of the "
+                            "machine. Try again later");
     if (!is_own)
-        return error_refuse(&call->err, "exists", EEXIST, "a machine there has its UUID");
+        return error_refuse(
+            &call->err, "exists", EEXIST,
+            "a machine with the same UUID already exists in the destination cluster");
     if (strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0) {
         if (!inbound_is_replaced(entry, call->changed->migrate_revision))
             return error_refuse(&call->err, "exists", EEXIST,
-                                "the target cluster has a newer offer of this machine (`ferry vm "
-                                "delete` there removes it)");
+                                "the destination cluster has a newer migration offer for this "
+                                "machine. To remove it, run `ferry vm delete` on that cluster");
         change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
         return 0;
     }
@@ -231,8 +234,8 @@ static int inbound_check_deleted(struct api_call *call, const char *uuid, struct
     change_compare(change, RECORD_BACKUP, uuid, backup->mod);
     if (backup->deleted_epoch && strcmp(backup->deleted_tenant, call->caller->tenant) != 0)
         r = error_refuse(&call->err, "exists", EEXIST,
-                         "its UUID belongs to the backups of a machine that was deleted there: "
-                         "migrate a clone instead");
+                         "the destination cluster has backups of a deleted machine with the same "
+                         "UUID. Migrate a clone instead");
     record_free(RECORD_BACKUP, &record.value);
     return r;
 }
@@ -247,13 +250,14 @@ static int inbound_fill_offer(struct api_call *call, struct change *change)
     call->result = NULL;
     if (!inbound_is_agreed(call) || !inbound_name_caller(call, from))
         return api_refuse(call, EPERM,
-                          "no agreement: the cluster accepts no machines from %s (there: `ferry "
-                          "cluster tenant set --accept-from`)",
+                          "the destination cluster doesn't accept machines from %s. To allow this, "
+                          "use `ferry cluster tenant set --accept-from` on that cluster",
                           call->caller->name[0] ? call->caller->name : "a local user");
     if (entry)
         return inbound_fill_repetition(call, entry, change);
     if (api_search_machine(call, machine->name))
-        return error_refuse(&call->err, "exists", EEXIST, "there is a machine named '%s' there",
+        return error_refuse(&call->err, "exists", EEXIST,
+                            "machine '%s' already exists in the destination cluster",
                             machine->name);
     if (inbound_check_deleted(call, uuid, change) || inbound_describe(call, machine) ||
         api_reserve(call, uuid, machine, change) || inbound_choose_host(call, uuid, host))
@@ -283,7 +287,7 @@ int api_inbound_offer(struct api_call *call)
     struct uuid ticket;
     if (!name_is_free(api_text(call, "name")) || !inbound_is_uuid(api_text(call, "uuid")) ||
         !inbound_is_uuid(api_text(call, "migration")))
-        return api_refuse(call, EINVAL, "the name, the UUID or the migration's ID is invalid");
+        return api_refuse(call, EINVAL, "invalid name, UUID or migration ID");
     if (uuid_generate_random(&ticket))
         return error_set(&call->err, EIO, "getrandom() failed");
     uuid_format(&ticket, machine.ticket);
@@ -295,7 +299,8 @@ int api_inbound_offer(struct api_call *call)
     free(machine.config_text);
     free(machine.path_policy);
     if (!r && !call->result)
-        return error_refuse(&call->err, "busy", EBUSY, "an earlier offer is being removed");
+        return error_refuse(&call->err, "busy", EBUSY,
+                            "a previous migration offer is still being removed");
     return r;
 }
 
@@ -306,7 +311,7 @@ static const struct machine_entry *inbound_find(struct api_call *call)
     const struct machine_entry *entry = api_find_machine(call);
     if (inbound_has_ticket(entry, api_text(call, "ticket")))
         return entry;
-    error_refuse(&call->err, "not-found", ENOENT, "the cluster knows nothing of this offer");
+    error_refuse(&call->err, "not-found", ENOENT, "migration offer not found");
     return NULL;
 }
 
@@ -318,7 +323,7 @@ int api_inbound_show(struct api_call *call)
     const struct migration_record *migration = &entry->owner.migration;
     const struct host_entry *host = record_view_host(&call->view, migration->target);
     if (!owner_is_arriving(&entry->owner) || !migration_is_under_way(&entry->owner) || !host)
-        return error_set(&call->err, EBUSY, "the target host can't receive the machine: %s",
+        return error_set(&call->err, EBUSY, "the destination host can't receive the machine: %s",
                          migration->reason[0] ? migration->reason : "the migration was aborted");
     if (migration->stage == MIGRATION_INCOMING)
         call->result =
@@ -347,8 +352,9 @@ static int inbound_fill_decision(struct api_call *call, struct change *change)
     enum cross_cluster_decision decision = inbound_decide(
         &call->view, entry, api_text(call, "ticket"), inbound_is_agreed(call), change);
     if (decision == DECISION_UNKNOWN)
-        return error_refuse(&call->err, "not-found", ENOENT,
-                            "the cluster was restored from a backup, and doesn't know the outcome");
+        return error_refuse(
+            &call->err, "not-found", ENOENT,
+            "the outcome is unknown because the cluster was restored from a backup");
     const struct owner_record *owner =
         change->put_count ? &change->puts[0].value.owner : &entry->owner;
     json_decref(call->result);
@@ -371,7 +377,7 @@ int api_inbound_withdraw(struct api_call *call, struct change *change)
         return -call->err.code;
     if (!inbound_is_of_caller(call, entry) ||
         strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0)
-        return api_refuse(call, EPERM, "'%s' isn't offered by this migration", entry->machine.name);
+        return api_refuse(call, EPERM, "'%s' is not part of this migration", entry->machine.name);
     if (entry->tombstone.mod)
         return 1;
     change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);

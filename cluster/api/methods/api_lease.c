@@ -79,9 +79,9 @@ static void api_lease_warn_of_times(struct api_call *call, bool in_etcd, json_t 
     if (settings_propose(&settings, call->view.host_count, in_etcd, took, &proposed))
         json_array_append_new(
             list, json_sprintf(
-                      "the store is too slow for these settings: it has %zu hosts, and took %lu ms "
-                      "to answer. If this persists, use longer times: `ferry cluster set --lease "
-                      "%lus --deadline %lus --renew %lus`",
+                      "the store is too slow for the current lease settings (%zu hosts, %lu ms "
+                      "response time). If this persists, run: ferry cluster set --lease %lus "
+                      "--deadline %lus --renew %lus",
                       call->view.host_count, took / NSEC_PER_MSEC, proposed.lease_ns / NSEC_PER_SEC,
                       proposed.deadline_ns / NSEC_PER_SEC, proposed.renew_ns / NSEC_PER_SEC));
 }

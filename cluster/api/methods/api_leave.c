@@ -20,12 +20,11 @@ static int api_leave_require_other_host(struct api_call *call, struct change *ch
             return 0;
         }
     }
-    return error_set(
-        &call->err, EBUSY,
-        "this is the last host that is alive and can manage the cluster (witnesses and "
-        "client hosts can't): start or join another host first. To give up the "
-        "cluster, stop ferryd and empty '%s'",
-        call->api->lease->data);
+    return error_set(&call->err, EBUSY,
+                     "this is the last live host that can manage the cluster (witnesses and client "
+                     "hosts can't). Start or add another host first. To destroy the cluster, stop "
+                     "ferryd and empty '%s'",
+                     call->api->lease->data);
 }
 
 int api_leave_check(struct api_call *call, struct change *change)
@@ -39,9 +38,10 @@ int api_leave_check(struct api_call *call, struct change *change)
     for (size_t i = 0; i < call->view.machine_count; i++)
         machines += machine_involves_host(&call->view, &call->view.machines[i], name);
     if (machines)
-        return error_set(&call->err, EBUSY,
-                         "host '%s' still has machines (%u): `ferry cluster drain %s --wait` first",
-                         name, machines, name);
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' still has machines (%u). Drain it first: ferry cluster drain %s --wait",
+            name, machines, name);
     return host ? api_check_disks(call, host) : 0;
 }
 
@@ -69,7 +69,7 @@ static int api_leave_prepare(struct api_call *call)
         return r;
     if (store_admin_retire(call->records.client, call->api->lease->member, &call->err) == STORE_OK)
         return 0;
-    error_prefix(&call->err, "host '%s' can't leave", call->api->host);
+    error_prefix(&call->err, "host '%s' can't leave the cluster", call->api->host);
     return -call->err.code;
 }
 
@@ -78,8 +78,8 @@ int api_cluster_leave(struct api_call *call)
     struct host_lease *lease = call->api->lease;
     if (!lease)
         return error_set(&call->err, EAGAIN,
-                         "this host is starting, or it is a witness. To remove a witness, run "
-                         "`ferry cluster remove %s` on another host",
+                         "this host is still starting or is a witness. To remove a witness, run "
+                         "this on another host: ferry cluster remove %s",
                          call->api->host);
     json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);
     const json_t *members = json_object_get(answer, "members");

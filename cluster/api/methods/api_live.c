@@ -69,7 +69,8 @@ int api_vm_cpu(struct api_call *call)
     call->result = json_pack("{s:b}", "running", runs);
     if (r || api_set_cpu_time(call) == 0)
         return r;
-    return runs ? error_prefix(&call->err, "the CPU time was changed, but only for this run")
+    return runs ? error_prefix(&call->err,
+                               "the CPU time change was applied but won't persist after a restart")
                 : -call->err.code;
 }
 
@@ -91,7 +92,7 @@ int api_vm_addresses(struct api_call *call)
     json_t *addresses = agent_client_addresses(agent, AGENT_MS, &call->err);
     agent_client_close(agent);
     if (!addresses) // keep the guest's untrusted answer out of messages
-        return api_refuse(call, EBUSY, "the guest agent of '%s' doesn't report addresses",
+        return api_refuse(call, EBUSY, "the guest agent in '%s' didn't report any addresses",
                           api_find_machine(call)->machine.name);
     call->result = json_pack("{s:o}", "addresses", addresses);
     return 0;
@@ -122,7 +123,7 @@ static char *read_output(struct api_call *call, int fd, uint64_t timeout_ms, siz
     while (text && n > 0) {
         if (clock_monotonic_ns() >= end || wait_ready(fd, POLLIN, end)) {
             free(text);
-            error_set(&call->err, ETIMEDOUT, "the machine's host doesn't answer");
+            error_set(&call->err, ETIMEDOUT, "the machine's host isn't responding");
             return NULL;
         }
         if (*length == SPACE)
@@ -162,7 +163,7 @@ int api_vm_log(struct api_call *call)
         return -call->err.code;
     if (vmm && call->caller->tenant[0])
         return api_refuse(call, EPERM,
-                          "tenants can't read this log, because it contains details of the host");
+                          "tenants can't read this log because it contains host details");
     int fd = reach_logs(call, entry,
                         json_pack("{s:s+, s:I}", "what", previous ? "previous-" : "",
                                   vmm ? "vmm-log" : "log", "tail",
@@ -195,7 +196,7 @@ int api_vm_why(struct api_call *call)
         return -call->err.code;
     call->result = json_loadb(text, length, 0, NULL);
     if (!json_is_object(call->result))
-        return error_set(&call->err, EPROTO, "host '%s' has sent no result", entry->owner.host);
+        return error_set(&call->err, EPROTO, "host '%s' returned no result", entry->owner.host);
     // The machine's host only knows it by its UUID.
     json_object_set_new(call->result, "name", json_string(entry->machine.name));
     json_object_del(call->result, "seconds");
@@ -250,7 +251,7 @@ int api_vm_stats(struct api_call *call)
         sampler_machine(call->api->sampler, entry->uuid, api_number(call, "since_ms", 0));
     if (call->result)
         return 0;
-    return error_set(&call->err, EBUSY, "'%s' has no process on '%s' yet", entry->machine.name,
+    return error_set(&call->err, EBUSY, "'%s' hasn't started on host '%s' yet", entry->machine.name,
                      host);
 }
 
@@ -270,7 +271,8 @@ int api_host_history(struct api_call *call)
     if (host->status.fenced)
         return error_refuse(
             &call->err, "wrong-state", EHOSTUNREACH,
-            "'%s' is down, and no other host has its history: ask again when it is back", name);
+            "host '%s' is down, so its history is unavailable. Try again when it's back online",
+            name);
     return reach_host(call, name, "host.history", json_deep_copy(call->params));
 }
 
@@ -338,7 +340,7 @@ static int read_finished_migration(struct api_call *call, const char *uuid)
     if (call->result)
         return 0;
     return error_refuse(&call->err, "no-migration", ENOENT,
-                        "no migration of this machine has begun on '%s'", call->api->host);
+                        "no migration of this machine was started on host '%s'", call->api->host);
 }
 
 // Asks the machine. Between migrations, it reports the one that has brought it to its host.

@@ -110,9 +110,9 @@ static bool api_maintenance_has_successor(const struct record_view *view, const 
 static const char *api_maintenance_advise(int voters, int alive)
 {
     if (alive < voters)
-        return "start the voters that are down, or replace them (`ferry cluster voter replace`)";
-    return voters == 2 ? "take its vote away (`ferry cluster voter remove`)"
-                       : "give its vote to another host (`ferry cluster voter replace`)";
+        return "start or replace the voters that are down (`ferry cluster voter replace`)";
+    return voters == 2 ? "remove it as a voter (`ferry cluster voter remove`)"
+                       : "transfer its vote to another host (`ferry cluster voter replace`)";
 }
 
 void api_maintenance_check_voters(const struct record_view *view, json_t *members, json_t *warnings)
@@ -137,10 +137,10 @@ void api_maintenance_check_voters(const struct record_view *view, json_t *member
             json_object_set_new(member, "hands_over", json_true());
         if (alive - 1 > voters / 2)
             continue;
-        json_t *warning = json_sprintf(
-            "host '%s' is drained, but the store needs its vote: while it is off, nothing can "
-            "change, and machines on other hosts are paused. First %s",
-            name, api_maintenance_advise(voters, alive));
+        json_t *warning =
+            json_sprintf("host '%s' is drained but still needed for quorum. Shutting it down would "
+                         "block all changes and pause machines on other hosts. First %s",
+                         name, api_maintenance_advise(voters, alive));
         json_object_set(member, "warning", warning);
         json_array_append_new(warnings, warning);
     }

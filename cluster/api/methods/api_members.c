@@ -36,15 +36,15 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
         if (!json_list_find(json_object_get(answer, "client_hosts"), "name", name))
             return error_refuse(
                 &call->err, "not-found", ENOENT,
-                "there is no host '%s' among the members of the store (`ferry cluster hosts`)",
-                name);
+                "host '%s' is not a store member. To list hosts, run: ferry cluster hosts", name);
         if (strcmp(what, "remove") == 0)
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
-        return error_set(&call->err, EBUSY,
-                         "'%s' is a client host, which has no log: drain it, stop its ferryd, "
-                         "`ferry cluster remove %s` when it counts as dead, empty its data "
-                         "directory, and join it again with --role member",
-                         name, name);
+        return error_set(
+            &call->err, EBUSY,
+            "'%s' is a client host and has no copy of the store's log. To convert it, drain it, "
+            "stop its ferryd, and run `ferry cluster remove %s` once it's reported as dead. Then "
+            "empty its data directory and rejoin with --role member",
+            name, name);
     }
     return 0;
 }
@@ -89,7 +89,7 @@ static int write_roles(struct api_call *call, const struct role_change *roles, u
         store_client_send(call->records.client, REQUEST_MEMBER_ROLES, &body, &answer, &call->err);
     return status == STORE_OK
                ? 0
-               : error_set(&call->err, EAGAIN, "store: %s", store_status_text(status));
+               : error_set(&call->err, EAGAIN, "cluster store: %s", store_status_text(status));
 }
 
 int api_check_removal(struct api_call *call, const json_t *members, const char *name)
@@ -105,8 +105,8 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
     if (voters == 0 || alive > voters / 2)
         return 0;
     return error_set(&call->err, EBUSY,
-                     "without '%s' the store has %u voters, of which only %u can be reached, and "
-                     "would stop: start the others, or remove them first",
+                     "without '%s', the store would lose quorum (%u voters, only %u reachable). "
+                     "Start or remove the unreachable voters first",
                      name, voters, alive);
 }
 
@@ -125,18 +125,18 @@ int api_cluster_voter(struct api_call *call)
         return r;
     unsigned count = api_members_plan(call, members, roles, &voters, &alive);
     if (count == 0)
-        return error_set(&call->err, EINVAL, "no host was given");
+        return error_set(&call->err, EINVAL, "no host specified");
     if (voters == 0)
-        return error_set(&call->err, EINVAL, "at least one host must stay a voter");
+        return error_set(&call->err, EINVAL, "at least one voter is required");
     if (voters % 2 == 0 || voters > MEMBER_VOTERS_AUTO)
         return error_set(&call->err, EINVAL,
-                         "that would make %u voters: a cluster has 1, 3, 5 or 7 (an even number "
-                         "adds no fault tolerance; add or remove two at once)",
+                         "the cluster would have %u voters but must have 1, 3, 5 or 7. An even "
+                         "number adds no fault tolerance, so add or remove two at a time",
                          voters);
     if (alive <= voters / 2)
         return error_set(&call->err, EBUSY,
-                         "that would make %u voters, of which only %u can be reached: the store "
-                         "would stop; start the others first (`ferry cluster status`)",
+                         "the store would lose quorum (%u voters, only %u reachable). Start the "
+                         "unreachable voters first (see `ferry cluster status`)",
                          voters, alive);
     r = write_roles(call, roles, count);
     if (!r)

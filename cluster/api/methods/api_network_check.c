@@ -100,7 +100,8 @@ static int network_check_round(struct api_call *call, struct network_check *chec
             continue;
         if (network_check_age_ms(check) > API_NETWORK_CHECK_SECONDS * UINT64_C(1000))
             return error_refuse(&call->err, "failed", ETIMEDOUT,
-                                "the hosts haven't answered within %d s (`ferry cluster hosts`)",
+                                "timed out after %d s waiting for hosts to respond. To check them, "
+                                "run: ferry cluster hosts",
                                 API_NETWORK_CHECK_SECONDS);
         json_object_set_new(check->reports, host->name, network_check_ask(call, check, host->name));
     }
@@ -122,11 +123,11 @@ static void network_check_add_losses(const struct network_check *check, const ch
             continue;
         json_t *reason =
             network_cluster_has_heard(heard, sender, false)
-                ? json_sprintf("small frames arrive, but none with %lu bytes: check the MTU "
-                               "between the hosts",
+                ? json_sprintf("small frames get through, but %lu-byte frames are dropped. Check "
+                               "the MTU between the hosts",
                                check->mtu)
                 : json_string(
-                      "no frame arrives: check the firewalls and switches between the hosts");
+                      "no frames received. Check the firewalls and switches between the hosts");
         json_array_append_new(
             failures, json_pack("{s:s, s:s, s:o}", "from", from, "host", to, "reason", reason));
     }

@@ -114,19 +114,19 @@ static int api_network_check_request(struct api_call *call)
     struct error *err = &call->err;
     if (!network_name_is_valid(name))
         return error_set(err, EINVAL,
-                         "'%s' can't be the name of a network: use up to %d lower-case letters, "
-                         "digits and hyphens, and no word that --net knows",
+                         "invalid network name '%s': use up to %d lowercase letters, digits and "
+                         "hyphens, and avoid keywords reserved by --net",
                          name, NETWORK_NAME_LIMIT);
     if (uplink && !network_uplink_is_valid(uplink))
-        return error_set(err, EINVAL, "'%s' is not the name of a network interface", uplink);
+        return error_set(err, EINVAL, "invalid network interface name '%s'", uplink);
     if (!uplink && api_number(call, "vlan", 0))
-        return error_set(err, EINVAL, "a VLAN needs an uplink");
+        return error_set(err, EINVAL, "a VLAN requires an uplink");
     if (uplink && needs_addresses)
         return error_set(err, EINVAL,
-                         "on an uplink, your own network gives the addresses and the way out: "
-                         "leave out the subnet and NAT");
+                         "an uplink cannot be used with a subnet or NAT because the external "
+                         "network provides addressing and routing");
     if (json_field_flag(call->params, "no_dhcp") && needs_addresses)
-        return error_set(err, EINVAL, "without DHCP, a cluster's network has no subnet and no NAT");
+        return error_set(err, EINVAL, "a cluster network requires DHCP to use a subnet or NAT");
     return 0;
 }
 
@@ -139,8 +139,8 @@ static int api_network_check_tunnel(struct api_call *call, struct network_record
     if (network->encrypted && wireguard_check(&why))
         return error_set(
             &call->err, ENOTSUP,
-            "host '%s' has no WireGuard, which encrypts the frames between hosts (%.300s): install "
-            "it, or use --no-encryption if you trust the hosts' network",
+            "WireGuard is not available on host '%s' (%s). Install it to encrypt traffic "
+            "between hosts, or pass --no-encryption if you trust the underlying network",
             call->api->host, why.message);
     int r =
         network_find_underlay(call->api->address ? call->api->address : "", &underlay, &call->err);
@@ -148,7 +148,8 @@ static int api_network_check_tunnel(struct api_call *call, struct network_record
         return r;
     const unsigned largest = underlay.mtu - network_tunnel_overhead(network->encrypted);
     if (network->mtu > largest && api_number(call, "mtu", 0))
-        return error_set(&call->err, EINVAL, "the hosts' network allows an MTU of at most %u",
+        return error_set(&call->err, EINVAL,
+                         "the MTU is too large for the network between the hosts (maximum: %u)",
                          largest);
     network->mtu = network->mtu < largest ? network->mtu : largest;
     return 0;
@@ -186,8 +187,8 @@ static int api_network_check_unused(struct api_call *call, const char *advice)
             networks_described_nics(entry->uuid, &entry->machine, &(struct error){0});
         if (json_list_find(nics, "network", name))
             return error_set(&call->err, EBUSY,
-                             "the machine '%s' has a card in a network '%s': %sremove the card or "
-                             "the machine first",
+                             "machine '%s' has a NIC on network '%s'. To continue, %sremove the "
+                             "NIC or the machine",
                              entry->machine.name, name, advice);
     }
     return 0;
@@ -202,8 +203,8 @@ static int api_network_check_hosts(struct api_call *call, const char *name)
             !json_object_get(json_object_get(facts, "cluster_nets"), name))
             return error_refuse(
                 &call->err, "exists", EEXIST,
-                "host '%s' has a network of its own named '%s': choose another name", host->name,
-                name);
+                "host '%s' already has a local network named '%s'. Choose a different name",
+                host->name, name);
     }
     return 0;
 }
@@ -238,7 +239,7 @@ static int api_network_choose_subnet(struct api_call *call, struct subnet *subne
          subnet->address += 256)
         if (!host_links_overlap(&host, subnet) && !api_network_find_overlap(&call->view, subnet))
             return 0;
-    return error_set(&call->err, ENOSPC, "no subnet is free: choose one with --subnet");
+    return error_set(&call->err, ENOSPC, "no free subnet found. Specify one with --subnet");
 }
 
 static int api_network_set_subnet(struct api_call *call, struct network_record *network)
@@ -252,17 +253,17 @@ static int api_network_set_subnet(struct api_call *call, struct network_record *
     subnet_format(&subnet, network->subnet);
     const char *other = api_network_find_overlap(&call->view, &subnet);
     if (other)
-        return error_refuse(&call->err, "exists", EEXIST,
-                            "the subnet %s overlaps that of the network '%s'", network->subnet,
-                            other);
+        return error_refuse(&call->err, "exists", EEXIST, "subnet %s overlaps with network '%s'",
+                            network->subnet, other);
     json_auto_t *hosts = network_plans_hosts(&call->view);
     for (size_t i = 0; i < json_array_size(hosts); i++) {
         const json_t *host = json_array_get(hosts, i);
         if ((subnet_parse_address(json_field_text(host, "address")) & subnet_mask(&subnet)) ==
             subnet.address)
-            return error_set(&call->err, EINVAL,
-                             "host '%s' has its address in the subnet %s: choose another one",
-                             json_field_text(host, "name"), network->subnet);
+            return error_set(
+                &call->err, EINVAL,
+                "the address of host '%s' is within subnet %s. Choose a different subnet",
+                json_field_text(host, "name"), network->subnet);
     }
     return 0;
 }
@@ -280,19 +281,19 @@ static int api_network_settle(struct api_call *call, void *opaque)
     struct network_record *network = opaque;
     const char *name = api_text(call, "network");
     if (record_view_network(&call->view, name))
-        return error_refuse(&call->err, "exists", EEXIST, "the network '%s' exists already", name);
+        return error_refuse(&call->err, "exists", EEXIST, "network '%s' already exists", name);
     for (size_t i = 0; network->uplink[0] && i < call->view.network_count; i++) {
         const struct network_entry *other = &call->view.networks[i];
         if (strcmp(other->network.uplink, network->uplink) == 0 &&
             other->network.vlan == network->vlan)
             return error_refuse(&call->err, "exists", EEXIST,
-                                "the network '%s' has this uplink and VLAN already", other->name);
+                                "network '%s' already uses this uplink and VLAN", other->name);
     }
     while (api_network_id_is_taken(&call->view, network->id))
         network->id++;
     int r = api_network_check_hosts(call, name);
     if (!r)
-        r = api_network_check_unused(call, "choose another name, or ");
+        r = api_network_check_unused(call, "choose a different name, or ");
     return r || network->uplink[0] || json_field_flag(call->params, "no_dhcp")
                ? r
                : api_network_set_subnet(call, network);

@@ -103,10 +103,10 @@ int api_operation_find(struct api_call *call)
         api_operation_end(call);
         r = 1;
     } else {
-        r = error_refuse(&call->err, "exists", EEXIST,
-                         "the request ID '%s' was already used for a different request (%s of "
-                         "'%s'): use another ID",
-                         call->id, operation->method, operation->name);
+        r = error_refuse(
+            &call->err, "exists", EEXIST,
+            "request ID '%s' was already used for a different request (%s on '%s'). Use a new ID",
+            call->id, operation->method, operation->name);
     }
     record_free(RECORD_OPERATION, &record.value);
     return r;
@@ -238,7 +238,7 @@ static int try_to_read(struct api_call *call, const char *key, struct record *re
     const struct operation_record *operation = &record->value.operation;
     if (!r && !operation->mod)
         return error_refuse(&call->err, "not-found", ENOENT,
-                            "there is no operation '%s': operations are kept for %d hours",
+                            "operation '%s' not found (operations are kept for %d hours)",
                             api_text(call, "id"), OPERATIONS_KEPT_HOURS);
     if (!r && operation->state == OPERATION_RUNNING)
         r = operation->uuid[0] ? record_client_read_machine(&call->records, operation->uuid,
@@ -260,7 +260,9 @@ static int read_operation(struct api_call *call, struct record *record,
     key_of(call, api_text(call, "id"), key);
     for (int tries = 0; tries < TRIES && r > 0; tries++)
         r = try_to_read(call, key, record, status);
-    return r > 0 ? error_set(&call->err, EAGAIN, "the operation keeps changing: try again") : r;
+    return r > 0 ? error_set(&call->err, EAGAIN,
+                             "the operation changed repeatedly while being read. Try again")
+                 : r;
 }
 
 int api_operation_show(struct api_call *call)
@@ -366,7 +368,7 @@ int api_operation_cancel(struct api_call *call)
     else if (opposite_of(operation->method))
         r = call_opposite(call, operation);
     else
-        r = api_refuse(call, EBUSY, "%s can't be cancelled", operation->method);
+        r = api_refuse(call, EBUSY, "%s operations can't be canceled", operation->method);
     record_free(RECORD_OPERATION, &record.value);
     return r;
 }

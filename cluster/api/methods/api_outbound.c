@@ -16,16 +16,16 @@ static const char *outbound_find_obstacle(const struct api_call *call,
     if (entry->tombstone.mod || machine->desired != DESIRED_RUNNING ||
         owner->stage != OWNER_STARTED || !owner->ran || owner->offline ||
         record_view_owner_is_over(&call->view, owner))
-        return "it doesn't run";
+        return "it isn't running";
     if (machine->migrate_to[0] || migration_is_under_way(owner) ||
         owner->migration.stage == MIGRATION_DONE)
-        return "it is migrating";
+        return "it is already migrating";
     if (machine->no_ha)
         return "it has no deadline (--no-ha)";
     if (machine->host[0])
-        return "it may run on one host only (`ferry vm set --any-host` changes that)";
+        return "it is pinned to a host. To unpin it, use `ferry vm set --any-host`";
     if (machine->next)
-        return "it has changes that wait for its next start (`ferry vm restart`)";
+        return "it has pending changes. To apply them, use `ferry vm restart`";
     return NULL;
 }
 
@@ -36,9 +36,9 @@ int api_outbound_begin(struct api_call *call, const struct machine_entry *entry,
     char name[NAME_LIMIT + 1], id[UUID_TEXT_SIZE];
     struct uuid random;
     if (!cross_cluster_name(to, name))
-        return error_set(&call->err, EINVAL, "'%s' is not the name of a cluster", to);
+        return error_set(&call->err, EINVAL, "invalid cluster name '%s'", to);
     if (obstacle)
-        return error_set(&call->err, EBUSY, "'%s' can't migrate to another cluster: %s",
+        return error_set(&call->err, EBUSY, "cannot migrate '%s' to another cluster: %s",
                          entry->machine.name, obstacle);
     if (uuid_generate_random(&random))
         return error_set(&call->err, EIO, "getrandom() failed");
@@ -54,15 +54,16 @@ int api_outbound_take_back(struct api_call *call, const struct machine_entry *en
 {
     const char *name = entry->machine.name, *other = entry->owner.host;
     if (!owner_is_transferred(&entry->owner) || entry->tombstone.mod)
-        return error_set(&call->err, EBUSY,
-                         "'%s' belongs to '%s': `ferry vm delete` removes this cluster's copy",
-                         name, other);
+        return error_set(
+            &call->err, EBUSY,
+            "'%s' belongs to '%s'. To remove this cluster's copy, use `ferry vm delete`", name,
+            other);
     if (!json_is_true(json_object_get(call->params, "force")))
         return error_set(&call->err, EBUSY,
-                         "'%s' may already be running in '%s', which hasn't answered yet. Use "
-                         "--cancel --force only after you have deleted the machine there",
+                         "'%s' may already be running in '%s', which hasn't responded yet. Use "
+                         "--cancel --force only after deleting the machine from that cluster",
                          name, other);
-    log_warning("an operator takes machine '%s' back from '%s'", name, other);
-    outbound_settle(entry, DECISION_TO_SOURCE, "an operator has taken the machine back", change);
+    log_warning("reclaiming machine '%s' from '%s' at an operator's request", name, other);
+    outbound_settle(entry, DECISION_TO_SOURCE, "an operator reclaimed the machine", change);
     return 0;
 }

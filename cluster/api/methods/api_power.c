@@ -34,9 +34,9 @@ static int api_power_force_start(struct api_call *call, const struct machine_ent
     const bool is_stopped =
         entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
     if (force && call->caller->tenant[0])
-        return api_refuse(call, EPERM, "only an operator of the cluster can force a start");
+        return api_refuse(call, EPERM, "only a cluster operator can force a start");
     if (force && !is_stopped)
-        return api_refuse(call, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
+        return api_refuse(call, EBUSY, "'%s' must be stopped first. To stop it, run: ferry stop %s",
                           entry->machine.name, entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
         return 0;
@@ -56,7 +56,8 @@ int api_vm_start(struct api_call *call, struct change *change)
     // Such a restore ends with a stop, which would undo this start.
     if (entry->machine.desired == DESIRED_RUNNING &&
         entry->machine.restore_mode == RESTORE_AND_STOP)
-        return api_refuse(call, EBUSY, "'%s' is being restored: try again afterwards",
+        return api_refuse(call, EBUSY,
+                          "'%s' is being restored. Try again when the restore finishes",
                           entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING)
         return 1;
@@ -129,13 +130,15 @@ static int api_power_refuse_state(struct api_call *call, const struct machine_en
     const struct owner_record *owner = &entry->owner;
     if (owner->offline || migration_is_under_way(owner) || host_is_cluster(owner->host))
         return api_refuse(call, EBUSY,
-                          "'%s' is migrating: wait for the migration to finish, or cancel it",
+                          "'%s' is migrating. Wait for the migration to finish, or cancel it",
                           machine->name);
     if (plan->file && owner->stage != OWNER_NONE)
-        return error_set(&call->err, EBUSY, "'%s' isn't stopped: run `ferry stop %s` first",
+        return error_set(&call->err, EBUSY,
+                         "'%s' must be stopped first. To stop it, run: ferry stop %s",
                          machine->name, machine->name);
     if (!plan->snapshot && !plan->file && (machine->end.snapshot[0] || machine->restore[0]))
-        return api_refuse(call, EBUSY, "'%s' is being restored: try again afterwards",
+        return api_refuse(call, EBUSY,
+                          "'%s' is being restored. Try again when the restore finishes",
                           machine->name);
     return 0;
 }
@@ -165,7 +168,7 @@ static int api_power_verify_snapshot(struct api_call *call, struct restart_plan 
         retry_pause(&retry);
         if (api_is_stopping(call->api))
             return error_refuse(&call->err, "busy", EBUSY,
-                                "this ferryd is shutting down, and has changed nothing: try again");
+                                "ferryd is shutting down, so no changes were made. Try again");
         r = api_step(call, "vm.snapshot.list", json_pack("{s:s}", "name", plan->uuid), &job);
         if (r)
             return r;
@@ -202,7 +205,7 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
         return -call->err.code;
     if (plan->is_outdated && plan->desired_version != entry->machine.desired_version)
         return error_refuse(&call->err, "changed", EAGAIN,
-                            "another request has changed the desired state of '%s' meanwhile",
+                            "the desired state of '%s' was changed by another request",
                             entry->machine.name);
     memcpy(plan->uuid, entry->uuid, sizeof(plan->uuid));
     memcpy(plan->host, entry->owner.host, sizeof(plan->host));
@@ -223,7 +226,7 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
         return -call->err.code;
     if (plan->trial.obstacle.code) // tenants see the message only if they may see the obstacle
         return error_refuse(&call->err, plan->trial.obstacle.answer ? "wrong-state" : NULL, EBUSY,
-                            "'%s' is left as it is, because it couldn't start again: %s",
+                            "'%s' was left unchanged because it would fail to restart: %s",
                             entry->machine.name, plan->trial.obstacle.message);
     return 0;
 }
@@ -246,7 +249,7 @@ static const struct machine_entry *api_power_find_tried(struct api_call *call)
         plan->is_outdated = !api_restart_still_fits(call, &restarted, plan->trial.host);
     if (!plan->is_outdated)
         return entry;
-    error_refuse(&call->err, "changed", EAGAIN, "'%s' was changed by another request: try again",
+    error_refuse(&call->err, "changed", EAGAIN, "'%s' was modified by another request. Try again",
                  entry->machine.name);
     return NULL;
 }
@@ -327,13 +330,15 @@ int api_vm_restore(struct api_call *call)
 {
     const char *snapshot = api_text(call, "snapshot"), *file = api_text(call, "file");
     if (!snapshot == !file)
-        return error_set(&call->err, EINVAL, "give either \"snapshot\" or \"file\"");
+        return error_set(&call->err, EINVAL, "specify either \"snapshot\" or \"file\"");
     if (snapshot && !snapshot_name_is_valid(snapshot))
-        return error_set(&call->err, EINVAL, "'%s' is not a name for a snapshot", snapshot);
+        return error_set(&call->err, EINVAL, "invalid snapshot name '%s'", snapshot);
     if (file && (strlen(file) >= RECORD_FILES_SIZE || (file[0] != '/' && !pool_name_length(file))))
         return error_set(&call->err, EINVAL,
-                         "'%.60s': give the snapshot as an absolute path, or as POOL:FILE", file);
+                         "invalid snapshot file '%.60s': expected an absolute path or POOL:FILE",
+                         file);
     if (file && json_field_flag(call->params, "disks_only"))
-        return error_set(&call->err, EINVAL, "a file has no disks: name a snapshot");
+        return error_set(&call->err, EINVAL,
+                         "snapshot files don't contain disks. Specify a snapshot name instead");
     return api_power_restart(call, &(struct restart_plan){.snapshot = snapshot, .file = file});
 }

@@ -125,7 +125,7 @@ static void restart_try_here(struct api_call *call, const struct machine_entry *
     json_object_set_new(request, "restore", json_boolean(trial->is_restore));
     json_object_set_new(request, "disks_only", json_boolean(trial->is_of_disks));
     json_auto_t *result =
-        request ? api_ask_worker(call, "trial", request, "trying the machine's start") : NULL;
+        request ? api_ask_worker(call, "trial", request, "cannot run the trial start") : NULL;
     const char *why = json_field_text(result, "replaced");
     if (!result && !trial->is_of_disks)
         why = call->err.message;
@@ -146,11 +146,10 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
     if (json_field_text(answer, "obstacle")[0])
         error_set(&trial->obstacle, EBUSY, "%s", json_field_text(answer, "obstacle"));
     else if (r && trial->needs_answer)
-        error_set(
-            &trial->obstacle, EBUSY,
-            "its start can't be tried on host '%s' (%.200s). Run the command on that host, or "
-            "pass --no-trial",
-            trial->host, call->err.message);
+        error_set(&trial->obstacle, EBUSY,
+                  "cannot run a trial start on host '%s' (%s). Run the command on that host, "
+                  "or pass --no-trial",
+                  trial->host, call->err.message);
     else if (r)
         message_format(trial->untried, sizeof(trial->untried),
                        "the whole start, because host '%s' is unavailable: %s", trial->host,
@@ -194,7 +193,7 @@ int api_restart_try(struct api_call *call, const struct machine_entry *entry,
     if (!trial->host[0] && host && host->host.draining) {
         error_set(
             &trial->obstacle, EBUSY,
-            "its host is drained: migrate the machine first, or run `ferry cluster undrain %s`",
+            "its host is drained. Migrate the machine first, or run: ferry cluster undrain %s",
             entry->owner.host);
         return 0;
     }

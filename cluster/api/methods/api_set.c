@@ -96,7 +96,7 @@ static int check_now(struct api_call *call, const struct machine_entry *entry,
     // Until the machine has run, the bits of owner.new_disks refer to the current configuration's
     // list of disks, so that list must not change.
     if (devices && owner->stage != OWNER_NONE && (!owner->ran || owner->new_disks))
-        return api_refuse(call, EAGAIN, "'%s' is still starting: try again", machine->name);
+        return api_refuse(call, EAGAIN, "'%s' is still starting. Try again shortly", machine->name);
     return 0;
 }
 
@@ -127,8 +127,8 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = error_set(&call->err, EBUSY,
-                          "'%s' runs, and couldn't start again with this change: %s", after->name,
-                          place.reason);
+                          "'%s' is running, and this change would prevent it from restarting: %s",
+                          after->name, place.reason);
     }
     api_all_end(call, &own);
     return r;
@@ -146,7 +146,7 @@ static int api_set_check_next(struct api_call *call, const struct machine_entry 
     if (machine_config_check(&old_next.config, &(struct error){0}) != 0)
         return 0;
     return machine_config_check(next, &call->err)
-               ? error_prefix(&call->err, "the next start of '%s'", entry->machine.name)
+               ? error_prefix(&call->err, "the next start of '%s' would fail", entry->machine.name)
                : 0;
 }
 
@@ -302,7 +302,8 @@ static int api_set_fill_set(struct api_call *call, struct change *change)
         return -call->err.code;
     const struct machine_record *machine = &entry->machine;
     if (entry->owner.offline)
-        return api_refuse(call, EBUSY, "'%s' is migrating offline: change it afterwards",
+        return api_refuse(call, EBUSY,
+                          "'%s' is being migrated offline. Try again when the migration finishes",
                           machine->name);
     const json_t *later = json_object_get(call->params, "next");
     const enum config_origin origin = record_rules_origin(call);
@@ -435,8 +436,8 @@ static int api_ports_fill(struct api_call *call, struct change *change)
     const json_t *nic = json_list_find(nics, "id", api_text(call, "id"));
     if (!nic)
         return error_refuse(&call->err, "not-found", ENOENT,
-                            "'%s' has no card '%s' in a network of the cluster",
-                            entry->machine.name, api_text(call, "id"));
+                            "'%s' has no NIC '%s' on a cluster network", entry->machine.name,
+                            api_text(call, "id"));
     struct machine_record *texts = call->changed, after = entry->machine;
     api_set_free_texts(texts);
     if (api_blame_caller(call, api_ports_change_text(&texts->config_text, after.config_text, nic,

@@ -62,9 +62,9 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     else if (is_stopped && !own_disks_may_have_data(entry))
         return call->api->host; // there is nothing to read yet
     else
-        error_set(&call->err, EBUSY, "host '%s' has the current files of '%s', but %s%s%s",
+        error_set(&call->err, EBUSY, "host '%s' holds the latest files for '%s' but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
-                  where.lacks_pool ? "no longer declares their pool" : "can't be reached",
+                  where.lacks_pool ? "no longer has their pool configured" : "is unreachable",
                   tie ? ": " : "", tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }
@@ -119,7 +119,7 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
         return -call->err.code;
     }
     json_object_update_missing(request, (json_t *)(uintptr_t)call->params);
-    call->result = api_ask_worker(call, "snapshots", request, "reading the machine's pool");
+    call->result = api_ask_worker(call, "snapshots", request, "cannot read the machine's pool");
     if (!call->result && call->err.code == ENOMEDIUM)
         call->err.answer = "no-storage";
     return call->result ? 0 : -call->err.code;
@@ -164,8 +164,8 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
     if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
         return 0;
     return error_set(&call->err, EBUSY,
-                     "the snapshots of '%s' are in '%.100s', so its first writable disk must be "
-                     "there, too: remove the snapshots first (`ferry snapshot ls %s`)",
+                     "'%s' has snapshots in '%.100s', so its first writable disk must remain "
+                     "there. Remove the snapshots first (see `ferry snapshot ls %s`)",
                      entry->machine.name, directory, entry->machine.name);
 }
 
@@ -177,11 +177,11 @@ int api_snapshots_check_state(const struct machine_entry *entry, struct error *e
         return error_refuse(err, "wrong-state", EBUSY,
                             "'%s' hasn't run yet, so there is nothing to save", name);
     if (migration_is_under_way(owner) || owner->offline)
-        return error_refuse(err, "wrong-state", EBUSY, "'%s' is migrating: try again afterwards",
-                            name);
+        return error_refuse(err, "wrong-state", EBUSY,
+                            "'%s' is migrating. Try again when the migration finishes", name);
     if (entry->machine.restore[0] || entry->machine.end.is_requested ||
         owner->stage == OWNER_ASSIGNED || (owner->stage == OWNER_STARTED && !owner->ran))
-        return error_refuse(err, "wrong-state", EBUSY, "'%s' is starting: try again afterwards",
+        return error_refuse(err, "wrong-state", EBUSY, "'%s' is still starting. Try again shortly",
                             name);
     return 0;
 }
@@ -192,10 +192,10 @@ static int api_snapshots_refuse_state(struct api_call *call, const struct machin
     const char *name = entry->machine.name;
     char directory[PATH_MAX];
     if (api_snapshots_get_lost(entry, entry->machine.next, directory))
-        return api_refuse(
-            call, EBUSY,
-            "'%s' loses the disk that would hold the snapshot at its next start: restart it first",
-            name);
+        return api_refuse(call, EBUSY,
+                          "the disk that would hold the snapshot will be removed the next time "
+                          "'%s' starts. Restart the machine first",
+                          name);
     return api_snapshots_check_state(entry, &call->err);
 }
 
@@ -214,13 +214,13 @@ static int api_snapshots_call(struct api_call *call, const char *action)
     const char *snapshot = api_text(call, "snapshot");
     if (strcmp(action, "remove") == 0 && machine_record_needs_snapshot(&entry->machine, snapshot))
         return error_set(&call->err, EBUSY,
-                         "a restore of '%s' still needs the snapshot '%s': wait for the restore, "
-                         "or cancel it with `ferry stop %s`",
+                         "'%s' is being restored from snapshot '%s'. Wait for the restore to "
+                         "finish, or cancel it with: ferry stop %s",
                          entry->machine.name, snapshot, entry->machine.name);
     if (strcmp(host, call->api->host) == 0)
         return api_snapshots_ask_worker(call, entry, action, reads);
     if (json_is_true(json_object_get(call->params, "here")))
-        return error_set(&call->err, EAGAIN, "'%s' is now on another host: try again",
+        return error_set(&call->err, EAGAIN, "'%s' moved to another host. Try again",
                          entry->machine.name);
     json_t *params = json_copy((json_t *)(uintptr_t)call->params);
     json_object_del(params, "request");
@@ -270,7 +270,7 @@ int api_vm_snapshot_remove(struct api_call *call)
     for (unsigned i = 0; i < TRIES && !is_recorded; i++)
         is_recorded = api_snapshots_record_removal(call, id);
     if (!is_recorded)
-        log_warning("other hosts will keep their copies of the removed snapshot '%s': %s",
+        log_warning("copies of removed snapshot '%s' will remain on other hosts: %s",
                     api_text(call, "snapshot"), call->err.message);
     call->err = (struct error){0};
     return 0;
@@ -290,7 +290,7 @@ int api_vm_disk_locate(struct api_call *call)
     if (!host)
         return -call->err.code;
     if (strcmp(host, call->api->host) != 0)
-        return error_set(&call->err, EBUSY, "the disks of '%s' are on host '%s'",
+        return error_set(&call->err, EBUSY, "the disks for '%s' are on host '%s'",
                          entry->machine.name, host);
     json_t *request = api_snapshots_make_request(call, entry, reads);
     call->result = json_pack("{s:o}", "source", request);

@@ -148,7 +148,7 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     if (!host || !host->host.mod)
         return api_refuse_host(call, name);
     if (!host_health_of(host).takes_machines)
-        return error_set(&call->err, EBUSY, "host '%s' doesn't answer", name);
+        return error_set(&call->err, EBUSY, "host '%s' isn't responding", name);
     const char *pool = api_text(call, "storage");
     snprintf(key, sizeof(key), "%s%s", pool, name_is_valid(pool) ? ":" : "");
     json_auto_t *storage = host->host.storage ? json_loads(host->host.storage, 0, NULL) : NULL;
@@ -156,9 +156,10 @@ static int api_storage_fill_adoption(struct api_call *call, struct change *chang
     json_t *old = json_object_get(directories, key), *directory = json_object_get(old, "directory");
     json_auto_t *lost = api_storage_list_lost(&call->view, name, directories, key);
     if (!directory)
-        return error_set(&call->err, ENOENT,
-                         "host '%s' has no storage '%.200s' (`ferry cluster storage` lists it)",
-                         name, key);
+        return error_set(
+            &call->err, ENOENT,
+            "host '%s' has no storage named '%.200s'. To list storage, run: ferry cluster storage",
+            name, key);
     if (json_object_get(old, "marker") && json_object_get(old, "error") &&
         api_storage_require_unused(call, name, key))
         return -call->err.code;

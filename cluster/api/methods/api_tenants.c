@@ -17,16 +17,16 @@ const char *api_choose_tenant(struct api_call *call)
         return own;
     if (!own[0])
         return tenant;
-    api_refuse(call, EPERM, "you belong to the tenant '%s'", own);
+    api_refuse(call, EPERM, "your access is limited to tenant '%s'", own);
     return NULL;
 }
 
 int api_check_tenant(struct api_call *call, const char *tenant)
 {
     if (!record_view_tenant(&call->view, tenant))
-        return error_refuse(&call->err, "not-found", ENOENT,
-                            "there is no tenant '%.60s' (`ferry cluster tenant set` creates one)",
-                            tenant);
+        return error_refuse(
+            &call->err, "not-found", ENOENT,
+            "tenant '%.60s' not found. To create it, use `ferry cluster tenant set`", tenant);
     return 0;
 }
 
@@ -61,7 +61,8 @@ int api_cluster_tenants(struct api_call *call)
     if (!name || json_array_size(list))
         return 0;
     return error_refuse(&call->err, "not-found", ENOENT,
-                        "there is no tenant '%.60s' (`ferry cluster tenant ls`)", name);
+                        "tenant '%.60s' not found. To list tenants, run: ferry cluster tenant ls",
+                        name);
 }
 
 // ---- changing ----
@@ -93,8 +94,8 @@ int api_cluster_tenant_set(struct api_call *call, struct change *change)
     const char *name = api_text(call, "tenant");
     const json_t *changes = json_object_get(call->params, "limits");
     if (!name_is_free(name) && !record_view_tenant(&call->view, name))
-        return error_set(&call->err, EINVAL,
-                         "'%.60s' is not a name for a tenant: a name has " NAME_RULE, name);
+        return error_set(&call->err, EINVAL, "invalid tenant name '%.60s': expected " NAME_RULE,
+                         name);
     if (quota_check_limits(changes, &call->err))
         return -call->err.code;
     const struct tenant_entry *entry = record_view_tenant(&call->view, name);
@@ -115,7 +116,7 @@ int api_cluster_tenant_set(struct api_call *call, struct change *change)
 
 static int refuse_removal(struct api_call *call, const char *kind, const char *example)
 {
-    return error_set(&call->err, EBUSY, "tenant '%s' still has %s, such as '%s'",
+    return error_set(&call->err, EBUSY, "tenant '%s' still has %s, including '%s'",
                      api_text(call, "tenant"), kind, example);
 }
 

@@ -170,7 +170,8 @@ static int api_usage_take_page(struct api_call *call, struct page *page, uint64_
     page->limit = (unsigned)api_number(call, "limit", ROWS_LIMIT);
     page->tenant = call->caller->tenant[0] ? call->caller->tenant : api_text(call, "tenant");
     if (month && usage_month_parse(month, &page->month))
-        return api_refuse(call, EINVAL, "'%s' is not a month such as 2026-11", month);
+        return api_refuse(call, EINVAL, "invalid month '%s': expected YYYY-MM, such as 2026-11",
+                          month);
     return 0;
 }
 

@@ -74,7 +74,7 @@ const struct machine_entry *api_find_machine(struct api_call *call)
         return entry;
     }
     error_refuse(&call->err, "not-found", ENOENT,
-                 "there is no machine '%s' (`ferry vm ls` lists them)", name);
+                 "machine '%s' not found. To list machines, run: ferry vm ls", name);
     return NULL;
 }
 
@@ -85,7 +85,7 @@ static const char *machine_reason(const struct machine_entry *entry, const char 
     if (entry->is_unreadable)
         return UNREADABLE_REASON;
     if (strcmp(state, "unknown") == 0)
-        return "its host doesn't report (`ferry cluster status`)";
+        return "its host isn't reporting (see `ferry cluster status`)";
     // Once a machine is stopped, the reason why it was pending or lost is outdated.
     bool stale = strcmp(state, "stopped") == 0 && (strcmp(entry->state.state, "pending") == 0 ||
                                                    strcmp(entry->state.state, "lost") == 0);
@@ -165,7 +165,7 @@ static json_t *deleted_json(const struct machine_entry *entry)
         {"reason", json_string(tombstone->reason)},
         {"waits", json_string(text)},
         {"verdict", json_string(verdict_name(VERDICT_IN_PROGRESS))},
-        {"verdict_reason", json_sprintf("it waits %s", text)},
+        {"verdict_reason", json_sprintf("it is waiting %s", text)},
         {"stuck", json_false()},
         {NULL, NULL},
     });
@@ -437,11 +437,11 @@ int api_vm_delete(struct api_call *call, struct change *change)
     if (!entry)
         return -call->err.code;
     if (keeps_disks && all_disks)
-        return api_refuse(call, EINVAL, "give either --keep-disks or --all-disks");
+        return api_refuse(call, EINVAL, "--keep-disks and --all-disks cannot be used together");
     if (call->caller->tenant[0] && keeps_disks)
         return api_refuse(call, EPERM,
-                          "a tenant can't keep the disk of a deleted machine, because no limit "
-                          "would count it");
+                          "tenants can't keep a deleted machine's disks because they wouldn't "
+                          "count toward any limit");
     if (entry->tombstone.mod)
         return 1;
     // A tenant's detached disks are always deleted too, because no quota would count them.
@@ -470,14 +470,16 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
                          target->status.fenced ? "dead" : "drained");
     const struct host_health health = host_health_of(target);
     if (!health.takes_machines)
-        return error_set(&call->err, EBUSY, "host '%s' is %s (`ferry cluster status` says why)", to,
+        return error_set(&call->err, EBUSY,
+                         "host '%s' is %s. For details, run: ferry cluster status", to,
                          host_condition_name(health.condition));
     if (machine->host[0] && strcmp(machine->host, to) != 0)
-        return error_set(&call->err, EINVAL,
-                         "'%s' may run on '%s' only (`ferry vm set %s --any-host` changes that)",
-                         machine->name, machine->host, machine->name);
+        return error_set(
+            &call->err, EINVAL,
+            "'%s' is pinned to host '%s'. To unpin it, run: ferry vm set %s --any-host",
+            machine->name, machine->host, machine->name);
     if (stage != MIGRATION_NONE && stage != MIGRATION_ABORTED)
-        return error_set(&call->err, EBUSY, "'%s' is migrating to '%s'", machine->name,
+        return error_set(&call->err, EBUSY, "'%s' is already migrating to '%s'", machine->name,
                          owner->migration.target);
     return 0;
 }
@@ -495,31 +497,33 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (entry->tombstone.mod)
         return error_set(&call->err, EBUSY, "the machine is being deleted");
     if (owner->offline)
-        return error_set(&call->err, EBUSY, "'%s' is migrating offline", name);
+        return error_set(&call->err, EBUSY, "'%s' is already being migrated offline", name);
     if (entry->machine.end.is_requested)
-        return error_set(&call->err, EBUSY, "'%s' is restarting: migrate it afterwards", name);
+        return error_set(&call->err, EBUSY, "'%s' is restarting. Try again once it's running",
+                         name);
     if (!offline && (!wanted || owner->stage != OWNER_STARTED))
-        return error_set(&call->err, EBUSY, "'%s' doesn't run%s", name,
-                         has_disks && !wanted ? " (--offline migrates its disks)" : "");
+        return error_set(&call->err, EBUSY, "'%s' isn't running%s", name,
+                         has_disks && !wanted ? ". To migrate its disks, pass --offline" : "");
     if (!offline)
         return 0;
     if (wanted || owner->stage != OWNER_NONE)
+        return error_set(&call->err, EBUSY,
+                         "'%s' isn't stopped. Omit --offline, or stop it first: ferry stop %s",
+                         name, name);
+    if (!has_disks)
+        return error_set(&call->err, EBUSY,
+                         "'%s' has no local disks, so there is nothing to migrate", name);
+    if (where.lacks_pool)
         return error_set(
             &call->err, EBUSY,
-            "'%s' isn't stopped: migrate it without --offline, or stop it first (`ferry stop %s`)",
-            name, name);
-    if (!has_disks)
-        return error_set(&call->err, EBUSY, "'%s' has no local disks, so it needs no migration",
-                         name);
-    if (where.lacks_pool)
-        return error_set(&call->err, EBUSY,
-                         "host '%s' has the disks of '%s', but its ferryd.conf lacks their pool",
-                         from, name);
+            "host '%s' holds the disks for '%s', but their pool is missing from its ferryd.conf",
+            from, name);
     if (holder->status.fenced || owner->restored ||
         own_disks_holder_is_replaced(&call->view, owner))
-        return error_set(&call->err, EBUSY, "host '%s' has the disks of '%s', but %s", from, name,
-                         holder->status.fenced ? "is dead"
-                                               : "the machine must start once to confirm that");
+        return error_set(&call->err, EBUSY, "host '%s' holds the disks for '%s', but %s", from,
+                         name,
+                         holder->status.fenced ? "the host is dead"
+                                               : "the machine must be started once to verify them");
     return 0;
 }
 
@@ -544,13 +548,13 @@ static int api_vm_ask_placement(struct api_call *call, const struct machine_entr
     const char *target = to ? to : decision.host;
     snprintf(chosen, NAME_LIMIT + 1, "%s", target ? target : "");
     if (r) {
-        error_set_errno(&call->err, -r, "placement");
+        error_set_errno(&call->err, -r, "cannot evaluate placement");
     } else if (to && verdict.reason != PLACEMENT_FITS) {
         waits_name_machine(&call->view, verdict.text, sizeof(verdict.text));
-        r = error_set(&call->err, EBUSY, "'%s' can't migrate to host '%s': %s", entry->machine.name,
-                      to, verdict.text);
+        r = error_set(&call->err, EBUSY, "cannot migrate '%s' to host '%s': %s",
+                      entry->machine.name, to, verdict.text);
     } else if (!to && !decision.host) {
-        r = error_set(&call->err, EBUSY, "'%s' can't migrate: %s", entry->machine.name,
+        r = error_set(&call->err, EBUSY, "cannot migrate '%s': %s", entry->machine.name,
                       placement_summary(&decision, summary, sizeof(summary)));
     }
     return r;
@@ -697,7 +701,7 @@ int api_vm_explain(struct api_call *call)
         r = placement_decide(placement, entry->uuid, &decision);
     if (r) {
         json_decref(hosts);
-        return error_set_errno(&call->err, -r, "placement");
+        return error_set_errno(&call->err, -r, "cannot evaluate placement");
     }
     if (!decision.host)
         placement_summary(&decision, summary, sizeof(summary));

@@ -65,13 +65,13 @@ static void describe_queued(struct waits *waits, const struct machine_entry *ent
         snprintf(turn, sizeof(turn), " (%u of %u in the queue)", (unsigned)position,
                  (unsigned)waits->queue.waiting_count);
     if (!migration_may_begin(&waits->queue, view, migration_source_of(&entry->owner), to, reason))
-        snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %.90s", to, turn, reason);
+        message_format(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s: %s", to, turn, reason);
     else if (api_waits_have_placement(waits) &&
              placement_explain_host(waits->placement, entry->uuid, to, &verdict) == 0 &&
              verdict.reason != PLACEMENT_FITS) {
         waits_name_machine(view, verdict.text, sizeof(verdict.text));
-        snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s, which can't take it now: %.60s", to,
-                 turn, verdict.text);
+        message_format(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s, which can't take it yet: %s",
+                       to, turn, verdict.text);
     } else {
         snprintf(text, RECORD_TEXT_SIZE, "to migrate to '%s'%s", to, turn);
     }
@@ -89,25 +89,25 @@ static bool describe_draining(struct waits *waits, const struct machine_entry *e
     if (migration_failed_tries(&waits->call->view, owner) >= DRAIN_TRIES_LIMIT) {
         message_format(reason, 110, "%s",
                        owner->migration.reason[0] ? owner->migration.reason : "see the logs");
-        snprintf(text, RECORD_TEXT_SIZE,
-                 "%u migrations were aborted (%.110s). To retry, run `ferry migrate` or `ferry "
-                 "cluster drain`",
-                 owner->migration.tries, reason);
+        message_format(text, RECORD_TEXT_SIZE,
+                       "%u migrations were aborted (%s). To retry, run `ferry migrate` or `ferry "
+                       "cluster drain`",
+                       owner->migration.tries, reason);
         return true;
     }
     if (api_waits_have_queue(waits) &&
         !migration_may_begin(&waits->queue, &waits->call->view, from, NULL, reason)) {
-        snprintf(text, RECORD_TEXT_SIZE, "to leave '%s': %.140s", from, reason);
+        message_format(text, RECORD_TEXT_SIZE, "to leave '%s': %s", from, reason);
         return false;
     }
     if (api_waits_have_placement(waits) &&
         placement_decide(waits->placement, entry->uuid, &decision) == 0 && !decision.host) {
         placement_summary(&decision, reason, sizeof(reason));
-        snprintf(text, RECORD_TEXT_SIZE, "it can't leave '%s': %.140s", from, reason);
+        message_format(text, RECORD_TEXT_SIZE, "it can't leave '%s': %s", from, reason);
         return true;
     }
     snprintf(text, RECORD_TEXT_SIZE, "to leave '%s'%s", from,
-             again ? ": its last migration was aborted, and is tried again" : "");
+             again ? " (retrying after an aborted migration)" : "");
     return false;
 }
 
@@ -117,15 +117,16 @@ static bool describe_cross_cluster(const struct owner_record *owner, char text[R
     bool failed = owner->migration.stage == MIGRATION_ABORTED;
     if (owner_is_transferred(owner) && !owner->migration.id[0]) {
         snprintf(text, RECORD_TEXT_SIZE,
-                 "it has migrated to '%s' after the backup, and waits for `ferry vm delete`",
+                 "it migrated to '%s' after the backup was taken. Remove it with `ferry vm delete`",
                  owner->host);
         return true;
     }
     snprintf(
         text, RECORD_TEXT_SIZE,
-        owner_is_transferred(owner) ? "for '%s' to report whether it has taken over the machine"
-        : failed ? "it waits for '%s' to withdraw the incomplete migration (or `ferry vm delete`)"
-                 : "for its migration from '%s'",
+        owner_is_transferred(owner) ? "for '%s' to confirm whether it took over the machine"
+        : failed
+            ? "'%s' hasn't withdrawn the incomplete migration yet. Wait, or use `ferry vm delete`"
+            : "to be migrated from '%s'",
         owner->host);
     return failed;
 }
@@ -144,12 +145,12 @@ static bool describe_stranded_disks(const struct record_view *view,
         return false;
     bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
     const char *when =
-        "before the machine has run there: undrain the host, and start the machine once";
+        "until the machine has run there. Undrain the host and start the machine once";
     if (is_down)
         when = "while that host is down";
     else if (where.lacks_pool)
-        when = "while the ferryd.conf there lacks their pool";
-    snprintf(text, RECORD_TEXT_SIZE, "its files can't leave '%s' %s", host->name, when);
+        when = "because their pool is missing from that host's ferryd.conf";
+    snprintf(text, RECORD_TEXT_SIZE, "its files can't be moved off '%s' %s", host->name, when);
     return true;
 }
 
@@ -172,16 +173,18 @@ static bool waits_text(struct waits *waits, const struct machine_entry *entry,
     if (host_is_cluster(owner->host) && !entry->tombstone.mod)
         return describe_cross_cluster(owner, text);
     if (entry->tombstone.mod && owner->unbounded && record_view_owner_is_over(view, owner)) {
-        snprintf(text, RECORD_TEXT_SIZE,
-                 "for its lost host, where it may still run: run `ferry vm declare-dead` if you "
-                 "are sure that it has stopped");
+        snprintf(
+            text, RECORD_TEXT_SIZE,
+            "its host is lost, and it may still be running there. If you're sure it has stopped, "
+            "use `ferry vm declare-dead`");
         return true;
     }
     if (describe_stranded_disks(view, entry, text))
         return true;
     if (owner->offline && migration_is_under_way(owner))
-        snprintf(text, RECORD_TEXT_SIZE, "for the copy of its disks to '%s'%s%.100s",
-                 owner->migration.target, entry->state.reason[0] ? ": " : "", entry->state.reason);
+        message_format(text, RECORD_TEXT_SIZE, "for its disks to be copied to '%s'%s%s",
+                       owner->migration.target, entry->state.reason[0] ? ": " : "",
+                       entry->state.reason);
     if (own_disks_must_leave(view, entry)) {
         if (!entry->machine.migrate_to[0])
             return describe_draining(waits, entry, text);
@@ -206,5 +209,5 @@ struct verdict waits_judge(struct waits *waits, const struct machine_entry *entr
     if (!waits->text[0] || verdict_is_bad(verdict.kind))
         return verdict;
     return waits->is_stuck ? verdict_make(VERDICT_STUCK, "%s", waits->text)
-                           : verdict_make(VERDICT_IN_PROGRESS, "it waits %s", waits->text);
+                           : verdict_make(VERDICT_IN_PROGRESS, "it is waiting %s", waits->text);
 }

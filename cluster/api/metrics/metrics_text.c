@@ -71,16 +71,17 @@ static void put_hosts(FILE *out, const struct record_view *view)
     static const struct {
         const char *name, *help;
     } series[] = {
-        {"ferry_host_up", "Whether the host renews its lease."},
+        {"ferry_host_up", "Whether the host is renewing its lease."},
         {"ferry_host_draining", "Whether the host is drained."},
         {"ferry_host_degraded", "Whether the host has a failed pool or a full disk."},
-        {"ferry_host_unmanaged", "Whether the host is alive, but its ferryd is dead or hangs."},
-        {"ferry_host_silent", "Whether the host doesn't renew its lease, but isn't fenced."},
-        {"ferry_host_incarnation", "How many times the host has registered."},
-        {"ferry_host_cpus", "CPUs that the host has for machines."},
-        {"ferry_host_memory_bytes", "Memory that the host has for machines."},
-        {"ferry_host_promised_cpus", "Virtual CPUs of the machines on the host."},
-        {"ferry_host_promised_memory_bytes", "Memory of the machines on the host."},
+        {"ferry_host_unmanaged", "Whether the host is alive but its ferryd is dead or hung."},
+        {"ferry_host_silent",
+         "Whether the host has stopped renewing its lease but isn't fenced yet."},
+        {"ferry_host_incarnation", "Number of times the host has registered."},
+        {"ferry_host_cpus", "Host CPUs available to machines."},
+        {"ferry_host_memory_bytes", "Host memory available to machines."},
+        {"ferry_host_promised_cpus", "Total vCPUs allocated to machines on the host."},
+        {"ferry_host_promised_memory_bytes", "Total memory allocated to machines on the host."},
         {"ferry_host_machines", "Machines on the host."},
     };
     struct host_sums *sums = api_host_sums(view);
@@ -99,9 +100,9 @@ static void metrics_text_put_survey(FILE *out, const json_t *survey)
         const char *field, *name, *help;
     } series[] = {
         {"unplaced", "ferry_host_loss_unplaced_machines",
-         "Machines that would find no place if the host failed."},
+         "Machines that would not fit elsewhere if the host failed."},
         {"bound", "ferry_host_loss_bound_machines",
-         "Machines that are bound to the host, and would stay down with it."},
+         "Machines that are tied to the host and cannot fail over."},
     };
     const json_t *balance = json_object_get(survey, "balance"),
                  *capacity = json_object_get(survey, "room");
@@ -114,13 +115,13 @@ static void metrics_text_put_survey(FILE *out, const json_t *survey)
                     json_field_number(host, series[k].field));
     }
     head(out, "ferry_host_overloaded", "gauge",
-         "Whether the host's guests wait for CPUs or memory.");
+         "Whether guests on the host are waiting for CPU or memory.");
     json_array_foreach (capacity, i, host) {
         const char *name = json_field_text(host, "host");
         put_one(out, "ferry_host_overloaded", "host", name,
                 json_list_find(json_object_get(balance, "overloaded"), "host", name) != NULL);
     }
-    put_plain(out, "ferry_balance_moves", "gauge", "Migrations that balancing proposes.",
+    put_plain(out, "ferry_balance_moves", "gauge", "Migrations proposed by the balancer.",
               json_array_size(json_object_get(balance, "moves")));
 }
 
@@ -153,7 +154,7 @@ static void put_machines(FILE *out, const struct record_view *view)
     static const struct {
         const char *name, *help;
     } series[] = {
-        {"ferry_machine_running", "Whether the machine runs, and where it is."},
+        {"ferry_machine_running", "Whether the machine is running, and on which host."},
         {"ferry_machine_desired_running", "Whether the machine's desired state is running."},
         {"ferry_machine_failures", "Consecutive failures of the machine on its host."},
     };
@@ -232,7 +233,7 @@ static void metrics_text_put_backups(FILE *out, const struct backup_records *all
 {
     const struct record_list *repositories = &all->repositories;
     head(out, "ferry_backup_age_seconds", "gauge",
-         "Time since the machine's last good backup began.");
+         "Time since the machine's last successful backup started.");
     metrics_text_put_age(out, all, view->settings.cluster, BACKUP_RECORDS_NAME, view->time_ms);
     for (size_t i = 0; all->backups.count && i < view->machine_count; i++) {
         const struct machine_entry *entry = &view->machines[i];
@@ -242,7 +243,7 @@ static void metrics_text_put_backups(FILE *out, const struct backup_records *all
             metrics_text_put_age(out, all, entry->uuid, name, view->time_ms);
     }
     head(out, "ferry_backup_due", "gauge",
-         "Whether the present interval of the machine's schedule lacks a good backup.");
+         "Whether the machine has no successful backup in the current schedule interval.");
     for (size_t i = 0; i < repositories->count; i++)
         backup_records_visit_duties(all, &repositories->items[i], view, view->time_ms,
                                     metrics_text_put_duty, out);
@@ -255,19 +256,19 @@ static void put_member(FILE *out, const json_t *member)
     static const struct {
         const char *field, *name, *type, *help;
     } series[] = {
-        {"term", "ferry_raft_term", "gauge", "Raft's term, as this member knows it."},
+        {"term", "ferry_raft_term", "gauge", "Current Raft term on this member."},
         {"commit", "ferry_raft_commit_index", "gauge", "Last entry known to be committed."},
         {"applied", "ferry_raft_applied_index", "gauge", "Last entry applied by this member."},
         {"durable", "ferry_raft_durable_index", "gauge", "Last entry on this member's disk."},
         {"snapshot", "ferry_raft_snapshot_index", "gauge", "Last entry in this member's snapshot."},
-        {"elections", "ferry_raft_elections_total", "counter", "Elections that this member began."},
-        {"revision", "ferry_store_revision", "gauge", "Revision of the store on this member."},
+        {"elections", "ferry_raft_elections_total", "counter", "Elections started by this member."},
+        {"revision", "ferry_store_revision", "gauge", "Store revision on this member."},
         {"keys", "ferry_store_keys", "gauge", "Keys in the store."},
-        {"bytes", "ferry_store_bytes", "gauge", "Memory that the store's contents take."},
+        {"bytes", "ferry_store_bytes", "gauge", "Memory used by the store's contents."},
         {"bytes_limit", "ferry_store_limit_bytes", "gauge",
          "Size above which the store accepts only deletions."},
         {"copied_at", "ferry_store_copied_timestamp_seconds", "gauge",
-         "When this member last sent a complete copy, for a backup; 0: not since its start."},
+         "Time this member last sent a full copy for a backup, or 0 if none since startup."},
         {"log_segments", "ferry_wal_segments", "gauge",
          "Number of write-ahead log files on this member."},
     };
@@ -280,14 +281,14 @@ static void put_member(FILE *out, const json_t *member)
     }
     put_plain(out, "ferry_raft_is_leader", "gauge", "Whether this member is the leader.",
               role && strcmp(role, "leader") == 0);
-    put_plain(out, "ferry_raft_has_leader", "gauge", "Whether this member knows a leader.",
+    put_plain(out, "ferry_raft_has_leader", "gauge", "Whether this member has a leader.",
               json_is_string(json_object_get(member, "leader")));
 }
 
 static void metrics_text_put_certificates(FILE *out, const struct metrics_own *own)
 {
     const char *name = "ferry_certificate_end_timestamp_seconds";
-    head(out, name, "gauge", "When the certificates of this host expire.");
+    head(out, name, "gauge", "Expiration time of this host's certificates.");
     if (own->host_certificate_ends)
         put_one(out, name, "certificate", "host", own->host_certificate_ends);
     if (own->ca_certificate_ends)
@@ -309,19 +310,19 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
     put_label(out, "version", FERRY_VERSION);
     fputs("} 1\n", out);
     put_plain(out, "ferry_store_reachable", "gauge",
-              "Whether the store answered; if not, the metrics of hosts and machines are left out.",
+              "Whether the store responded. If not, host and machine metrics are omitted.",
               view != NULL);
     put_plain(out, "ferry_manager", "gauge", "Whether this host manages the cluster.",
               own->manages);
     put_plain(out, "ferry_machine_starts_total", "counter",
-              "Machines that this host's ferryd has started.", own->starts);
+              "Machines started by this host's ferryd.", own->starts);
     head(out, "ferry_migrations_total", "counter",
-         "Migrations that this host's ferryd has completed or aborted.");
+         "Migrations completed or aborted by this host's ferryd.");
     put_one(out, "ferry_migrations_total", "result", "done", own->migrations_done);
     put_one(out, "ferry_migrations_total", "result", "aborted", own->migrations_aborted);
     metrics_text_put_certificates(out, own);
     put_plain(out, "ferry_clock_difference_seconds", "gauge",
-              "How far this host's clock is from that of most hosts; 0: less than a minute.",
+              "This host's clock offset from the majority of hosts, or 0 if under a minute.",
               own->clock_difference);
     if (member)
         put_member(out, member);

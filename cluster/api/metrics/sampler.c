@@ -74,8 +74,8 @@ static void sampler_record(struct sampler *sampler, const char *name,
                 : 0;
     *recorded = *now;
     if (r && !sampler->warned)
-        log_warning("the graphs of the last week will have gaps: writing to '%s': %s",
-                    sampler->history, strerror(-r));
+        log_warning("cannot write to '%s': %s. The weekly graphs will have gaps", sampler->history,
+                    strerror(-r));
     sampler->warned |= r != 0;
 }
 
@@ -280,7 +280,7 @@ int sampler_create(struct sampler **out, const struct runtime_dir *dir, const ch
     int r = pthread_create(&sampler->thread, NULL, sampler_run, sampler);
     if (r) {
         free(sampler);
-        return error_set_errno(err, r, "starting the statistics thread");
+        return error_set_errno(err, r, "cannot start the statistics thread");
     }
     *out = sampler;
     return 0;

@@ -88,7 +88,7 @@ static int control_proxy_connect_socket(struct control_proxy *proxy, json_t *req
     const char *method = json_string_value(json_object_get(request, "method"));
     bool is_agent = strcmp(method, "agent.connect") == 0;
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     json_t *passed = params ? json_copy((json_t *)(uintptr_t)params) : json_object();
     json_object_set_new(passed, "socket", json_pack("{s:i}", "fd", 0));
     json_auto_t *result = NULL;
@@ -152,9 +152,8 @@ static int send_snapshot(struct control_proxy *proxy, json_t *request, struct er
     auto_close int fd = is_own ? proxy->fd : open(directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600);
     proxy->fd = -1;
     if (fd < 0)
-        return error_set_errno(err, errno,
-                               "creating a file for the snapshot in '%s' on the machine's host",
-                               directory);
+        return error_set_errno(
+            err, errno, "cannot create a snapshot file in '%s' on the machine's host", directory);
     int r = control_client_call(proxy->machine, "snapshot", json_pack("{s:{s:i}}", "file", "fd", 0),
                                 &fd, 1, -1, &result, err);
     if (!r) {
@@ -217,12 +216,12 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
         return NULL;
     }
     if (proxy->caller.read_only && makes_change(found, params)) {
-        error_set(err, EACCES, "a tenant's or read-only certificate doesn't allow this (%s)", name);
+        error_set(err, EACCES, "%s is not allowed with a tenant or read-only certificate", name);
         return NULL;
     }
     // Only ferryd's methods count a tenant's changes for its budget.
     if (proxy->caller.is_tenant && (!found->for_tenants || makes_change(found, params))) {
-        error_set(err, EACCES, "a tenant's certificate doesn't allow this (%s)", name);
+        error_set(err, EACCES, "%s is not allowed with a tenant certificate", name);
         return NULL;
     }
     return found;
@@ -410,7 +409,7 @@ static int control_proxy_send_disk(void *opaque, struct block_reader *disk, stru
     control_proxy_answer(export->request, result, NULL, NULL);
     export->has_answered = true;
     int r = snapshot_stream_send_disk(disk, stdout);
-    return r ? error_set_errno(err, -r, "sending the disk") : 0;
+    return r ? error_set_errno(err, -r, "cannot send the disk") : 0;
 }
 
 static int control_proxy_export_disk(const struct control_proxy *proxy, struct disk_export *export,
@@ -422,7 +421,7 @@ static int control_proxy_export_disk(const struct control_proxy *proxy, struct d
     const char *disk = json_field_text(params, "id");
     json_auto_t *located = NULL;
     if (proxy->caller.read_only || proxy->caller.is_tenant)
-        return error_set(err, EACCES, "only operators of the cluster may export disks");
+        return error_set(err, EACCES, "only cluster operators can export disks");
     int r = proxy->caller.name ? write_audit(proxy, "disk.export", id, NULL, err) : 0;
     if (!r)
         r = daemon_client_call(

@@ -12,7 +12,8 @@ int daemon_client_connect(const struct runtime_dir *dir, int timeout_ms,
     int r = control_client_connect(client, path, timeout_ms, err);
     if (r == -ENOENT || r == -ECONNREFUSED)
         error_set(err, ENOENT,
-                  "no ferryd runs for '%s': start it on this host first (`man ferryd`)", dir->path);
+                  "ferryd isn't running for '%s'. Start it on this host first (see `man ferryd`)",
+                  dir->path);
     return r;
 }
 
@@ -35,7 +36,7 @@ int daemon_client_open_stream(struct control_client *client, const char *host, c
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     json_object_update_new(question, json_pack("{s:s, s:s, s:{s:i}}", "host", host, "address",
                                                address, "stream", "fd", 0));
     int r = control_client_call(client, "vm.stream", json_incref(question), &ends[1], 1,

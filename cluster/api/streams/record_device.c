@@ -148,7 +148,7 @@ static int record_device_pick(const json_t *machine, const char *id, struct mach
     if (disk)
         return machine_config_append_disk(config, disk, disk->number, err);
     return net ? machine_config_append_net(config, net, net->number, err)
-               : error_set(err, ENODEV, "the machine's record has no device '%s'", id);
+               : error_set(err, ENODEV, "device '%s' not found in the machine's record", id);
 }
 
 int record_device_plug(const struct runtime_dir *dir, struct control_client *client,
@@ -159,7 +159,7 @@ int record_device_plug(const struct runtime_dir *dir, struct control_client *cli
         return -err->code;
     // The policy must be that of this host, and a client host can name itself in an owner record.
     if (!json_is_true(json_object_get(machine, "here")))
-        return error_set(err, ESTALE, "the cluster's records have the machine on another host");
+        return error_set(err, ESTALE, "the machine is assigned to another host");
     auto_spec struct machine_spec device = {0};
     int r = record_device_pick(machine, id, &device, err);
     if (!r)

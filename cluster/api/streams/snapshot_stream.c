@@ -77,7 +77,7 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
             // entry.
             control_client_read(client, buffer, 1, SILENCE_MS);
             return ftruncate(fd, (off_t)offset)
-                       ? error_set_errno(err, errno, "writing the snapshot")
+                       ? error_set_errno(err, errno, "cannot write the snapshot")
                        : 0;
         }
         while (!r && length) {
@@ -85,12 +85,12 @@ static int snapshot_stream_receive_parts(struct control_client *client, int fd, 
             r = control_client_read(client, buffer, n, SILENCE_MS);
             int w = r ? 0 : file_range_write(fd, buffer, n, offset);
             if (w)
-                return error_set_errno(err, -w, "writing the snapshot");
+                return error_set_errno(err, -w, "cannot write the snapshot");
             offset += n;
             length -= n;
         }
         if (r)
-            return error_set_errno(err, -r, "the snapshot didn't arrive completely");
+            return error_set_errno(err, -r, "the snapshot transfer was interrupted");
     }
 }
 

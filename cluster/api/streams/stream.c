@@ -164,8 +164,8 @@ static bool stream_is_for_disk(const json_t *question)
     return strcmp(json_field_text(question, "what"), "disk") == 0;
 }
 
-static const char gone[] = "the machine isn't on this host (any more): try again";
-static const char too_many[] = "there are too many consoles and logs open";
+static const char gone[] = "machine not found on this host. It may have moved, so try again";
+static const char too_many[] = "too many open console and log streams";
 
 // ---- admission ----
 
@@ -257,7 +257,7 @@ static void stream_admit(struct stream *stream, const char *method, const char *
     if (uv_queue_work(stream->streams->loop, &check->work, stream_admission_work,
                       stream_admission_done)) {
         free(check);
-        api_stream_refuse(stream, "failed", "can't start a thread for the request");
+        api_stream_refuse(stream, "failed", "cannot start a thread to handle the request");
         return;
     }
     stream->preparing = true;
@@ -283,7 +283,7 @@ static void connect_source(struct stream *stream)
     }
 }
 
-static const char not_started[] = "this host can't start a process for the stream";
+static const char not_started[] = "cannot start a process for the stream on this host";
 
 static void stream_process_started(void *context, bool runs)
 {
@@ -413,12 +413,12 @@ static void stream_serve(struct stream *stream)
         stream_serve_image(stream, question);
     else if (!method)
         api_stream_refuse(stream, "invalid-request",
-                          "a request is {\"machine\": UUID, \"what\": "
+                          "invalid request: expected {\"machine\": UUID, \"what\": "
                           "\"console\"|\"log\"|\"vmm-log\"|\"why\"|\"control\"}");
     else if (!has_free_slot(stream, machine))
         api_stream_refuse(stream, "busy", too_many);
     else if (migrates && (!subject_tenant(&stream->subject)[0] || !ticket || !ticket[0]))
-        api_stream_refuse(stream, "not-allowed", "a migration needs a tenant, and its ticket");
+        api_stream_refuse(stream, "not-allowed", "migration requires a tenant and a ticket");
     else if (stream_needs_admission(stream, method))
         stream_admit(stream, method->name, machine, migrates ? ticket : NULL);
     else
@@ -460,7 +460,7 @@ static void stream_answered(struct stream *stream, const char *rest, size_t leng
         connect_caller(stream, rest, length);
     else
         stream_end(stream, code ? code : "failed",
-                   message ? message : "the host's answer is malformed");
+                   message ? message : "malformed response from the host");
 }
 
 static void stream_ready(void *owner, struct connection *connection)
@@ -471,9 +471,9 @@ static void stream_ready(void *owner, struct connection *connection)
         return;
     connection_subject(connection, &stream->subject);
     if (!connection_speaks(connection, stream->protocol))
-        stream_end(stream, "not-supported", "that host's ferryd is too old to support streams");
+        stream_end(stream, "not-supported", "ferryd on that host is too old to support streams");
     else if (stream->subject.client || strcmp(stream->subject.name, stream->host) != 0) {
-        snprintf(text, sizeof(text), "the address of host '%s' is used by '%s'", stream->host,
+        snprintf(text, sizeof(text), "address of host '%s' is in use by '%s'", stream->host,
                  stream->subject.name);
         stream_end(stream, "failed", text);
     } else if (strcmp(stream->protocol, PROTOCOL_CONTROL) == 0) {
@@ -486,7 +486,7 @@ static void stream_ready(void *owner, struct connection *connection)
 
 // ---- the first line ----
 
-static const char early[] = "wait for the answer before you send more";
+static const char early[] = "wait for the response before sending more data";
 
 static void stream_came(void *owner, struct connection *connection, const uint8_t *bytes,
                         size_t length)
@@ -500,9 +500,9 @@ static void stream_came(void *owner, struct connection *connection, const uint8_
     size_t piece = newline ? (size_t)(newline - bytes) : length;
     if (stream->length + piece > LINE_LIMIT) {
         if (stream->dialled)
-            stream_end(stream, "failed", "the host's answer is malformed");
+            stream_end(stream, "failed", "malformed response from the host");
         else
-            api_stream_refuse(stream, "too-large", "the line is too long");
+            api_stream_refuse(stream, "too-large", "request line too long");
         return;
     }
     memcpy(stream->line + stream->length, bytes, piece);
@@ -539,13 +539,13 @@ void streams_accept(struct streams *streams, struct connection *connection,
     // A host's streams serve all of its users, so only clients are limited.
     if (subject->client && stream_count_of(streams, subject) >= STREAMS_EACH_MAX) {
         stream_refuse(connection, "refused", "busy",
-                      "too many consoles and logs are open with this certificate");
+                      "too many open console and log streams for this certificate");
         return;
     }
     unsigned most = subject->client ? STREAMS_MAX : STREAMS_MAX + STREAMS_HOSTS_MAX;
     struct stream *stream = streams->count < most ? stream_create(streams) : NULL;
     if (!stream) {
-        log_warning("'%s' at %s was refused: too many consoles and logs are open", subject->name,
+        log_warning("rejected '%s' at %s: too many open console and log streams", subject->name,
                     connection_peer_address(connection));
         connection_close(connection);
         return;
@@ -577,7 +577,7 @@ static void serve_here(struct stream *stream, const json_t *question)
         strcmp(json_field_text(question, "what"), "console") == 0 ||
         strcmp(json_field_text(question, "what"), "migration") == 0) {
         stream_end(stream, "invalid-params",
-                   "for a machine of this host, use its console.sock, or \"control\"");
+                   "for a machine on this host, use its console.sock or \"control\"");
         return;
     }
     if (runtime_dir_is_alive(stream->streams->dir, machine) < 0 && !stream_is_for_disk(question)) {
@@ -622,8 +622,8 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
                              : NULL;
     if (!stream->connection)
         stream_end(stream, "not-supported",
-                   "the cluster has no host certificates, or the machine's host has no address: "
-                   "run the command on that host");
+                   "the cluster has no host certificates, or the machine's host has no address. "
+                   "Run the command on that host");
 }
 
 void streams_check(struct streams *streams)
@@ -635,7 +635,8 @@ void streams_check(struct streams *streams)
         if (!stream->dialled && (stream->connection || stream->bridge))
             fault = streams->fault(streams->context, &stream->subject);
         if (!fault && stream->connection && now - stream->begun_ns > BEGIN_SECONDS * NSEC_PER_SEC)
-            fault = stream->dialled ? "the host doesn't answer" : "no request was received";
+            fault =
+                stream->dialled ? "the host isn't responding" : "timed out waiting for a request";
         if (fault)
             stream_end(stream, "failed", fault);
     }

@@ -33,14 +33,16 @@ static struct verdict host_verdict_of_boot(const struct record_view *view,
             text_list_add(silent, sizeof(silent), ", ", "%s", peer->name);
     }
     if (!silent[0])
-        return verdict_make(VERDICT_STUCK,
-                            "it has booted, and waits until no host confirms its last boot. If "
-                            "that lasts, look for another computer with a copy of its disk");
-    return verdict_make(VERDICT_STUCK,
-                        "it has booted, and starts no machines while too many members are silent "
-                        "(%s). If that lasts, start them and check the network. For each one that "
-                        "is certainly off: `ferry cluster declare-dead HOST`",
-                        silent);
+        return verdict_make(
+            VERDICT_STUCK,
+            "it rebooted and is waiting for other hosts to stop confirming its previous boot. If "
+            "this persists, check whether another server is running from a clone of its disk");
+    return verdict_make(
+        VERDICT_STUCK,
+        "it rebooted and can't start machines because too many members are unresponsive (%s). If "
+        "this persists, start them and check the network. For each one you're sure is powered off, "
+        "run: ferry cluster declare-dead HOST",
+        silent);
 }
 
 // Judges a host that delays fences or starts in failsafe mode, or suspends that mode.
@@ -48,28 +50,29 @@ static struct verdict host_verdict_of_failsafe(const struct record_view *view,
                                                const struct host_entry *host, bool in_etcd)
 {
     if (in_etcd && view->settings.failsafe == FAILSAFE_ON && host_suspends_failsafe(host))
-        return verdict_make(VERDICT_STUCK,
-                            "while it is missing, an outage of etcd would pause the machines of "
-                            "the other hosts. If it is certainly off: `ferry cluster declare-dead "
-                            "%s`",
-                            host->name);
+        return verdict_make(
+            VERDICT_STUCK,
+            "while it is offline, an etcd outage would pause machines on the other hosts. If "
+            "you're sure it's powered off, run: ferry cluster declare-dead %s",
+            host->name);
     if (host->status.fenced || !record_view_renewal_is_old(view, host) ||
         !renewal_relies_on_failsafe(&host->renewal, &view->settings))
         return (struct verdict){0};
     if (host_is_booting(host))
         return host_verdict_of_boot(view, host);
     if (view->manager.brake == BRAKE_NONE && declare_is_needed(view, host))
-        return verdict_make(VERDICT_UNKNOWN,
-                            "it is silent, and no other host can tell whether its machines still "
-                            "run. If it is certainly off: `ferry cluster declare-dead %s`",
-                            host->name);
+        return verdict_make(
+            VERDICT_UNKNOWN,
+            "it isn't responding, and no other host can tell whether its machines are still "
+            "running. If you're sure it's powered off, run: ferry cluster declare-dead %s",
+            host->name);
     for (size_t i = 0; in_etcd && i < view->host_count; i++) {
         const struct host_entry *member = &view->hosts[i];
         if (!member->host.client && !record_view_renewal_is_old(view, member) &&
             host_delays_starts(host, member, &view->settings))
             return verdict_make(VERDICT_UNKNOWN,
-                                "it is silent, and no machine starts on host '%s' until it is back "
-                                "or fenced: check whether it reaches etcd",
+                                "it isn't responding, and host '%s' can't start machines until it "
+                                "recovers or is fenced. Check its connection to etcd",
                                 member->name);
     }
     return (struct verdict){0};
@@ -81,19 +84,20 @@ static struct verdict host_verdict_of_return(const struct record_view *view,
 {
     if (restored_host_is_missing(view, host))
         return verdict_make(VERDICT_UNKNOWN,
-                            "it hasn't joined since the restore. If it is certainly off: `ferry "
-                            "cluster declare-dead %s`",
+                            "it hasn't rejoined since the restore. If you're sure it's powered "
+                            "off, run: ferry cluster declare-dead %s",
                             host->name);
     if (view->settings.held && host->status.awaited && !host->status.fenced)
-        return verdict_make(VERDICT_STUCK,
-                            "it has joined, but is still stopping old processes, or isn't the "
-                            "computer that had this name (its log says which). If that computer "
-                            "runs no machines: `ferry cluster declare-dead %s`",
-                            host->name);
+        return verdict_make(
+            VERDICT_STUCK,
+            "it joined, but either it is still stopping old processes or it is a different server "
+            "with the same name (see its log). If the original server has "
+            "no running machines, run: ferry cluster declare-dead %s",
+            host->name);
     if (restart_misses_host(host) || (host->host.stop_boot_id[0] && !host->status.fenced))
         return verdict_make(VERDICT_STUCK,
-                            "the cluster was stopped, and the host runs no machines until it "
-                            "boots. To start without a boot: `ferry cluster start`");
+                            "the cluster was stopped, so the host won't run machines until it "
+                            "reboots. To resume without rebooting, run: ferry cluster start");
     return (struct verdict){0};
 }
 
@@ -108,35 +112,33 @@ static struct verdict host_verdict_of_health(const struct record_view *view,
     if (condition == HOST_HEALTHY)
         return (struct verdict){0};
     if (condition == HOST_UNKNOWN)
-        return verdict_make(VERDICT_UNKNOWN, "it hasn't registered: read the log of its ferryd");
+        return verdict_make(VERDICT_UNKNOWN, "it hasn't registered. Check its ferryd log");
     if (condition == HOST_DEAD)
-        return verdict_make(VERDICT_STUCK,
-                            "it is dead: start the host and its ferryd, or `ferry cluster remove "
-                            "%s`",
-                            host->name);
+        return verdict_make(
+            VERDICT_STUCK,
+            "it is dead. Start the host and its ferryd, or run: ferry cluster remove %s",
+            host->name);
     if (condition == HOST_DEGRADED)
         return verdict_make(VERDICT_STUCK, "it is degraded, so other hosts are preferred: %s",
                             problem);
     if (host->status.revoked)
-        return verdict_make(VERDICT_STUCK, "its lease is revoked: its machines stop, and start "
-                                           "elsewhere when the lease is over");
+        return verdict_make(VERDICT_STUCK, "its lease was revoked. Its machines will stop, then "
+                                           "restart on other hosts once the lease expires");
     if (condition == HOST_SILENT && view->manager.brake != BRAKE_NONE)
-        return verdict_make(VERDICT_UNKNOWN,
-                            "it doesn't renew its lease, and its fence is delayed");
+        return verdict_make(VERDICT_UNKNOWN, "it isn't renewing its lease, and fencing is on hold");
     if (condition == HOST_SILENT)
         return verdict_make(VERDICT_UNKNOWN,
-                            "it doesn't renew its lease, and gets no new machines. Check that it "
-                            "reaches the other hosts by TCP, or let its machines reboot elsewhere: "
-                            "`ferry cluster revoke-lease %s`",
+                            "it isn't renewing its lease and won't receive new machines. Check its "
+                            "TCP connectivity to the other hosts, or restart its machines "
+                            "elsewhere with: ferry cluster revoke-lease %s",
                             host->name);
     return verdict_make(
         VERDICT_STUCK,
-        "it is unmanaged: %s. Its machines can't be watched or managed, and it gets no new ones%s. "
-        "Restart ferryd there, or let the machines reboot elsewhere: `ferry cluster revoke-lease "
-        "%s`",
+        "it is unmanaged: %s. Its machines can't be monitored or managed, and it won't receive new "
+        "ones%s. Restart its ferryd, or restart the machines elsewhere with: ferry cluster "
+        "revoke-lease %s",
         problem,
-        view->settings.next_lease_ns ? "; the change of the lease times is waiting for this host"
-                                     : "",
+        view->settings.next_lease_ns ? ". It is also blocking a change to the lease settings" : "",
         host->name);
 }
 
@@ -147,8 +149,8 @@ static struct verdict host_verdict_of_clock(const struct renewal_record *renewal
     if (!renewal->common_ms || labs(minutes) < 2)
         return (struct verdict){0};
     return verdict_make(VERDICT_STUCK,
-                        "its clock is %ld %s %s that of the other hosts, which can make "
-                        "certificates fail: set the clock (timedatectl)",
+                        "its clock is %ld %s %s the other hosts, which can cause certificate "
+                        "errors. Set the time with timedatectl",
                         days > 1 ? days : labs(minutes), days > 1 ? "days" : "minutes",
                         minutes > 0 ? "ahead of" : "behind");
 }
@@ -160,8 +162,8 @@ static struct verdict host_verdict_of_heartbeat(const struct record_view *view,
     if (view->settings.failsafe != FAILSAFE_ON || !other || other->status.fenced)
         return (struct verdict){0};
     return verdict_make(VERDICT_STUCK,
-                        "it doesn't reach the heartbeat of '%s' at %s (UDP), so its machines would "
-                        "be paused while the store is down: check that host and its firewall",
+                        "it can't exchange heartbeats with '%s' at %s (UDP), so its machines would "
+                        "be paused during a store outage. Check that host and its firewall",
                         other->name, other->host.address);
 }
 

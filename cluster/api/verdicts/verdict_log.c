@@ -157,6 +157,5 @@ int verdict_log_start(struct verdict_log *log, const struct api *api, const atom
                       struct error *err)
 {
     *log = (struct verdict_log){.api = api, .manages = manages};
-    return sleeping_thread_start(&log->thread, verdict_log_main, log,
-                                 "starting the thread for verdicts", err);
+    return sleeping_thread_start(&log->thread, verdict_log_main, log, "the verdict thread", err);
 }

@@ -111,8 +111,9 @@ int verdicts_visit(struct api_call *call, const json_t *store,
     if (api_read(call))
         return -call->err.code;
     if (!schedules) // the rest matters all the more
-        verdicts_report(&visitor, JUDGED_SCHEDULE, SCHEDULE_ALL, "(all)",
-                        verdict_make(VERDICT_UNKNOWN, "reading its records: %s", failure.message));
+        verdicts_report(
+            &visitor, JUDGED_SCHEDULE, SCHEDULE_ALL, "(all)",
+            verdict_make(VERDICT_UNKNOWN, "cannot read its records: %s", failure.message));
     call->view.time_ms = record_client_time_ms(&call->records);
     verdicts_visit_hosts(&visitor, &call->view, store);
     verdicts_visit_schedules(&visitor, schedules);
@@ -155,7 +156,7 @@ json_t *verdicts_list(struct api_call *call, const json_t *store)
         if (listing.counts[kind] <= LISTED_LIMIT)
             continue;
         const struct verdict rest = verdict_make(
-            VERDICT_STUCK, "%u more %ss are stuck or unknown (`ferry %s`)",
+            VERDICT_STUCK, "%u more %ss are stuck or unknown (see `ferry %s`)",
             listing.counts[kind] - LISTED_LIMIT, judged_kind_name(kind), commands[kind]);
         json_array_append_new(list, verdicts_make_entry("cluster", "", &rest));
     }

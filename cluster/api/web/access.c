@@ -151,8 +151,8 @@ bool web_identity_is_valid(struct web *web, struct web_identity *identity)
     if (!r && again.caller.role == identity->caller.role &&
         strcmp(again.caller.tenant, identity->caller.tenant) == 0)
         return true;
-    log_info("%s has lost its access: %s", identity->caller.name,
-             r ? err.message : "its role or tenant has changed");
+    log_info("%s no longer has access: %s", identity->caller.name,
+             r ? err.message : "its role or tenant changed");
     unlist(web, identity);
     return false;
 }
@@ -173,7 +173,7 @@ static void access_count_failure(struct web_request *request, const struct error
     pthread_mutex_lock(&request->web->lock);
     limits_failed(request->peer->address);
     pthread_mutex_unlock(&request->web->lock);
-    log_info("a client at %s was refused: %s", request->peer->peer_address, err->message);
+    log_info("rejected client at %s: %s", request->peer->peer_address, err->message);
 }
 
 // Finds the identity for a key, or checks it for the first time. Returns NULL on an error.
@@ -200,7 +200,8 @@ static struct web_identity *access_identify(struct web_request *request,
     if (r == -EKEYREJECTED && may_ask)
         access_count_failure(request, err);
     else if (r == -EKEYREJECTED)
-        r = error_set(err, EDQUOT, "this address was refused too often: try again in a minute");
+        r = error_set(err, EDQUOT,
+                      "too many failed attempts from this address. Try again in a minute");
     pthread_mutex_lock(&web->access_lock);
     if (!r) {
         identity->share = join_share(web, identity);
@@ -226,7 +227,7 @@ static int set_token_key(struct web_identity *shown, struct error *err)
 {
     char digest[SECRET_DIGEST_SIZE];
     if (!secret_digest(shown->token, digest))
-        return error_set(err, EIO, "computing SHA-256 failed");
+        return error_set(err, EIO, "cannot compute a SHA-256 digest");
     snprintf(shown->key, sizeof(shown->key), "token:%s", digest);
     return 0;
 }
@@ -239,13 +240,14 @@ static int take_shown(struct web_request *request, struct web_identity *shown, s
         MHD_lookup_connection_value(request->connection, MHD_COOKIE_KIND, WEB_COOKIE);
     request->is_explicit = header != NULL;
     if (header && !web_parse_bearer(header, shown->token))
-        return error_set(err, EKEYREJECTED, "the header must be: Authorization: Bearer TOKEN");
+        return error_set(err, EKEYREJECTED,
+                         "invalid Authorization header: expected 'Bearer TOKEN'");
     if (!header && cookie && *cookie && strlen(cookie) < WEB_TOKEN_SIZE)
         strcpy(shown->token, cookie);
     if (!shown->token[0])
         return error_set(err, EKEYREJECTED,
-                         "this needs a token (Authorization: Bearer TOKEN), which `ferry cluster "
-                         "token create` makes");
+                         "a token is required (Authorization: Bearer TOKEN). To create one, use "
+                         "`ferry cluster token create`");
     return set_token_key(shown, err);
 }
 
@@ -308,7 +310,7 @@ bool web_authenticate(struct web_request *request)
     request->share = request->identity->share;
     if (!web_peer_know(request)) {
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                           "too many clients are connected: try again later");
+                           "too many client connections. Try again later");
         return false;
     }
     request->caller = request->identity->caller;

@@ -14,7 +14,7 @@ int backend_open(struct backend *backend, int socket, unsigned count, struct err
     while (backend->free_count < count) {
         int *channel = &backend->free_channels[backend->free_count++];
         if (descriptor_message_receive(socket, &(char){0}, 1, channel, 0) != 1 || *channel < 0)
-            return error_set(err, EPROTO, "ferryd has sent no channel for requests");
+            return error_set(err, EPROTO, "no request channel received from ferryd");
     }
     return 0;
 }
@@ -40,7 +40,7 @@ static void backend_exchange(struct backend *backend, struct backend_call *call)
     if (!r)
         r = front_message_receive(channel, SIZE_MAX, &call->request, &call->answer, &call->fd);
     if (r < 0) { // exit, so that ferryd starts a new process with new channels
-        log_error("a channel to ferryd is lost: %s", strerror(-r));
+        log_error("lost a connection to ferryd: %s", strerror(-r));
         _exit(-r);
     }
     pthread_mutex_lock(&backend->lock);

@@ -157,10 +157,10 @@ static int web_handshake_make_key(struct web_handshake *handshake)
     if (handshake->certificate->is_of_host &&
         gnutls_protocol_get_version(handshake->session) != GNUTLS_TLS1_3) {
         if (log_limit_allows(&web->old_tls_log, clock_monotonic_ns(), &last))
-            log_warning(
-                "a client was refused, because a certificate of the cluster needs TLS 1.3: enable "
-                "that (nginx: proxy_ssl_protocols TLSv1.3), or give ferryd a --web-certificate%s",
-                LOG_LIMIT_NOTE(last));
+            log_warning("rejected a client because cluster certificates require TLS 1.3. Enable it "
+                        "on the client (nginx: proxy_ssl_protocols TLSv1.3) or start ferryd with "
+                        "--web-certificate%s",
+                        LOG_LIMIT_NOTE(last));
         return GNUTLS_E_UNSUPPORTED_VERSION_PACKET;
     }
     int code = gnutls_privkey_init(&handshake->key);

@@ -107,7 +107,7 @@ static void send_message(struct console *console, uint8_t opcode, const void *by
 static void console_read_machine(struct console *console)
 {
     uint8_t piece[PIECE_BYTES];
-    static const char gone[] = "the machine has ended, or has left its host";
+    static const char gone[] = "the machine stopped or moved to another host";
     if (wslay_event_get_queued_msg_count(console->frames))
         return;
     ssize_t n = recv(console->machine, piece, sizeof(piece), MSG_DONTWAIT);
@@ -185,7 +185,7 @@ static void *console_run(void *opaque)
 static int console_start_thread(struct console *console, struct error *err)
 {
     int r = background_start_thread(console_run, console, STACK_BYTES);
-    return r ? error_set_errno(err, r, "starting the console's thread") : 0;
+    return r ? error_set_errno(err, r, "cannot start the console thread") : 0;
 }
 
 // ---- opening ----
@@ -202,7 +202,7 @@ static int console_connect_machine(const struct web_request *request, bool is_sc
         return r;
     if (call.fd >= 0)
         return call.fd;
-    return error_set_errno(err, EMFILE, "opening the console");
+    return error_set_errno(err, EMFILE, "cannot open the console");
 }
 
 static int console_begin(struct web_stream *stream, const struct web_request *request,

@@ -160,7 +160,7 @@ int events_start(struct events **out, struct backend *backend, struct error *err
     pthread_cond_init(&events->changed, NULL);
     *out = events;
     int r = pthread_create(&events->thread, NULL, events_run, events);
-    return r ? error_set_errno(err, r, "starting the event thread") : 0;
+    return r ? error_set_errno(err, r, "cannot start the event thread") : 0;
 }
 
 void events_stop(struct events *events)
@@ -186,7 +186,7 @@ static int find_begin(struct events *events, const struct web_request *request, 
     if (!text || !*text)
         text = web_request_query(request, "since");
     if (text && units_parse_number(text, FRONT_FROM_NOW - 1, after))
-        return error_set(err, EINVAL, "'%.40s' is no revision of the store", text);
+        return error_set(err, EINVAL, "invalid store revision '%.40s'", text);
     auto_backend_call call = web_request_call(request, FRONT_EVENTS_BEGIN);
     byte_writer_u64(&call.request, *after);
     int r = backend_call_run(events->backend, &call, err);
@@ -209,7 +209,7 @@ int events_open(struct web_stream *stream, const struct web_request *request, st
     int r = find_begin(events, request, &follower->cursor.after, err);
     pthread_mutex_lock(&events->lock);
     if (!r && events->stop)
-        r = error_set(err, EAGAIN, "this ferryd is shutting down: ask another host");
+        r = error_set(err, EAGAIN, "ferryd is shutting down. Try another host");
     if (!r) {
         LIST_INSERT_HEAD(&events->followers, follower, link);
         events->wake_up = true;

@@ -15,10 +15,13 @@
 #include "cluster/api/web/web_internal.h"
 
 static const char notice[] =
-    "<!doctype html>\n<html lang=\"en\"><meta charset=\"utf-8\"><title>ferry</title>\n"
-    "<p>This is a host of a ferry cluster. Its web page isn't installed: ferry's Debian package "
-    "has it, and <code>make page</code> builds it in a checkout.</p>\n"
-    "<p>The API is here: <a href=\"/openapi.json\">/openapi.json</a> describes it.</p>\n</html>\n";
+    "<!doctype html>\n"
+    "<html lang=\"en\"><meta charset=\"utf-8\"><title>ferry</title>\n"
+    "<p>This host is part of a ferry cluster, but the web UI isn't installed. Install ferry's "
+    "Debian package, or run <code>make page</code> in a source checkout.</p>\n"
+    "<p>The API is available and is documented in <a "
+    "href=\"/openapi.json\">/openapi.json</a>.</p>\n"
+    "</html>\n";
 
 enum { FILE_LIMIT = 64 << 20 };
 
@@ -35,7 +38,7 @@ static void web_page_add(struct web_file **page, const FTSENT *entry, const char
     auto_close int fd = regular_file_open(AT_FDCWD, entry->fts_path);
     struct web_file *file = fd < 0 ? NULL : malloc(sizeof(*file) + strlen(name) + 1);
     if (!file || bounded_read(fd, FILE_LIMIT, &file->bytes, &file->length)) {
-        log_warning("the page's file '%s' can't be read", entry->fts_path);
+        log_warning("cannot read web UI file '%s'", entry->fts_path);
         free(file);
         return;
     }
@@ -153,6 +156,6 @@ void web_answer_file(struct web_request *request)
     else if (root)
         web_answer_text(request, MHD_HTTP_OK, "text/html; charset=utf-8", strdup(notice));
     else
-        web_answer_problem(request, MHD_HTTP_NOT_FOUND, "not-found", "there is no '%s'",
+        web_answer_problem(request, MHD_HTTP_NOT_FOUND, "not-found", "'%s' not found",
                            request->path);
 }

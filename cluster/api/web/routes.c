@@ -69,7 +69,8 @@ static int add_header(const struct web_request *request, struct query *query, co
         return 0;
     if (strcmp(name, "revision") == 0) {
         if (!web_parse_revision(text, &revision))
-            return error_set(query->err, EINVAL, "If-Match must be the ETag of an earlier answer");
+            return error_set(query->err, EINVAL,
+                             "If-Match must be an ETag from a previous response");
         snprintf(digits, sizeof(digits), "%" PRIu64, revision);
         text = digits;
     }
@@ -94,11 +95,12 @@ static json_t *take_params(struct web_request *request, const struct api_method_
     json_error_t fault = {.text = "out of memory"};
     json_t *params = routes_parse_body(request, &fault);
     if (!params) {
-        error_set(err, EINVAL, "the body isn't JSON: line %d: %s", fault.line, fault.text);
+        error_set(err, EINVAL, "invalid JSON in the request body: line %d: %s", fault.line,
+                  fault.text);
         return NULL;
     }
     if (!json_is_object(params)) {
-        error_set(err, EINVAL, "the body must be a JSON object");
+        error_set(err, EINVAL, "the request body must be a JSON object");
         return params;
     }
     struct query query = {.method = method, .params = params, .err = err};
@@ -175,10 +177,11 @@ static const struct api_method_entry *find_method(struct web_request *request, j
     web_restore_slashes(request->path);
     if (!*allowed) {
         web_answer_problem(request, MHD_HTTP_NOT_FOUND, "not-found",
-                           "there is no '%s': /openapi.json lists everything", request->path);
+                           "'%s' not found. See /openapi.json for the available endpoints",
+                           request->path);
     } else {
         web_answer_problem(request, MHD_HTTP_METHOD_NOT_ALLOWED, "unknown-method",
-                           "'%s' doesn't support %s, only %s", request->path, request->verb,
+                           "'%s' doesn't support %s (allowed: %s)", request->path, request->verb,
                            allowed);
         if (request->response)
             MHD_add_response_header(request->response, "Allow", allowed);
@@ -214,7 +217,7 @@ static bool find_stream(struct web_request *request)
         // Pages of other origins can open WebSockets, which CORS doesn't cover.
         if (one->is_socket && web_is_from_elsewhere(request))
             web_answer_problem(request, MHD_HTTP_FORBIDDEN, "not-allowed",
-                               "cross-origin requests may not open this stream");
+                               "cross-origin requests are not allowed for this stream");
         else if (web_take_turn(request, one->is_socket))
             web_stream_open(request, one);
         return true;
@@ -253,11 +256,11 @@ static json_t *describe_all(void)
                         one->summary);
     routes_describe(
         document, SESSION_PATH, "post", "application/json",
-        "Logs in a user of the web page: `{\"token\": \"...\"}`. The answer sets a cookie.");
+        "Logs in to the web UI with `{\"token\": \"...\"}`. The response sets a cookie.");
     routes_describe(document, SESSION_PATH, "get", "application/json",
                     "Returns the client's identity: `name`, `role` and `tenant`.");
     routes_describe(document, SESSION_PATH, "delete", "application/json", "Removes the cookie.");
-    routes_describe(document, "/metrics", "get", "text/plain", "The metrics for Prometheus.");
+    routes_describe(document, "/metrics", "get", "text/plain", "Returns Prometheus metrics.");
     return document;
 }
 
@@ -297,7 +300,7 @@ static void routes_log_in(struct web_request *request)
     request->identity = token ? web_identify_token(request, token, &err) : NULL;
     if (!token)
         web_answer_problem(request, MHD_HTTP_BAD_REQUEST, "invalid-params",
-                           "the body must be {\"token\": \"...\"}");
+                           "the request body must be {\"token\": \"...\"}");
     else if (!request->identity)
         web_refuse(request, &err);
     else {
@@ -331,7 +334,7 @@ static bool refuse_elsewhere(struct web_request *request)
     if (is_reading(request) || !web_is_from_elsewhere(request))
         return false;
     web_answer_problem(request, MHD_HTTP_FORBIDDEN, "not-allowed",
-                       "cross-origin requests may not make changes");
+                       "cross-origin requests are not allowed to make changes");
     return true;
 }
 

@@ -57,7 +57,7 @@ static enum MHD_Result server_submit(struct web_request *request, enum web_stage
     if (web_submit(request))
         return MHD_YES;
     web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                       "this ferryd is shutting down: ask another host");
+                       "ferryd is shutting down. Try another host");
     return send_answer(request);
 }
 
@@ -70,7 +70,7 @@ static enum MHD_Result expect_body(struct web_request *request, size_t max)
     if (!length || strtoull(length, NULL, 10) <= max)
         return MHD_YES;
     web_answer_problem(request, MHD_HTTP_CONTENT_TOO_LARGE, "too-large",
-                       "the body of this request can't be larger than %zu bytes", max);
+                       "the request body is too large (maximum: %zu bytes)", max);
     return send_answer(request);
 }
 
@@ -274,7 +274,7 @@ static int server_start(struct web *web, struct error *err)
     TAILQ_INIT(&web->queue);
     web->sockets_stop = eventfd(0, EFD_CLOEXEC);
     if (web->sockets_stop < 0)
-        return error_set_errno(err, errno, "starting the web server");
+        return error_set_errno(err, errno, "cannot start the web server");
     int r = backend_open(&web->backend, HELPER_SOCKET, web_channel_count(web->only_metrics), err);
     if (!r)
         r = sleeper_open(&web->watchdog_sleeper, err);
@@ -321,7 +321,7 @@ static int server_run(void *opaque, struct error *err)
     struct web *web = ((struct server_arguments *)opaque)->web;
     log_open(HELPER_SOCKET, LOG_LEVEL_INFO);
     if (!web->page && !web->only_metrics)
-        log_info("the web page isn't installed, so only the API is served");
+        log_info("the web UI isn't installed; serving the API only");
     int r = server_start(web, err);
     if (r)
         return r;

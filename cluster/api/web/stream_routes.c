@@ -4,7 +4,7 @@
 
 const struct web_stream_route web_stream_routes[] = {
     {.path = "/v1/events",
-     .summary = "Everything that happens, as server-sent events.",
+     .summary = "The event stream, as server-sent events.",
      .open = events_open},
     {.path = "/v1/machines/{name}/console",
      .summary = "The serial console, as a WebSocket with binary frames.",

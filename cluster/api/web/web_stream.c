@@ -95,7 +95,7 @@ int web_stream_write(struct web_stream *stream, const void *bytes, size_t length
     pthread_mutex_lock(&stream->lock);
     bool open = !stream->cut && !stream->disconnected;
     if (open && !make_space(stream, length)) {
-        log_info("%s at %s reads events too slowly, and is disconnected", stream->caller.name,
+        log_info("disconnecting %s at %s: it is reading events too slowly", stream->caller.name,
                  stream->caller.peer_address);
         open = false;
         cut(stream);
@@ -264,7 +264,7 @@ static void open_socket(struct web_request *request, struct web_stream *stream,
 {
     struct error err = {0};
     int fd = web_stream_connect_socket(stream);
-    int r = fd < 0 ? error_set_errno(&err, -fd, "opening a socket")
+    int r = fd < 0 ? error_set_errno(&err, -fd, "cannot open a socket")
                    : route->open(stream, request, &err);
     if (!r) {
         web_stream_attach(request, stream);
@@ -316,12 +316,12 @@ void web_stream_open(struct web_request *request, const struct web_stream_route 
     struct error err = {0};
     if (route->is_socket && !accept_key(request, accept)) {
         web_answer_problem(request, MHD_HTTP_UPGRADE_REQUIRED, "invalid-request",
-                           "'%s' is a WebSocket", request->path);
+                           "'%s' requires a WebSocket connection", request->path);
         return;
     }
     if (route->is_socket && has_too_many_sockets(request)) {
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                           "%s has too many consoles open already: close some",
+                           "%s has too many open consoles. Close one and try again",
                            request->caller.name);
         return;
     }

@@ -117,7 +117,7 @@ static bool workers_serve(struct web_request *request)
     bool has_waited = request->has_turn == WEB_RUNS;
     if (web->stopping) { // serving a long queue would delay the shutdown
         web_answer_problem(request, MHD_HTTP_SERVICE_UNAVAILABLE, "busy",
-                           "this ferryd is shutting down: ask another host");
+                           "ferryd is shutting down. Try another host");
         // If the client left while it waited, give no answer, which closes the connection.
     } else if (!has_waited || !client_has_left(request)) {
         web_serve(request);
@@ -125,7 +125,7 @@ static bool workers_serve(struct web_request *request)
             return false;
         if (request->has_turn == WEB_DEFERRED)
             web_answer_problem(request, MHD_HTTP_TOO_MANY_REQUESTS, "busy",
-                               "%d of your requests are already pending: wait for their answers",
+                               "too many pending requests (maximum: %d). Wait for them to complete",
                                WEB_QUEUE_EACH_MAX);
     }
     pthread_mutex_lock(&web->queue_lock);
@@ -221,7 +221,7 @@ int web_workers_start(struct web *web, struct error *err)
         r = pthread_create(&web->workers[web->worker_count], NULL, workers_work, web);
         web->worker_count += r == 0;
     }
-    return r ? error_set_errno(err, r, "starting the threads of the web server") : 0;
+    return r ? error_set_errno(err, r, "cannot start the web server threads") : 0;
 }
 
 void web_workers_stop(struct web *web)

@@ -105,9 +105,9 @@ static void take_contact(struct member *member, const struct etcd_result *result
         snprintf(store->fault, sizeof(store->fault), "%s", result->message);
     bool in_contact = member->ticks - store->answered < ticks_of(member, CONTACT_SECONDS);
     if (in_contact && !store->in_contact)
-        log_info("in contact with etcd");
+        log_info("connected to etcd");
     else if (!in_contact && store->in_contact)
-        log_warning("no contact with etcd: %s", store->fault);
+        log_warning("lost contact with etcd: %s", store->fault);
     store->in_contact = in_contact;
 }
 
@@ -140,10 +140,10 @@ static const char *describe_fault(const struct etcd_store *store)
     if (!store->in_contact)
         return store->fault;
     if (store->old_since)
-        return "etcd's revision has gone backwards";
+        return "the etcd revision went backward";
     if (store->copy.fault[0])
         return store->copy.fault;
-    return store->copy.loaded ? "" : "the keys are being read";
+    return store->copy.loaded ? "" : "still loading keys";
 }
 
 static const json_t *etcd_backend_location(const struct member *member)
@@ -178,7 +178,7 @@ static bool is_old(struct member *member, struct etcd_change change)
     if (!store->old_since)
         store->old_since = member->ticks;
     if (member->ticks - store->old_since > ticks_of(member, CONTACT_SECONDS))
-        etcd_copy_again(&store->copy, "etcd's revision has gone backwards");
+        etcd_copy_again(&store->copy, "the etcd revision went backward");
     return true;
 }
 
@@ -366,7 +366,7 @@ static void take_outcome(struct writing *writing, const struct etcd_result *resu
     }
     if (result->code == ETCD_EXHAUSTED ||
         (result->outcome == ETCD_REFUSED && result->code != ETCD_UNAVAILABLE))
-        etcd_backend_log_refusal(member, "etcd refuses a change", result->message);
+        etcd_backend_log_refusal(member, "etcd rejected a change", result->message);
     finish_writing(writing, etcd_backend_status_of(result));
 }
 
@@ -482,8 +482,8 @@ static void delay_takeovers(struct member *member)
     store->takes_from = clock_boottime_ns() + delay;
     store->was_alone = !delay;
     if (delay)
-        log_info("this host had no contact with etcd, which may have lost changes meanwhile: no "
-                 "machine starts here, and no host is fenced, for %.1f s",
+        log_info("etcd may have lost changes while it was unreachable, so this host won't start "
+                 "machines or fence hosts for %.1f s",
                  (double)delay / 1e9);
 }
 
@@ -494,9 +494,9 @@ static void find_loss(struct member *member)
     char host[NAME_LIMIT + 1];
     bool noted = etcd_loss_find(&member->state_machine->mvcc, host);
     if (noted && !store->loss_noted)
-        log_error("host '%s' has noticed that etcd has lost changes. To keep machines from running "
-                  "twice, no machine is started and no host is fenced. See docs/guide/etcd.md, "
-                  "\"After etcd has lost changes\"",
+        log_error("host '%s' detected data loss in etcd. Machine starts and fencing are suspended "
+                  "to prevent machines from running twice. See docs/guide/etcd.md, \"After etcd "
+                  "has lost changes\"",
                   host);
     store->loss_noted = noted;
 }
@@ -510,7 +510,7 @@ static void etcd_backend_note_lost_claim(struct member *member)
         return;
     const struct etcd_claims claims = etcd_backend_check_claims(member);
     if (claims.lost[0] && etcd_loss_note(&member->etcd->file, claims.lost, &err))
-        etcd_backend_log_refusal(member, "recording that etcd has lost changes", err.message);
+        etcd_backend_log_refusal(member, "cannot record the data loss in etcd", err.message);
 }
 
 static void copy_changed(void *context)
@@ -544,11 +544,11 @@ static void end_after_loss(struct member *member, uint64_t revision)
     if (etcd_memory_note_loss(&member->etcd->memory, &err))
         log_error("%s", err.message);
     if (etcd_loss_note(&member->etcd->file, member->self.name, &err))
-        log_error("the other hosts don't know yet that etcd has lost changes: %s", err.message);
+        log_error("cannot notify the other hosts that etcd lost changes: %s", err.message);
     member_end(
         member, EUCLEAN,
-        "etcd has lost changes under '%s' that this host has seen, up to revision %lu: it was "
-        "restored from a backup, or its disk has lost writes. This host stops, to keep machines "
+        "etcd lost changes under '%s' that this host had already seen (up to revision %lu). Either "
+        "etcd was restored from a backup or its disk dropped writes. Stopping to prevent machines "
         "from running twice. See docs/guide/etcd.md, \"After etcd has lost changes\"",
         member->etcd->file.prefix, revision);
 }
@@ -566,12 +566,12 @@ static bool check_copy(struct member *member, const struct state_machine *machin
     const char *prefix = store->file.prefix;
     if (!cluster)
         member_end(member, ENOENT,
-                   "etcd has no cluster under '%s': if its data is lost, restore a backup "
-                   "(`ferry cluster restore`)",
+                   "no cluster found under etcd prefix '%s'. If the data was lost, restore a "
+                   "backup with `ferry cluster restore`",
                    prefix);
     else if (cluster->length != sizeof(member->identity.cluster) ||
              memcmp(cluster->value, member->identity.cluster, cluster->length) != 0)
-        member_end(member, EPROTO, "etcd has another cluster under '%s'", prefix);
+        member_end(member, EPROTO, "etcd prefix '%s' belongs to another cluster", prefix);
     else if (!etcd_copy_follows(mvcc, seen) || !etcd_copy_follows(mvcc, had) ||
              has_older_key(mvcc, before))
         end_after_loss(member, had.revision > seen.revision ? had.revision : seen.revision);
@@ -605,7 +605,7 @@ static void saved(uv_work_t *work, int status)
     member->etcd->saves = false;
     if (fault->code)
         etcd_backend_log_refusal(
-            member, "this host can't save etcd's revision to its disk, so no machine starts here",
+            member, "cannot save the etcd revision to disk, so machines won't start on this host",
             fault->message);
     else if (!member->stopping && !member->stopped)
         answer_writings(member);

@@ -81,7 +81,7 @@ static void note_fault(struct etcd_copy *copy, const char *reason)
     if (strncmp(copy->fault, reason, sizeof(copy->fault) - 1) == 0)
         return;
     snprintf(copy->fault, sizeof(copy->fault), "%s", reason);
-    log_warning("the keys can't be read from etcd: %s", copy->fault);
+    log_warning("cannot read keys from etcd: %s", copy->fault);
 }
 
 static int etcd_copy_take_key(struct etcd_copy *copy, const json_t *object,
@@ -289,7 +289,7 @@ static int etcd_copy_take_event(struct etcd_copy *copy, const json_t *event, str
 
 void etcd_copy_again(struct etcd_copy *copy, const char *reason)
 {
-    log_info("watching etcd: %s: reading all keys again", reason);
+    log_info("etcd watch: %s; reloading all keys", reason);
     stop_watch(copy);
     drop_filled(copy);
     copy->loaded = false;
@@ -351,7 +351,7 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
     json_decref(copy->parts);
     copy->parts = NULL;
     if (r) {
-        etcd_copy_again(copy, r == -ESTALE ? "its history has changed" : strerror(-r));
+        etcd_copy_again(copy, r == -ESTALE ? "the revision history changed" : strerror(-r));
         return;
     }
     if (!batch.sub)
@@ -393,7 +393,7 @@ void etcd_copy_tick(struct etcd_copy *copy, uint64_t now, uint64_t second)
     } else if (!copy->behind) {
         copy->behind = now;
     } else if (now - copy->behind > BEHIND_SECONDS * second) {
-        log_warning("etcd's watch is behind: restarting it at another endpoint");
+        log_warning("the etcd watch is lagging; switching to another endpoint");
         stop_watch(copy);
         etcd_leave_endpoint(copy->etcd);
     }

@@ -45,7 +45,7 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
         return error_set(err, EIO, "getrandom() failed");
     int r = uv_loop_init(&loop);
     if (r)
-        return error_set(err, -r, "event loop: %s", uv_strerror(r));
+        return error_set(err, -r, "cannot set up the event loop: %s", uv_strerror(r));
     r = etcd_open(&awaited.etcd, &loop, &file->options, err);
     if (!r && etcd_call(awaited.etcd, "kv/txn", etcd_txn_request(file->prefix, txn, tag), WRITE_NS,
                         etcd_create_take_answer, &awaited)) {
@@ -63,9 +63,9 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
 static int refuse_prefix(const struct etcd_file *file, struct error *err)
 {
     return error_set(err, EEXIST,
-                     "etcd has data under '%s' already. If the data belongs to a cluster, join it "
-                     "(`ferry cluster token` on one of its hosts). Otherwise use another prefix, "
-                     "or remove the keys (`etcdctl del --prefix %s`)",
+                     "etcd prefix '%s' already contains data. If it belongs to a cluster, join "
+                     "that cluster (run `ferry cluster token` on one of its hosts). Otherwise, use "
+                     "a different prefix or delete the keys: etcdctl del --prefix %s",
                      file->prefix, file->prefix);
 }
 

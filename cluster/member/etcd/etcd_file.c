@@ -29,14 +29,15 @@ static int take_endpoints(struct etcd_options *options, const json_t *list, stru
     json_array_foreach (list, i, value) {
         const char *url = json_string_value(value);
         if (url && strchr(url, '@')) // the endpoints appear in messages
-            return error_set(err, EINVAL,
-                             "etcd: an endpoint has a login: give it as 'user' and 'password'");
+            return error_set(
+                err, EINVAL,
+                "etcd endpoints can't contain credentials. Use 'user' and 'password' instead");
         if (!url || strlen(url) >= ETCD_URL_SIZE || options->endpoint_count == ETCD_ENDPOINTS_MAX ||
             (strncmp(url, "http://", 7) != 0 && strncmp(url, "https://", 8) != 0))
-            return error_set(err, EINVAL, "etcd: an endpoint isn't usable: %.100s", url ? url : "");
+            return error_set(err, EINVAL, "invalid etcd endpoint '%.100s'", url ? url : "");
         strcpy(options->endpoints[options->endpoint_count++], url);
     }
-    return options->endpoint_count ? 0 : error_set(err, EINVAL, "etcd: no endpoint is given");
+    return options->endpoint_count ? 0 : error_set(err, EINVAL, "no etcd endpoints specified");
 }
 
 // libcurl reads certificates from files.
@@ -68,7 +69,7 @@ int etcd_file_take(struct etcd_file *file, const json_t *store, const char *dire
     *file = (struct etcd_file){.json = json_deep_copy(store)};
     if (!prefix || !*prefix || strlen(prefix) >= ETCD_PREFIX_SIZE ||
         prefix[strlen(prefix) - 1] != '/')
-        return error_set(err, EINVAL, "etcd: the prefix must end with '/'");
+        return error_set(err, EINVAL, "the etcd prefix must end with '/'");
     strcpy(file->prefix, prefix);
     file->options.user = json_string_value(json_object_get(file->json, "user"));
     file->options.password = json_string_value(json_object_get(file->json, "password"));
@@ -87,9 +88,9 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
     const char *id = json_string_value(json_object_get(json, "id"));
     int r = 0;
     if (!json && fault.line > 0) // don't quote the text, which may contain the password
-        r = error_set(err, EINVAL, "'%s' isn't JSON: see line %d", path, fault.line);
+        r = error_set(err, EINVAL, "invalid JSON in '%s' at line %d", path, fault.line);
     else if (!json)
-        r = error_set(err, EINVAL, "'%s' can't be read: %s", path, fault.text);
+        r = error_set(err, EINVAL, "cannot read '%s': %s", path, fault.text);
     else if (json_integer_value(json_object_get(json, "v")) != VERSION)
         r = error_set(err, EPROTONOSUPPORT, "'%s' is from a newer version of ferry", path);
     else
@@ -101,7 +102,7 @@ int etcd_file_load(struct etcd_file *file, const char *directory, struct error *
     if (is_complete)
         file->id = hex_parse_id(id);
     if (!is_complete || !file->id)
-        return error_set(err, EINVAL, "'%s' is damaged: let this host join again", path);
+        return error_set(err, EINVAL, "'%s' is corrupt. This host must rejoin the cluster", path);
     return 0;
 }
 

@@ -35,9 +35,9 @@ void etcd_loss_report(const struct etcd_file *file, const char *host)
     struct retry retry = retry_begin(RETRY_FOREVER, 1000);
     for (bool logged = false; etcd_loss_note(file, host, &err); logged = true) {
         if (!logged)
-            log_error("etcd has lost changes, and the other hosts don't know it yet. This host "
-                      "keeps trying to record the loss in etcd: %s",
-                      err.message);
+            log_error(
+                "cannot notify the other hosts that etcd lost changes (will keep retrying): %s",
+                err.message);
         retry_pause(&retry);
     }
 }

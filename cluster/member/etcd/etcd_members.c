@@ -14,13 +14,13 @@ static json_t *problem_of(const char *error)
 {
     int code = etcd_code_of(0, error);
     if (code == ETCD_NO_SPACE_ALARM)
-        return json_string("its space is used up, so it refuses changes: compact and defragment "
-                           "it, and clear the alarm (`etcdctl alarm disarm`)");
+        return json_string("it is out of space and rejecting writes. Compact and defragment it, "
+                           "then run `etcdctl alarm disarm`");
     if (code == ETCD_CORRUPT_ALARM)
-        return json_string("its data differs from that of the others: remove it from etcd, and add "
-                           "it again with an empty data directory");
+        return json_string("its data is inconsistent with the other members. Remove it from etcd "
+                           "and add it back with an empty data directory");
     if (code == ETCD_NO_LEADER)
-        return json_string("it has no leader: it can't reach the majority of etcd's members");
+        return json_string("it has no leader because it can't reach a majority of etcd members");
     return json_string(error);
 }
 
@@ -32,8 +32,8 @@ static json_t *problems_of(const struct etcd_result *result)
     json_array_foreach (json_object_get(result->answer, "errors"), i, error)
         json_array_append_new(problems, problem_of(json_string_value(error)));
     if (result->code == ETCD_UNAUTHENTICATED)
-        json_array_append_new(
-            problems, json_sprintf("it refuses the login in etcd.json: %s", result->message));
+        json_array_append_new(problems, json_sprintf("it rejected the credentials in etcd.json: %s",
+                                                     result->message));
     else if (!result->answer)
         json_array_append_new(problems, json_string(result->message));
     return problems;
@@ -72,9 +72,9 @@ static void etcd_member_warn_of_quota(const struct etcd_member *member, json_t *
     if (used >= QUOTA_WARNING && (member->quota || used < 1) && !json_array_size(problems))
         json_array_append_new(
             problems,
-            json_sprintf("its database uses %s, which is %.0f%% of %s space quota, and etcd "
-                         "rejects all changes once it's full: turn on --auto-compaction-retention, "
-                         "then compact and defragment it (docs/guide/etcd.md)",
+            json_sprintf("its database uses %s (%.0f%% of %s space quota), and etcd will reject "
+                         "all writes once it's full. Enable --auto-compaction-retention, then "
+                         "compact and defragment it (see docs/guide/etcd.md)",
                          units_format_size(member->size, size, sizeof(size)), 100 * used,
                          member->quota ? "its" : "the default"));
 }

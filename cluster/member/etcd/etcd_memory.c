@@ -62,17 +62,16 @@ int etcd_memory_open(struct etcd_memory *memory, const char *directory, struct e
     if (sscanf(text, "%lu %lu %7s", &change.revision, &change.tag, word) >= 1)
         memory->saved = change;
     else
-        log_info("'%s' is missing or empty, so this host doesn't know which revision of etcd it "
-                 "has seen",
+        log_info("'%s' is missing or empty, so the last etcd revision seen by this host is unknown",
                  path);
     memory->lost = strcmp(word, LOST) == 0;
     if (!memory->lost)
         return 0;
     return error_set(
         err, EUCLEAN,
-        "etcd has lost changes that this host has seen, up to revision %lu (noted in '%s'). It was "
-        "restored from a backup, or its disk has lost writes. This host stops, to keep machines "
-        "from running twice. See docs/guide/etcd.md, \"After etcd has lost changes\"",
+        "etcd lost changes that this host had already seen (up to revision %lu, recorded in '%s'). "
+        "Either etcd was restored from a backup or its disk dropped writes. Stopping to prevent "
+        "machines from running twice. See docs/guide/etcd.md, \"After etcd has lost changes\"",
         change.revision, path);
 }
 

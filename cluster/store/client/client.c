@@ -15,7 +15,8 @@ int store_client_set_addresses(struct store_client *client, const char *addresse
     do {
         size_t length = strcspn(addresses, ",");
         if (length == 0 || length >= MEMBER_ADDRESS_SIZE || client->count == ADDRESSES_MAX)
-            return error_set(err, EINVAL, "'%s': not a list of addresses HOST:PORT or unix:PATH",
+            return error_set(err, EINVAL,
+                             "invalid address list '%s': expected HOST:PORT or unix:PATH",
                              addresses);
         snprintf(client->addresses[client->count++], MEMBER_ADDRESS_SIZE, "%.*s", (int)length,
                  addresses);

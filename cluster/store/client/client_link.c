@@ -165,10 +165,10 @@ static int link_lost(struct store_link *link, struct store_route *route, int err
     store_link_close(link);
     if (tls)
         return error_set(err, EPROTO,
-                         "store: the member speaks TLS: give --tls-cert, --tls-key and --tls-ca");
+                         "the store requires TLS. Pass --tls-cert, --tls-key and --tls-ca");
     if (link->stream.fault[0])
-        return error_set(err, EPROTO, "store: TLS: %s", link->stream.fault);
-    return error_set_errno(err, -error, "store: the connection is lost");
+        return error_set(err, EPROTO, "store: TLS error: %s", link->stream.fault);
+    return error_set_errno(err, -error, "lost connection to the store");
 }
 
 static bool frame_is_referral(uint16_t type, struct byte_reader payload)
@@ -181,7 +181,7 @@ static int link_refuse_impostor(struct store_link *link, struct error *err)
 {
     store_link_close(link);
     return error_set(err, EPROTO,
-                     "store: %s answers as a member, but has the certificate of a client host",
+                     "%s claims to be a store member but presented a client host certificate",
                      link->address);
 }
 
@@ -191,7 +191,7 @@ int store_link_next(struct store_link *link, struct store_route *route, uint64_t
     uint64_t deadline = clock_monotonic_ns() + timeout_ns;
     struct byte_writer *in = &link->in;
     if (link->stream.fd < 0)
-        return error_set(err, ENOTCONN, "store: not connected");
+        return error_set(err, ENOTCONN, "not connected to the store");
     for (;;) {
         if (link->taken) {
             memmove(in->data, in->data + link->taken, in->length - link->taken);
@@ -205,8 +205,8 @@ int store_link_next(struct store_link *link, struct store_route *route, uint64_t
         if (length < 0) {
             store_link_close(link);
             return error_set(err, EBADMSG,
-                             "store: the answer of %s is damaged or from another version: check "
-                             "that a member has this address, as seen from here",
+                             "the response from %s is corrupt or from a different ferry version. "
+                             "Check that this address reaches a store member from this host",
                              link->address);
         }
         if (length > 0) {

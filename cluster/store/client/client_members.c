@@ -270,7 +270,7 @@ int store_client_connect_any(struct store_client *client, uint64_t deadline, str
         !(client->keeps_spares && store_link_is_closed_by_member(&client->link)))
         return 0;
     if (!client_choose_member(client, where))
-        return error_set(err, EAGAIN, "store: the connection to the leader at %s is lost", where);
+        return error_set(err, EAGAIN, "lost connection to the store leader at %s", where);
     client->spare_at = 0;
     // Limit the time for one member, so that time remains for the others if it is dead.
     uint64_t soon = clock_monotonic_ns() + NSEC_PER_SEC;
@@ -283,10 +283,10 @@ int store_client_connect_any(struct store_client *client, uint64_t deadline, str
     if (r == -ECONNREFUSED)
         store_route_doubt(client->route, client->link.address);
     if (r && client->link.stream.fault[0])
-        return error_set(err, EPROTO, "store: no connection to %s: TLS: %s", where,
+        return error_set(err, EPROTO, "cannot connect to the store at %s: TLS error: %s", where,
                          client->link.stream.fault);
     if (r)
-        return error_set_errno(err, -r, "store: no connection to %s", where);
+        return error_set_errno(err, -r, "cannot connect to the store at %s", where);
     return 0;
 }
 

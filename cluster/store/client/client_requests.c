@@ -98,7 +98,7 @@ static bool client_await_answer(struct store_client *client, enum protocol_reque
     else if (r)
         store_link_close(&client->link);
     if (r == -ETIMEDOUT)
-        error_set(err, ETIMEDOUT, "store: no answer in time: %s", store_status_text(STORE_UNKNOWN));
+        error_set(err, ETIMEDOUT, "the store timed out: %s", store_status_text(STORE_UNKNOWN));
     return !r;
 }
 
@@ -115,7 +115,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
     unsigned hints = 0;
     const bool may_pass_on = kind == REQUEST_TXN && length > 0 && length <= DETOUR_MAX;
     bool asks_again = false; // the same member, which is to pass on the request
-    error_set(err, ETIMEDOUT, "store: no answer in time");
+    error_set(err, ETIMEDOUT, "timed out waiting for the store");
     if (!client->failing_since)
         client->failing_since = clock_monotonic_ns();
     while (clock_monotonic_ns() < deadline) {
@@ -175,7 +175,7 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             client_pause(client, deadline);
     }
     if (refused && status == STORE_NOT_LEADER && unreached.code)
-        error_set(err, ETIMEDOUT, "the store's leader can't be reached: %.800s", unreached.message);
+        error_set(err, ETIMEDOUT, "cannot reach the store leader: %s", unreached.message);
     else if (refused)
         error_set(err, ETIMEDOUT, "store: %s", store_status_text(status));
     return refused ? status : STORE_NO_LEADER;
@@ -259,11 +259,11 @@ static int client_decode_result(struct store_result *result, const struct store_
                                 const struct byte_reader *answer, struct error *err)
 {
     if (store_result_decode(result, answer->data + answer->offset, byte_reader_left(answer)))
-        return error_set(err, EBADMSG, "store: the answer is malformed");
+        return error_set(err, EBADMSG, "malformed response from the store");
     if (store_result_fits(result, txn))
         return 0;
     store_result_free(result);
-    return error_set(err, EBADMSG, "store: the answer doesn't match the request");
+    return error_set(err, EBADMSG, "the store's response doesn't match the request");
 }
 
 int store_client_txn(struct store_client *client, const struct store_txn *txn, bool stale,

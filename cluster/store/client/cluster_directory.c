@@ -24,11 +24,11 @@ int cluster_access_add_address(struct cluster_access *access, const char *text, 
         return 0; // more addresses than this aren't needed to find a host that answers
     char *one = access->addresses[access->count];
     if (length >= CLUSTER_ADDRESS_SIZE)
-        return error_set(err, EINVAL, "'%.*s': the address is too long", 60, text);
+        return error_set(err, EINVAL, "address '%.*s' is too long", 60, text);
     memcpy(one, text, length);
     one[length] = 0;
     if (!host_port_parse(one, &endpoint))
-        return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT", one);
+        return error_set(err, EINVAL, "invalid address '%s': expected HOST:PORT", one);
     access->count++;
     return 0;
 }
@@ -40,7 +40,7 @@ static int cluster_access_read_addresses(struct cluster_access *access, struct e
     snprintf(path, sizeof(path), "%s/addresses", access->directory);
     FILE *file = fopen(path, "re");
     if (!file)
-        return error_set_errno(err, errno, "cluster '%s': its file 'addresses'", access->directory);
+        return error_set_errno(err, errno, "cannot open '%s/addresses'", access->directory);
     while (!r && fgets(line, sizeof(line), file)) {
         size_t length = strcspn(line, " \t\r\n");
         if (length && line[0] != '#')
@@ -48,7 +48,7 @@ static int cluster_access_read_addresses(struct cluster_access *access, struct e
     }
     fclose(file);
     if (!r && !access->count)
-        r = error_set(err, EINVAL, "'%s' contains no address", path);
+        r = error_set(err, EINVAL, "no addresses found in '%s'", path);
     return r;
 }
 
@@ -87,8 +87,8 @@ static void cluster_access_explain(const struct cluster_access *access, struct e
     utc_format((uint64_t)subject.ends, "%Y-%m-%d %H:%M UTC", when, sizeof(when));
     struct error refusal = *err;
     error_set(err, refusal.code,
-              "the certificate '%.200s' has expired on %s: `ferry cluster "
-              "client-certificate` on a host makes a new one (%.200s)",
+              "certificate '%.200s' expired on %s (%s). To issue a new one, use `ferry cluster "
+              "client-certificate` on a cluster host",
               path, when, refusal.message);
 }
 
@@ -98,7 +98,7 @@ int cluster_access_dial(struct cluster_access *access, const char *address, cons
     struct host_port endpoint;
     uint64_t end = clock_monotonic_ns() + (uint64_t)timeout_ms * NSEC_PER_MSEC;
     if (!host_port_parse(address, &endpoint))
-        return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT", address);
+        return error_set(err, EINVAL, "invalid address '%s': expected HOST:PORT", address);
     int r = tls_stream_dial(stream, endpoint.host, endpoint.port, access->credentials, protocol,
                             end, err);
     if (r == -EPROTO)

@@ -53,7 +53,7 @@ enum store_status store_admin_ask(struct store_client *client, enum protocol_req
     *object = text ? json_loadb((const char *)text, length, 0, NULL) : NULL;
     if (*object)
         return STORE_OK;
-    error_set(err, EBADMSG, "store: the answer is malformed");
+    error_set(err, EBADMSG, "malformed response from the store");
     return STORE_UNKNOWN;
 }
 
@@ -79,8 +79,8 @@ static enum store_status store_admin_explain_removal(enum store_status status, s
 {
     if (status == STORE_BUSY)
         error_set(err, EAGAIN,
-                  "the store hasn't finished changing its voters: check that they are up (`ferry "
-                  "cluster store members`), and try again");
+                  "a voter change is still in progress. Check that the voters are up with `ferry "
+                  "cluster store members`, then try again");
     else if (status != STORE_OK && !err->code)
         error_set(err, EBUSY, "%s", store_status_text(status));
     return status;
@@ -149,7 +149,8 @@ int store_token_parse(const char *token, size_t length, const char *ca,
     char digits[2 * TLS_FINGERPRINT_BYTES + 1];
     bool has_ca = length == STORE_TOKEN_SIZE - 1 && token[STORE_SECRET_SIZE - 1] == '.';
     if (length != STORE_SECRET_SIZE - 1 && !has_ca)
-        return error_set(err, EINVAL, "'%.*s': not a token (`ferry cluster token` makes one)",
+        return error_set(err, EINVAL,
+                         "invalid token '%.*s'. To create one, run: ferry cluster token",
                          (int)length, token);
     memcpy(secret, token, STORE_SECRET_SIZE - 1);
     secret[STORE_SECRET_SIZE - 1] = 0;
@@ -158,14 +159,14 @@ int store_token_parse(const char *token, size_t length, const char *ca,
     if (!ca)
         return error_set(
             err, EINVAL,
-            "the token is for a cluster that uses TLS: give --tls-cert, --tls-key and --tls-ca");
+            "the token is for a cluster that uses TLS. Pass --tls-cert, --tls-key and --tls-ca");
     int r = tls_ca_fingerprint(tls_source(ca), bytes, err);
     if (r)
         return r;
     hex_format(bytes, sizeof(bytes), digits);
     if (memcmp(digits, token + STORE_SECRET_SIZE, sizeof(digits) - 1) != 0)
-        return error_set(err, EACCES, "CA file '%s' isn't that of the cluster which made the token",
-                         ca);
+        return error_set(err, EACCES,
+                         "CA file '%s' doesn't match the cluster that issued the token", ca);
     return 0;
 }
 
@@ -174,15 +175,17 @@ int store_token_split(const char *token, size_t length, char secret[STORE_SECRET
 {
     if (length == STORE_SECRET_SIZE - 1)
         return error_set(err, EINVAL,
-                         "the token names no CA: it is for a cluster without TLS, which a host "
-                         "joins with --insecure");
+                         "the token is for a cluster without TLS (it has no CA fingerprint). To "
+                         "join, pass --insecure");
     if (length != STORE_TOKEN_SIZE - 1 || token[STORE_SECRET_SIZE - 1] != '.')
-        return error_set(err, EINVAL, "'%.*s': not a token (`ferry cluster token` makes one)",
+        return error_set(err, EINVAL,
+                         "invalid token '%.*s'. To create one, run: ferry cluster token",
                          (int)length, token);
     memcpy(secret, token, STORE_SECRET_SIZE - 1);
     secret[STORE_SECRET_SIZE - 1] = 0;
     if (!hex_parse(token + STORE_SECRET_SIZE, fingerprint, TLS_FINGERPRINT_BYTES))
-        return error_set(err, EINVAL, "'%.*s': not a token (`ferry cluster token` makes one)",
+        return error_set(err, EINVAL,
+                         "invalid token '%.*s'. To create one, run: ferry cluster token",
                          (int)length, token);
     return 0;
 }
@@ -200,7 +203,7 @@ int store_admin_snapshot(struct store_client *client,
     while (!done) {
         int error = store_client_next(client, 30 * NSEC_PER_SEC, &type, &r, err);
         if (error || type != PROTOCOL_CHUNK)
-            return error_set(err, EIO, "the member stopped sending");
+            return error_set(err, EIO, "the member stopped sending data");
         done = byte_reader_u8(&r);
         size_t length = byte_reader_left(&r);
         const uint8_t *bytes = byte_reader_view(&r, length);

@@ -17,7 +17,8 @@ static int store_backup_await(struct store_client *client, uint64_t wanted, stru
     if (!r)
         r = store_client_next(client, 30 * NSEC_PER_SEC, &type, &payload, err);
     if (r == -ETIMEDOUT || (!r && watch_frame_open(payload).through < wanted))
-        r = error_set(err, ETIMEDOUT, "this host's member is behind: try on another host");
+        r = error_set(err, ETIMEDOUT,
+                      "this host's copy of the store is out of date. Try another host");
     store_client_leave(client); // ends the watch
     return r;
 }
@@ -35,7 +36,7 @@ static int store_backup_copy(struct store_client *client, FILE *file, const char
     if (!r)
         r = backup_end(&writer);
     if (r && !err->code)
-        error_set_errno(err, -r, "'%s' can't be written", name);
+        error_set_errno(err, -r, "cannot write '%s'", name);
     return r;
 }
 

@@ -9,6 +9,7 @@
 #include "base/clock.h"
 #include "base/ids.h"
 #include "base/net/curl_library.h"
+#include "base/text/message.h"
 
 enum {
     CONNECT_MS = 2000,
@@ -180,7 +181,7 @@ static void take_streams(struct etcd *etcd)
         bool understood = take_lines(call);
         call->busy = false;
         const struct etcd_result broken = {.outcome = ETCD_UNKNOWN,
-                                           .message = "etcd's answer is malformed"};
+                                           .message = "malformed response from etcd"};
         if (call->cancelled)
             call_free(call);
         else if (!understood)
@@ -377,10 +378,10 @@ static void take_failure(struct etcd_call *call, CURLcode code)
         return;
     }
     if (call->too_long)
-        snprintf(call->error, sizeof(call->error), "the answer to %s is longer than %d MiB",
+        snprintf(call->error, sizeof(call->error), "the response to %s exceeds %d MiB",
                  call->method, ANSWER_MAX >> 20);
-    snprintf(message, sizeof(message), "%.96s: %.200s", etcd->options.endpoints[call->used],
-             call->error[0] ? call->error : curl_library.curl_easy_strerror(code));
+    message_format(message, sizeof(message), "%s: %s", etcd->options.endpoints[call->used],
+                   call->error[0] ? call->error : curl_library.curl_easy_strerror(code));
     const struct etcd_result result = {.outcome = unsent ? ETCD_REFUSED : ETCD_UNKNOWN,
                                        .code = call->too_long ? ETCD_TOO_LONG : ETCD_UNAVAILABLE,
                                        .message = message};
@@ -446,8 +447,8 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
         authenticate(etcd);
         return;
     }
-    snprintf(message, sizeof(message), "%.64s: %.200s (status %ld)",
-             etcd->options.endpoints[call->used], text ? text : "no reason given", status);
+    message_format(message, sizeof(message), "%s: %s (status %ld)",
+                   etcd->options.endpoints[call->used], text ? text : "no reason given", status);
     bool refused = is_refusal(code);
     const struct etcd_result result = {
         .outcome = refused ? ETCD_REFUSED : ETCD_UNKNOWN, .code = code, .message = message};
@@ -466,7 +467,7 @@ static void etcd_take_end(struct etcd_call *call, CURLcode code)
                                 ? json_stringn((const char *)call->in.data, call->in.length)
                                 : NULL;
         const struct etcd_result result = {.outcome = text ? ETCD_DONE : ETCD_REFUSED,
-                                           .message = "etcd's metrics are unavailable",
+                                           .message = "etcd metrics are unavailable",
                                            .answer = text};
         etcd_finish(call, &result);
         return;

@@ -238,7 +238,7 @@ static void bridge_check(uv_timer_t *timer)
 {
     struct bridge *bridge = timer->data;
     if (is_stalled(bridge)) {
-        bridge_end(bridge, "the other side has stopped reading");
+        bridge_end(bridge, "the peer stopped reading");
         return;
     }
     if (bridge->half && is_closed(bridge)) {

@@ -235,7 +235,7 @@ void connection_send2(struct connection *c, uint16_t type, const void *head, siz
     byte_writer_bytes(w, head, head_length);
     byte_writer_bytes(w, rest, rest_length);
     if (w->failed || head_length + rest_length > CONNECTION_FRAME_MAX) {
-        break_off(c, "out of memory, or a frame too large");
+        break_off(c, "out of memory or frame too large");
         return;
     }
     byte_writer_patch_u32(w, start + 4, crc32c(0, w->data + start + 8, w->length - start - 8));
@@ -286,7 +286,7 @@ static void connection_flush(struct connection *c)
     if (!c->connected || c->in_flight || c->closing)
         return;
     if (c->tls && c->ready && tls_session_send(c->tls)) {
-        net_connection_fail(c, "TLS can't send");
+        net_connection_fail(c, "TLS write failed");
         return;
     }
     struct byte_writer *from = c->tls ? &c->wire : &c->out;
@@ -349,21 +349,21 @@ static void connection_deliver(struct connection *c)
         uint16_t type;
         const uint8_t *bytes = c->in.data + taken;
         if (c->in.length - taken >= CONNECTION_HEADER && bytes_get_u32(bytes) > c->frame_max) {
-            net_connection_fail(c, "a frame that is too large for an unauthenticated peer");
+            net_connection_fail(c, "frame too large for an unauthenticated peer");
             return;
         }
         long length = connection_frame_check(bytes, c->in.length - taken, &type);
         if (length == 0)
             break;
         if (length < 0) {
-            net_connection_fail(c, length == -EPROTONOSUPPORT ? "another version of the protocol"
-                                                              : "a damaged frame");
+            net_connection_fail(c, length == -EPROTONOSUPPORT ? "unsupported protocol version"
+                                                              : "corrupt frame");
             return;
         }
         taken += (size_t)length;
         if (!c->callbacks->frame(c->owner, c, type, bytes + CONNECTION_HEADER,
                                  (size_t)length - CONNECTION_HEADER)) {
-            net_connection_fail(c, "an unacceptable frame");
+            net_connection_fail(c, "invalid frame");
             return;
         }
     }
@@ -487,7 +487,7 @@ static void received(uv_stream_t *stream, ssize_t length, const uv_buf_t *buffer
     if (length == 0)
         return;
     if (length < 0) {
-        net_connection_fail(c, length == UV_EOF ? "closed by the other side"
+        net_connection_fail(c, length == UV_EOF ? "connection closed by peer"
                                                 : uv_strerror((int)length));
         return;
     }
@@ -666,7 +666,7 @@ static void count_unauthenticated(struct connection *c)
         return;
     while ((first = choose_unauthenticated(c)) && !first->heard && connection_peek(first) > 0)
         first->heard = true;
-    net_connection_fail(first, "there are too many unauthenticated connections");
+    net_connection_fail(first, "too many unauthenticated connections");
 }
 
 struct connection *connection_accept(struct connection_set *set, uv_stream_t *listener,
@@ -790,13 +790,13 @@ static int listen_tcp(uv_tcp_t *tcp, const char *address, struct error *err)
     struct host_port endpoint;
     struct resolved found;
     if (!host_port_parse(address, &endpoint))
-        return error_set(err, EINVAL, "'%s': not an address of the form HOST:PORT or unix:PATH",
+        return error_set(err, EINVAL, "invalid address '%s': expected HOST:PORT or unix:PATH",
                          address);
     if (!resolve_host(endpoint.host, endpoint.port, RESOLVE_LISTEN, &found))
         return error_set(err, EINVAL, "'%s': %s", address, found.failure);
     int code = uv_tcp_bind(tcp, &found.addresses[0].any, 0);
     if (code)
-        return error_set(err, -code, "'%s': can't be bound: %s", address, uv_strerror(code));
+        return error_set(err, -code, "cannot bind to '%s': %s", address, uv_strerror(code));
     return 0;
 }
 
@@ -809,7 +809,7 @@ static int listen_unix(uv_pipe_t *pipe, const char *path, struct error *err)
     int code = uv_pipe_bind(pipe, path);
     umask(mask);
     if (code)
-        return error_set(err, -code, "'unix:%s': can't be bound: %s", path, uv_strerror(code));
+        return error_set(err, -code, "cannot bind to 'unix:%s': %s", path, uv_strerror(code));
     return 0;
 }
 
@@ -832,7 +832,7 @@ int connection_listen(uv_loop_t *loop, const char *address, uv_connection_cb cal
     if (!r) {
         code = uv_listen(stream, SOMAXCONN, callback);
         if (code)
-            r = error_set(err, -code, "'%s': can't listen: %s", address, uv_strerror(code));
+            r = error_set(err, -code, "cannot listen on '%s': %s", address, uv_strerror(code));
     }
     if (r) {
         connection_unlisten(stream);

@@ -18,21 +18,21 @@ const char *raft_strerror(int error)
     case RAFT_ERROR_TRANSFERRING:
         return "leadership is being transferred";
     case RAFT_ERROR_NOT_READY:
-        return "the leader has not yet committed an entry of its term";
+        return "the leader hasn't committed an entry in its term yet";
     case RAFT_ERROR_CHANGE_PENDING:
-        return "another change of the configuration is unfinished";
+        return "another configuration change is in progress";
     case RAFT_ERROR_NOT_CAUGHT_UP:
-        return "a new voter must first be a learner and catch up";
+        return "a new voter must catch up as a learner first";
     case RAFT_ERROR_NOT_VOTER:
-        return "not a voter of the current configuration";
+        return "not a voter in the current configuration";
     case RAFT_ERROR_CONFIGURATION:
-        return "not a valid configuration";
+        return "invalid configuration";
     case RAFT_ERROR_MALFORMED:
-        return "a message that violates the protocol";
+        return "protocol violation";
     case RAFT_ERROR_STORAGE:
         return "the stored log is inconsistent";
     case RAFT_ERROR_FORGOTTEN:
-        return "the stored log lacks entries that this server had acknowledged";
+        return "the stored log is missing entries that this server acknowledged";
     case -EBUSY:
         return "the previous raft_ready hasn't been processed yet";
     default:

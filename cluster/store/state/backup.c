@@ -53,7 +53,7 @@ uint8_t *backup_read_file(const char *kind, const char *path, size_t *length, st
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
     int r = fd < 0 ? -errno : bounded_read(fd, SSIZE_MAX, &bytes, length);
     if (r)
-        error_set_errno(err, -r, "%s '%s' can't be %s", kind, path, fd < 0 ? "opened" : "read");
+        error_set_errno(err, -r, "cannot %s %s '%s'", fd < 0 ? "open" : "read", kind, path);
     else if (*length)
         return (uint8_t *)bytes;
     else
@@ -69,13 +69,16 @@ uint8_t *backup_read(const char *path, const uint8_t **snapshot, size_t *length,
     if (!bytes)
         return NULL;
     if (all < sizeof(magic) || memcmp(bytes, magic, sizeof(magic)) != 0)
-        error_set(err, EINVAL, "'%s' isn't a backup (`ferry cluster backup` makes one)", path);
+        error_set(err, EINVAL,
+                  "'%s' isn't a cluster backup. To create one, run: ferry cluster backup FILE",
+                  path);
     else if (all >= BACKUP_HEAD && bytes_get_u32(bytes + 8) != BACKUP_VERSION)
-        error_set(err, EPROTONOSUPPORT, "backup '%s' is from another version of ferry", path);
+        error_set(err, EPROTONOSUPPORT, "backup '%s' is from a different version of ferry", path);
     else if (all < BACKUP_HEAD + BACKUP_TAIL ||
              bytes_get_u64(bytes + all - BACKUP_TAIL) != all - BACKUP_HEAD - BACKUP_TAIL ||
              bytes_get_u32(bytes + all - 4) != crc32c(0, bytes, all - 4))
-        error_set(err, EBADMSG, "backup '%s' is damaged or cut short: use another backup", path);
+        error_set(err, EBADMSG, "backup '%s' is corrupt or truncated. Use a different backup",
+                  path);
     else {
         *snapshot = bytes + BACKUP_HEAD;
         *length = all - BACKUP_HEAD - BACKUP_TAIL;

@@ -18,42 +18,42 @@ const char *store_status_text(enum store_status status)
 {
     static const char *const texts[] = {
         [STORE_OK] = "done",
-        [STORE_UNKNOWN] = "no answer: the request may have been applied, or may still be",
-        [STORE_INVALID] = "not a valid request",
-        [STORE_TOO_LARGE] =
-            "too large (at most 128 operations and 1 MiB, keys up to 4 KiB, answers up to 4 MiB)",
-        [STORE_DUPLICATE_KEY] = "a transaction can't write a key twice",
-        [STORE_COMPACTED] = "that revision was compacted away",
-        [STORE_FUTURE] = "that revision is in the future",
-        [STORE_LEASE_NOT_FOUND] = "there is no such lease",
-        [STORE_LEASE_EXISTS] = "that lease exists already",
-        [STORE_FULL] = "the store is full: delete keys, then compact",
-        [STORE_DISK_FULL] = "the disk of the leader is full",
+        [STORE_UNKNOWN] = "no response (the request may have been applied or still be pending)",
+        [STORE_INVALID] = "invalid request",
+        [STORE_TOO_LARGE] = "too large (maximum: 128 operations and 1 MiB per request, 4 KiB per "
+                            "key, 4 MiB per response)",
+        [STORE_DUPLICATE_KEY] = "a transaction can't write the same key twice",
+        [STORE_COMPACTED] = "the requested revision was compacted",
+        [STORE_FUTURE] = "the requested revision is in the future",
+        [STORE_LEASE_NOT_FOUND] = "lease not found",
+        [STORE_LEASE_EXISTS] = "lease already exists",
+        [STORE_FULL] = "the store is full. Delete some keys, then compact it",
+        [STORE_DISK_FULL] = "the leader's disk is full",
         [STORE_NOT_LEADER] = "this member isn't the leader",
-        [STORE_BUSY] = "busy: try again later",
+        [STORE_BUSY] = "busy, try again later",
         [STORE_SLOW] = "the reader was too slow",
-        [STORE_MEMBER_NOT_FOUND] = "there is no such member",
-        [STORE_CHANGE_PENDING] = "another change of the members is unfinished",
-        [STORE_DENIED] = "not allowed: the certificate isn't that of a host of this cluster, or a "
-                         "client host's, which may not do this",
-        [STORE_NO_LEADER] = "there is no leader at the moment",
-        [STORE_NO_CA] = "this cluster issues no certificates: it uses an external CA",
+        [STORE_MEMBER_NOT_FOUND] = "member not found",
+        [STORE_CHANGE_PENDING] = "another membership change is in progress",
+        [STORE_DENIED] = "permission denied: the certificate belongs to a client host or isn't a "
+                         "host certificate for this cluster",
+        [STORE_NO_LEADER] = "no leader is currently elected",
+        [STORE_NO_CA] = "this cluster uses an external CA and doesn't issue certificates",
         [STORE_MEMBERS_ENOUGH] = "the store has reached its maximum number of members",
-        [STORE_NAME_TAKEN] =
-            "another host has that name: `ferry cluster remove` it first, or choose another --name",
-        [STORE_NO_VOTERS] = "the cluster keeps its data in etcd, whose own members vote: a witness "
-                            "has nothing to do here",
-        [STORE_LAST_VOTER] = "no voter would be left, because the other hosts are learners or "
-                             "client hosts, or are leaving too: join another member first, or give "
-                             "a learner the vote (`ferry cluster voter replace`)",
+        [STORE_NAME_TAKEN] = "that name is in use by another host. Choose a different --name, or "
+                             "remove that host with `ferry cluster remove`",
+        [STORE_NO_VOTERS] = "this cluster can't use a witness because its data is in etcd, which "
+                            "has its own quorum",
+        [STORE_LAST_VOTER] = "no voters would remain because the other hosts are learners, client "
+                             "hosts or also leaving. Add another member first, or promote a "
+                             "learner with `ferry cluster voter replace`",
         [STORE_TOO_FEW_VOTERS] =
-            "too few of the remaining voters are up, so the store would stop: "
-            "start those that are down, or remove them first (`ferry cluster store members`)",
-        [STORE_LAST_MEMBER] = "no member would be left: join another host as a member first",
+            "the store would lose quorum because too many of the remaining voters are down. Start "
+            "or remove them first (see `ferry cluster store members`)",
+        [STORE_LAST_MEMBER] = "no members would remain. Add another host as a member first",
     };
     if ((size_t)status < sizeof(texts) / sizeof(texts[0]) && texts[status])
         return texts[status];
-    return "a status that this version of ferry doesn't know";
+    return "unknown status code";
 }
 
 static bool key_is_valid(struct store_bytes key, bool system)

@@ -103,7 +103,7 @@ int wal_options_measure(struct wal_options *options, struct error *err)
     if (r == -ENOSPC || r == -EDQUOT)
         return 0; // the log can still be read when the disk is full
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: the disk can't be written");
+        return error_set_errno(err, -r, "write-ahead log: cannot write to the disk");
     for (int way = 0; way < WAYS; way++) {
         qsort(times[way], MEASURE_ROUNDS, sizeof(times[way][0]), wal_compare_times);
         // Compares the first quartile, because other load on the disk distorts the slower times.
@@ -122,7 +122,7 @@ static int wal_check_options(const struct wal_options *options, struct error *er
 {
     if (options->segment_bytes % WAL_BLOCK || options->segment_bytes < 4 * WAL_BLOCK ||
         options->segment_bytes > UINT32_MAX)
-        return error_set(err, EINVAL, "write-ahead log: a segment can't have %zu bytes",
+        return error_set(err, EINVAL, "write-ahead log: invalid segment size (%zu bytes)",
                          options->segment_bytes);
     return 0;
 }
@@ -216,7 +216,7 @@ int wal_create(const struct wal_options *options, const struct wal_identity *ide
         r = create_files(&wal, snapshot, payload, length);
     free(wal.writer.aligned);
     pthread_mutex_destroy(&wal.pool.mutex);
-    return r ? error_set_errno(err, -r, "write-ahead log: can't be created") : 0;
+    return r ? error_set_errno(err, -r, "cannot create the write-ahead log") : 0;
 }
 
 int wal_open(struct wal **out, const struct wal_options *options, struct error *err)

@@ -85,11 +85,11 @@ struct segment {
 static int wal_recover_damaged(struct error *err, const struct segment *segment, uint64_t offset,
                                const char *what)
 {
-    return error_set(err, EBADMSG,
-                     "write-ahead log: file '%s' is damaged at offset %" PRIu64
-                     ": %s. An interrupted write can't explain this damage. Remove this member and "
-                     "let a new member join instead",
-                     segment->name, offset, what);
+    return error_set(
+        err, EBADMSG,
+        "write-ahead log file '%s' is corrupt at offset %" PRIu64
+        ": %s. This wasn't caused by an interrupted write. Remove this member and add a new one",
+        segment->name, offset, what);
 }
 
 static int segment_load(struct wal *wal, struct segment *segment, struct error *err)
@@ -98,8 +98,7 @@ static int segment_load(struct wal *wal, struct segment *segment, struct error *
     size_t got = 0;
     int r = files->open(files->context, segment->name, 0, &segment->file);
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: file '%s' can't be opened",
-                               segment->name);
+        return error_set_errno(err, -r, "cannot open write-ahead log file '%s'", segment->name);
     r = files->size(files->context, segment->file, &segment->size);
     if (!r) {
         segment->bytes = malloc(segment->size ? segment->size : 1);
@@ -108,16 +107,16 @@ static int segment_load(struct wal *wal, struct segment *segment, struct error *
                 : -ENOMEM;
     }
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: file '%s' can't be read", segment->name);
+        return error_set_errno(err, -r, "cannot read write-ahead log file '%s'", segment->name);
     if (got != segment->size || got < WAL_BLOCK)
         return wal_recover_damaged(err, segment, got, "the file is too short");
     r = wal_segment_header_decode(&segment->header, segment->bytes);
     if (r == -EPROTONOSUPPORT)
         return error_set(err, EPROTONOSUPPORT,
-                         "write-ahead log: file '%s' was written by another version of ferry",
+                         "write-ahead log file '%s' is from a different version of ferry",
                          segment->name);
     if (r)
-        return wal_recover_damaged(err, segment, 0, "the header's checksum is wrong");
+        return wal_recover_damaged(err, segment, 0, "header checksum mismatch");
     if (segment->header.sequence != segment->sequence)
         return wal_recover_damaged(err, segment, 0, "the header belongs to another file");
     if (segment->header.size != segment->size)
@@ -147,12 +146,13 @@ static int segment_continues(struct wal *wal, const struct segment *segment,
         header->identity.member != wal->identity.member)
         return wal_recover_damaged(err, segment, 0, "it belongs to another member");
     if (header->previous_end != previous->end)
-        return wal_recover_damaged(err, previous, previous->end, "records are missing or damaged");
+        return wal_recover_damaged(err, previous, previous->end, "records are missing or corrupt");
     uint64_t last = wal_log_last(log);
     if (header->last.index != last || header->last.term != wal_log_term_at(log, last) ||
         header->hard_state.term != log->hard_state.term ||
         header->hard_state.voted_for != log->hard_state.voted_for)
-        return wal_recover_damaged(err, segment, 0, "it doesn't continue the previous segment");
+        return wal_recover_damaged(err, segment, 0,
+                                   "it isn't contiguous with the previous segment");
     return 0;
 }
 
@@ -196,7 +196,7 @@ static int segment_walk(struct wal *wal, struct segment *segment, struct error *
     for (uint64_t later = offset + WAL_BLOCK; later < segment->size; later += WAL_BLOCK)
         if (wal_frame_check(segment->bytes + later, segment->size - later, salt, later, &length) ==
             0)
-            return wal_recover_damaged(err, segment, offset, "a record's checksum is wrong");
+            return wal_recover_damaged(err, segment, offset, "record checksum mismatch");
     if (offset < segment->size && bytes_get_u64(segment->bytes + offset + 8) == salt)
         wal->cut_bytes = WAL_FRAME_HEADER + (uint64_t)bytes_get_u32(segment->bytes + offset + 4);
     return 0;
@@ -215,8 +215,7 @@ static int segment_settle(struct wal *wal, struct segment *segment, struct error
     if (!r)
         r = files->sync_directory(files->context);
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: file '%s' can't be written",
-                               segment->name);
+        return error_set_errno(err, -r, "cannot write to write-ahead log file '%s'", segment->name);
     return 0;
 }
 
@@ -227,8 +226,7 @@ static int writer_start(struct wal *wal, const struct segment *segment, struct e
     uint64_t last = wal_log_last(&wal->log);
     int r = files->open(files->context, segment->name, wal_writer_flags(wal), &writer->file);
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: file '%s' can't be opened",
-                               segment->name);
+        return error_set_errno(err, -r, "cannot open write-ahead log file '%s'", segment->name);
     writer->sequence = segment->sequence;
     writer->salt = segment->header.salt;
     writer->offset = segment->end;
@@ -293,13 +291,13 @@ static int recover_snapshot(struct wal *wal, const struct listing *listing, stru
                     log->snapshot.last.index == last.index && log->snapshot.last.term == last.term;
         wal_snapshot_reader_free(reader);
         if (!ours)
-            return error_set(err, EBADMSG, "snapshot '%s': belongs to another cluster or position",
-                             name);
+            return error_set(err, EBADMSG,
+                             "snapshot '%s' belongs to a different cluster or log position", name);
         return 0;
     }
     return error_set(err, EBADMSG,
-                     "write-ahead log: no snapshot for the log that begins after entry %" PRIu64
-                     ": a file 'snap-...' is missing",
+                     "the write-ahead log starts after entry %" PRIu64
+                     ", but the matching snapshot file ('snap-...') is missing",
                      log->before.index);
 }
 
@@ -334,15 +332,15 @@ static int list_files(const struct files *files, struct listing *listing, struct
 {
     int r = files->list(files->context, note_name, listing);
     if (r)
-        return error_set_errno(err, -r, "write-ahead log: the directory can't be listed");
+        return error_set_errno(err, -r, "cannot list the write-ahead log directory");
     if (listing->segments)
         return 0;
     // A snapshot at index 0 can come from an interrupted creation. A later one means that the log's
     // segments were removed.
     if (listing->snapshot_count && listing->snapshots[0].index > 0)
         return error_set(err, EBADMSG,
-                         "write-ahead log: there is a snapshot but no segment 'wal-...'");
-    return error_set(err, ENOENT, "write-ahead log: the directory holds no log");
+                         "write-ahead log: found a snapshot but no segment files ('wal-...')");
+    return error_set(err, ENOENT, "no write-ahead log found in the directory");
 }
 
 int wal_find(const struct files *files, struct error *err)

@@ -258,7 +258,7 @@ int wal_snapshot_open(struct wal_snapshot_reader **reader, const struct files *f
     int error = files->open(files->context, name, 0, &r->file);
     if (error) {
         free(r);
-        return error_set_errno(err, -error, "snapshot '%s': can't be opened", name);
+        return error_set_errno(err, -error, "cannot open snapshot '%s'", name);
     }
     error = files->read(files->context, r->file, 0, block, sizeof(block), &got);
     if (!error)
@@ -266,11 +266,11 @@ int wal_snapshot_open(struct wal_snapshot_reader **reader, const struct files *f
     if (!error)
         error = table_read(r, table_crc);
     if (error == -EBADMSG)
-        error_set(err, EBADMSG, "snapshot '%s': damaged (a checksum or length is wrong)", name);
+        error_set(err, EBADMSG, "snapshot '%s' is corrupt (bad checksum or length)", name);
     else if (error == -EPROTONOSUPPORT)
-        error_set(err, EPROTONOSUPPORT, "snapshot '%s': written by another version of ferry", name);
+        error_set(err, EPROTONOSUPPORT, "snapshot '%s' is from a different version of ferry", name);
     else if (error)
-        error_set_errno(err, -error, "snapshot '%s': can't be read", name);
+        error_set_errno(err, -error, "cannot read snapshot '%s'", name);
     if (error) {
         wal_snapshot_reader_free(r);
         return error;

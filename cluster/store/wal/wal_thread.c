@@ -149,7 +149,7 @@ static void *maintainer_main(void *argument)
         int r = wal_needs_maintenance(thread->wal) ? wal_maintain(thread->wal) : 0;
         pthread_mutex_lock(&thread->mutex);
         if (r && !thread->no_spare_segment)
-            log_warning("write-ahead log: can't create a spare segment: %s", strerror(-r));
+            log_warning("write-ahead log: cannot create a spare segment: %s", strerror(-r));
         thread->no_spare_segment = r != 0;
         if (r) {
             thread->maintain = true;

@@ -879,7 +879,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
         socketpair(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0, e->drain) != 0 ||
         epoll_ctl(polls[1], EPOLL_CTL_ADD, options->frames, &relay) != 0) {
         free(e);
-        return error_set_errno(err, errno, "starting libslirp");
+        return error_set_errno(err, errno, "cannot start libslirp");
     }
     e->calls = options->calls;
     e->epoll = polls[0];
@@ -890,7 +890,7 @@ int user_engine_run(const struct user_engine_options *options, struct error *err
     e->slirp = user_engine_create_library(e, options->search);
     int r = e->slirp ? user_engine_filter_enter(user_engine_emulate, e, DESCRIPTORS) : -EINVAL;
     if (r)
-        return error_set_errno(err, -r, "confining libslirp with a seccomp filter");
+        return error_set_errno(err, -r, "cannot apply the seccomp filter for libslirp");
     send(e->calls, "", 1, MSG_NOSIGNAL);
     while (!e->relay.is_broken)
         user_engine_serve(e, polls);

@@ -119,7 +119,7 @@ int user_port_share_connect(struct user_relay *r, const union user_address *to, 
     }
     user_relay_report_limit(
         r, &share->report_at,
-        "the guest reached its limit of host ports for --net user, so some new connections "
-        "are being refused; use a named network to avoid this limit");
+        "the guest reached the host port limit for --net user, so some new connections are being "
+        "refused; use a named network to avoid this limit");
     return -ECONNREFUSED;
 }

@@ -164,8 +164,8 @@ static void user_relay_refuse(struct user_relay *r, const struct user_frame *f,
         return;
     r->has_refused = true;
     snprintf(text, sizeof(text),
-             "the guest may not reach %s (--net user,allow=... changes it); later attempts are "
-             "refused without a message",
+             "blocked guest access to %s (to permit it, use --net user,allow=...); further "
+             "attempts won't be logged",
              net_address_format(f->ends.remote, address));
     user_relay_tell_helper(r, USER_REQUEST_REPORT, text);
 }
@@ -352,8 +352,8 @@ static void user_relay_report_engine_limits(struct user_relay *r, unsigned limit
     if (limits & USER_LIMIT_CONNECTIONS)
         user_relay_report_limit(
             r, &r->report_connections_at,
-            "the guest has reached the limit of TCP connections for --net user, "
-            "so new ones are refused or must wait; a named network has no limit");
+            "the guest reached the TCP connection limit for --net user, so new connections are "
+            "refused or delayed; use a named network to avoid this");
     if (limits & USER_LIMIT_BUFFERS)
         user_relay_report_limit(r, &r->report_buffers_at,
                                 "the guest reached the socket buffer limit for --net user, so its "

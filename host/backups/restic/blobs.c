@@ -114,10 +114,11 @@ int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *s
 static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
-    return error_set(err, EBADMSG,
-                     "data/%s is damaged. The next backup replaces it. If the storage forbids "
-                     "that, move that file out of the repository, and run `restic rebuild-index`",
-                     restic_id_format(&pack->id, name));
+    return error_set(
+        err, EBADMSG,
+        "data/%s is corrupt and will be replaced by the next backup. If the storage doesn't allow "
+        "that, move the file out of the repository and run: restic rebuild-index",
+        restic_id_format(&pack->id, name));
 }
 
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,
@@ -182,12 +183,12 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     pthread_mutex_unlock(&blobs->lock);
     if (blob.pack == RESTIC_NEW_PACK)
         return error_set(err, EBADMSG,
-                         "the blob %.8s is missing: `restic rebuild-index` may find it again",
+                         "blob %.8s is missing. To try to recover it, run: restic rebuild-index",
                          restic_id_format(id, name));
     // Compression can make a blob a little longer.
     if (blob.plain_length > limit ||
         blob.length - RESTIC_OVERHEAD > (blob.plain_length ? limit + limit / 64 + 128 : limit))
-        return error_set(err, EBADMSG, "the blob %.8s is too long", restic_id_format(id, name));
+        return error_set(err, EBADMSG, "blob %.8s is too large", restic_id_format(id, name));
     struct restic_entry *pack = &blobs->index.packs.entries[blob.pack];
     const struct restic_range range = {.offset = blob.offset, .length = blob.length};
     int r = session->storage.ops->load(&session->storage, "data", &pack->id, range,

@@ -37,9 +37,9 @@ int restic_codec_load(struct error *err)
     if (r)
         return r;
     if (!library.gcry_check_version("1.7.0"))
-        return error_set(err, ENOSYS, "backups need libgcrypt 1.7 or newer");
+        return error_set(err, ENOSYS, "backups require libgcrypt 1.7 or later");
     if (!zstd_library_load())
-        return error_set(err, ENOSYS, "backups need libzstd (Debian: apt-get install libzstd1)");
+        return error_set(err, ENOSYS, "backups require libzstd (Debian: apt-get install libzstd1)");
     return 0;
 }
 

@@ -55,7 +55,7 @@ static int restic_job_write(const struct restic_job *job, json_t *answer, struct
     const size_t length = json_dumpb(answer, shared->text, sizeof(shared->text), JSON_COMPACT);
     json_decref(answer);
     if (!length || length >= sizeof(shared->text))
-        return error_set(err, E2BIG, "the list of its backups is too long");
+        return error_set(err, E2BIG, "too many backups to list");
     shared->text[length] = 0;
     return 0;
 }
@@ -232,7 +232,7 @@ static const struct restic_file *restic_job_find(const struct restic_job *job,
     if (file && request->block < file->blocks.count &&
         request->count <= file->blocks.count - request->block)
         return file;
-    error_set(err, ERANGE, "a block lies beyond the end of %s", request->file);
+    error_set(err, ERANGE, "block is past the end of %s", request->file);
     return NULL;
 }
 
@@ -256,7 +256,7 @@ static int restic_serve_get(struct restic_job *job, struct error *err)
     if (r)
         return r;
     if (plain.length != length)
-        return error_set(err, EBADMSG, "a block of %s is too short", file->name);
+        return error_set(err, EBADMSG, "truncated block in %s", file->name);
     memcpy(helper->shared->slots[job->request.slot], plain.data, length);
     return 0;
 }
@@ -286,7 +286,7 @@ static int restic_serve_create(struct restic_job *job, struct error *err)
     const struct restic_file *same = restic_tree_find(tree, request->file);
     const struct restic_file *old = restic_tree_find(&job->helper->old, request->file);
     if (request->count > RESTIC_SIZE_LIMIT || tree->count == RESTIC_TREE_FILES)
-        return error_set(err, EFBIG, "%s is too large: the limit is %u TiB", request->file,
+        return error_set(err, EFBIG, "%s is too large (maximum: %u TiB)", request->file,
                          (unsigned)(RESTIC_SIZE_LIMIT >> 40));
     const size_t count = restic_block_count(request->count);
     struct restic_id *ids = calloc(count + 1, sizeof(*ids));
@@ -328,7 +328,7 @@ static int restic_serve_commit(struct restic_job *job, struct error *err)
     struct restic_id id;
     for (unsigned i = 0; i < helper->new.count; i++)
         if (!restic_file_is_complete(&helper->blobs.index, &helper->new.files[i]))
-            return error_set(err, ENODATA, "blocks of %s are missing: run `restic check`",
+            return error_set(err, ENODATA, "%s has missing blocks. Run: restic check",
                              helper->new.files[i].name);
     int r = restic_tree_store(&helper->new, &helper->old, json_field_text(snapshot, "time"),
                               &helper->blobs, &job->session, &id, err);
@@ -409,7 +409,7 @@ static int restic_helper_start_threads(struct restic_helper *helper, struct erro
     for (int i = 0; i < wanted && i < THREADS_LIMIT; i++) {
         int code = pthread_create(&thread, NULL, restic_helper_serve, helper);
         if (code)
-            return i ? 0 : error_set_errno(err, code, "starting a thread");
+            return i ? 0 : error_set_errno(err, code, "cannot start a thread");
     }
     return 0;
 }

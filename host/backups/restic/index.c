@@ -140,8 +140,7 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
     }
     if (!pack || size <= pack->size)
         return 0;
-    error_set(&index->damage, EBADMSG, "data/%s is damaged (too short)",
-              restic_id_format(&pack->id, name));
+    error_set(&index->damage, EBADMSG, "data/%s is truncated", restic_id_format(&pack->id, name));
     while (index->is_for_writing && index->count > count_before)
         index_remove_last(index);
     return 0;

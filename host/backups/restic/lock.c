@@ -19,8 +19,8 @@ static int lock_examine(void *opaque, const struct restic_id *id, struct byte_re
     search->has_own |= restic_id_compare(id, search->own) == 0;
     if (json_is_true(json_object_get(lock, "exclusive")))
         error_set(&search->conflict, EBUSY,
-                  "process %u on '%.64s' has locked it at %.19s, probably to prune or check "
-                  "it: " RESTIC_LOCK_ADVICE,
+                  "locked by process %u on '%.64s' since %.19s, probably for a prune or "
+                  "check. " RESTIC_LOCK_ADVICE,
                   (unsigned)json_field_number(lock, "pid"), json_field_text(lock, "hostname"),
                   json_field_text(lock, "time"));
     return 0;
@@ -59,7 +59,7 @@ int restic_lock_take(struct restic_lock *lock, struct restic_session *session, s
     if (!r) {
         r = lock_search(&search, session, err);
         if (!r && !search.has_own) // then the list may lack an exclusive lock, too
-            r = error_set(err, EIO, "the storage doesn't list the lock that was just written");
+            r = error_set(err, EIO, "the newly created lock isn't visible on the storage");
         if (!r && search.conflict.code)
             r = error_set(err, EBUSY, "%s", search.conflict.message);
         if (r)
@@ -93,8 +93,8 @@ int restic_lock_renew(struct restic_lock *lock, struct restic_session *session, 
     int r = lock->is_held ? lock_replace(lock, session, err) : 0;
     if (!lock->is_held)
         r = error_set(err, ENOLCK,
-                      "somebody has removed this backup's lock, so its data may have been pruned: "
-                      "make the backup again");
+                      "this backup's lock was removed, so its data may have been pruned. Run the "
+                      "backup again");
     pthread_mutex_unlock(&lock->mutex);
     return r;
 }

@@ -42,8 +42,8 @@ static int session_explain(const char *folder, const struct restic_id *id, int r
 {
     char name[RESTIC_ID_TEXT_SIZE];
     if (result != -EBADMSG)
-        return result ? error_set_errno(err, -result, "reading %s", folder) : 0;
-    return error_set(err, EBADMSG, "%s%s%s is damaged", folder, id ? "/" : "",
+        return result ? error_set_errno(err, -result, "cannot read %s", folder) : 0;
+    return error_set(err, EBADMSG, "%s%s%s is corrupt", folder, id ? "/" : "",
                      id ? restic_id_format(id, name) : "");
 }
 
@@ -225,8 +225,8 @@ static int session_find_key(struct restic_session *session, const struct restic_
             return 0;
     }
     return error_set(err, EKEYREJECTED,
-                     "the password is wrong%s: name a file with the right one (--password-file)",
-                     all_usable ? "" : ", or its file in keys/ is missing or damaged");
+                     "wrong password%s. Provide the correct password with --password-file",
+                     all_usable ? "" : ", or its key file in keys/ is missing or corrupt");
 }
 
 static int session_check_version(struct restic_session *session, struct error *err)
@@ -239,9 +239,9 @@ static int session_check_version(struct restic_session *session, struct error *e
     const unsigned long long version = json_field_number(config, "version");
     if (version == REPOSITORY_VERSION)
         return 0;
-    return error_set(
-        err, EPROTONOSUPPORT, "its format has version %llu, and ferry needs version %d%s", version,
-        REPOSITORY_VERSION, version == 1 ? ": convert it (restic migrate upgrade_repo_v2)" : "");
+    return error_set(err, EPROTONOSUPPORT, "unsupported format version %llu (expected %d)%s",
+                     version, REPOSITORY_VERSION,
+                     version == 1 ? ". To upgrade, run: restic migrate upgrade_repo_v2" : "");
 }
 
 int restic_session_open(struct restic_session *session, const char *password,
@@ -252,13 +252,12 @@ int restic_session_open(struct restic_session *session, const char *password,
     if (!r)
         r = session_fetch(session, "config", NULL, RESTIC_SMALL_FILE_LIMIT, err);
     if (r == -ENOENT && keys.count)
-        r = error_set(err, EBADMSG,
-                      "it has keys, but the file 'config' is missing: put that file back, or "
-                      "choose an empty location");
-    if (!r && !*password)
         r = error_set(
-            err, ENOKEY,
-            "this host doesn't know its password: name a file that has it (--password-file)");
+            err, EBADMSG,
+            "found keys but no 'config' file. Restore the file, or choose an empty location");
+    if (!r && !*password)
+        r = error_set(err, ENOKEY,
+                      "no password is saved on this host. Provide one with --password-file");
     if (!r)
         r = session_find_key(session, &keys, NULL, derived, err);
     if (r == -EKEYREJECTED)

@@ -89,7 +89,7 @@ static int directory_list(struct restic_storage *storage, const char *folder,
         snprintf(prefix, sizeof(prefix), "%02x", (uint8_t)i);
         r = directory_add_names(directory_open_parent(storage, folder, prefix, false), list);
     }
-    return r ? error_set_errno(err, -r, "listing %s/", folder) : 0;
+    return r ? error_set_errno(err, -r, "cannot list %s/", folder) : 0;
 }
 
 static int directory_read(int dir, const char *name, struct restic_range range,
@@ -119,9 +119,9 @@ static int directory_load(struct restic_storage *storage, const char *folder,
            : directory_enter(storage->directory, ".", false);
     int r = dir < 0 ? dir : directory_read(dir, id ? name : folder, range, out);
     if (r == -EBADMSG)
-        return error_set(err, EBADMSG, "%s%s%s is damaged: it has the wrong size or file type",
-                         folder, id ? "/" : "", name);
-    return r ? error_set_errno(err, -r, "reading %s%s%s", folder, id ? "/" : "", name) : 0;
+        return error_set(err, EBADMSG, "%s%s%s is corrupt (wrong size or file type)", folder,
+                         id ? "/" : "", name);
+    return r ? error_set_errno(err, -r, "cannot read %s%s%s", folder, id ? "/" : "", name) : 0;
 }
 
 static int directory_write(int dir, const char *name, const struct byte_writer *contents)
@@ -155,8 +155,8 @@ static int directory_save(struct restic_storage *storage, const char *folder,
     if (r == -ENOSPC || r == -EDQUOT)
         return error_set(
             err, ENOSPC,
-            "its storage is full: free some space, or remove old backups (ferry backup prune)");
-    return r ? error_set_errno(err, -r, "writing to %s/", folder) : 0;
+            "the storage is full. Free up space, or remove old backups with: ferry backup prune");
+    return r ? error_set_errno(err, -r, "cannot write to %s/", folder) : 0;
 }
 
 static int directory_discard(struct restic_storage *storage, const char *folder,
@@ -169,7 +169,7 @@ static int directory_discard(struct restic_storage *storage, const char *folder,
         r = dir;
     else if (unlinkat(dir, name, 0) != 0)
         r = -errno;
-    return r ? error_set_errno(err, -r, "removing %s/%s", folder, name) : 0;
+    return r ? error_set_errno(err, -r, "cannot remove %s/%s", folder, name) : 0;
 }
 
 const struct restic_storage_ops restic_directory_ops = {

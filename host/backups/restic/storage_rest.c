@@ -125,7 +125,7 @@ static int rest_try(struct rest_call *call, struct error *err)
     if (status == 401)
         return error_set(
             err, EACCES,
-            "the server refuses the login: set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD");
+            "authentication failed. Set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD");
     if (status == 507)
         return error_set(err, ENOSPC, "the server's storage is full");
     if (status >= 300 && status != 416) {
@@ -134,15 +134,14 @@ static int rest_try(struct rest_call *call, struct error *err)
                          is_temporary    ? EAGAIN
                          : status == 404 ? ENOENT
                                          : EACCES,
-                         "the server answers %s %s with status %ld", call->method, call->path,
-                         status);
+                         "%s %s failed with HTTP status %ld", call->method, call->path, status);
     }
     if (status == 416 || code == CURLE_WRITE_ERROR || (code == CURLE_OK && is_short))
-        return error_set(err, EBADMSG, "%s is damaged: it has the wrong size", call->path);
+        return error_set(err, EBADMSG, "%s is corrupt (wrong size)", call->path);
     if (code == CURLE_PEER_FAILED_VERIFICATION)
-        return error_set(err, EACCES,
-                         "the server's certificate isn't trusted: SSL_CERT_FILE can name your own "
-                         "CA certificate");
+        return error_set(
+            err, EACCES,
+            "the server's certificate isn't trusted. To use your own CA, set SSL_CERT_FILE");
     if (code != CURLE_OK)
         return error_set(err, EAGAIN, "%s %s: %s", call->method, call->path,
                          curl_library.curl_easy_strerror(code));
@@ -185,7 +184,7 @@ static int rest_persist(struct rest_call *call, struct error *err)
         }
         if (!is_opening && !rest_await_server(call->storage)) {
             const struct error cause = *err;
-            return error_set(err, EIO, "the server has been away for three minutes: %s",
+            return error_set(err, EIO, "the server is still unavailable after 3 minutes: %s",
                              cause.message);
         }
         if (r == -EAGAIN)
@@ -249,7 +248,7 @@ static int rest_list(struct restic_storage *storage, const char *folder, struct 
     if (!r) {
         r = restic_rest_parse_list(&in, list);
         if (r)
-            error_set_errno(err, -r, "reading the server's list of %s/", folder);
+            error_set_errno(err, -r, "cannot list %s/ on the server", folder);
     }
     byte_writer_free(&answer);
     return r == -ENOENT ? 0 : r;

@@ -24,7 +24,7 @@ static int appliance_parse_xml(const char *text, size_t length, struct appliance
     else if (!r && xml_is_at(root, "domain"))
         r = libvirt_domain_read(a, root, err);
     else if (!r)
-        r = error_set(err, EINVAL, "the file is XML, but neither OVF nor a libvirt domain");
+        r = error_set(err, EINVAL, "unsupported XML file: expected OVF or a libvirt domain");
     xml_tree_free(root);
     return r;
 }
@@ -83,7 +83,7 @@ static int appliance_check_result(struct appliance *a, struct error *err)
     a->dropped[APPLIANCE_LIST_SIZE - 1] = a->reported[APPLIANCE_LIST_SIZE - 1] = 0;
     return a->disk_count > MACHINE_DISKS_LIMIT || a->nic_count > MACHINE_NETS_LIMIT ||
                    (a->boot_disk && a->boot_disk >= a->disk_count)
-               ? error_set(err, EPROTO, "the parser of the description returned an invalid result")
+               ? error_set(err, EPROTO, "the descriptor parser returned an invalid result")
                : 0;
 }
 

@@ -16,7 +16,7 @@ enum { LINE_SIZE = 400, MIB = 1 << 20, LEAST_MEMORY = 16 * MIB };
 
 static void appliance_list_add(char *list, char *line)
 {
-    static const char more[] = "further notes are omitted\n";
+    static const char more[] = "additional notes omitted\n";
     const size_t length = strlen(line), used = strlen(list);
     printable_make(line, length, false);
     for (const char *at = list, *end; (end = strchr(at, '\n')); at = end + 1)
@@ -95,17 +95,18 @@ int appliance_copy_text(char *out, size_t size, const char *text, struct error *
 {
     return (size_t)snprintf(out, size, "%s", text) < size
                ? 0
-               : error_set(err, EINVAL, "'%.40s...' is longer than %zu bytes", text, size - 1);
+               : error_set(err, EINVAL, "'%.40s...' is too long (maximum: %zu bytes)", text,
+                           size - 1);
 }
 
 int appliance_add_cpus(struct appliance *a, const char *count, struct error *err)
 {
     uint64_t cpus;
     if (!appliance_parse_number(count, 1, &cpus) || !cpus)
-        return error_set(err, EINVAL, "'%.40s' is not a number of CPUs", count);
+        return error_set(err, EINVAL, "invalid CPU count '%.40s'", count);
     cpus += a->cpus;
     if (cpus > MACHINE_CPUS_LIMIT)
-        appliance_report(a, "the machine gets %d CPUs instead of %llu, which is ferry's limit",
+        appliance_report(a, "using the maximum of %d vCPUs instead of the requested %llu",
                          MACHINE_CPUS_LIMIT, (unsigned long long)cpus);
     a->cpus = cpus > MACHINE_CPUS_LIMIT ? MACHINE_CPUS_LIMIT : (unsigned)cpus;
     return 0;
@@ -115,9 +116,9 @@ int appliance_set_memory(struct appliance *a, const char *count, uint64_t unit, 
 {
     uint64_t bytes;
     if (!appliance_parse_number(count, unit, &bytes) || bytes > INT64_MAX - MIB)
-        return error_set(err, EINVAL, "the memory size '%.40s' or its unit is not valid", count);
+        return error_set(err, EINVAL, "invalid memory size or unit: '%.40s'", count);
     if (bytes < LEAST_MEMORY)
-        appliance_report(a, "the machine gets the default memory size: %llu bytes are too few",
+        appliance_report(a, "using the default memory size because %llu bytes is too small",
                          (unsigned long long)bytes);
     a->memory = bytes < LEAST_MEMORY ? 0 : (bytes + MIB - 1) / MIB * MIB;
     return 0;
@@ -127,16 +128,15 @@ int appliance_add_disk(struct appliance *a, const struct appliance_disk *disk,
                        const char *controller, struct error *err)
 {
     if (a->disk_count == MACHINE_DISKS_LIMIT)
-        return error_set(err, ENOTSUP, "the machine has more than %d disks, which is ferry's limit",
-                         MACHINE_DISKS_LIMIT);
+        return error_set(err, ENOTSUP, "too many disks (maximum: %d)", MACHINE_DISKS_LIMIT);
     unsigned at = a->disk_count++;
     for (; at && a->disks[at - 1].address > disk->address; at--)
         a->disks[at] = a->disks[at - 1];
     a->disks[at] = *disk;
     if (controller)
         appliance_report(a,
-                         "the %.20s disks become virtio disks (/dev/vda in Linux). Windows only "
-                         "boots if its virtio driver was installed before",
+                         "%.20s disks will be attached as virtio disks (/dev/vda on Linux). "
+                         "Windows won't boot unless the virtio driver is already installed",
                          controller);
     return 0;
 }
@@ -157,24 +157,23 @@ void appliance_add_nic(struct appliance *a, const char *model, const char *mac)
     char text[NET_MAC_TEXT_SIZE];
     uint8_t bytes[6];
     if (a->nic_count == MACHINE_NETS_LIMIT) {
-        appliance_report(a, "not imported: the network cards after the first %d",
-                         MACHINE_NETS_LIMIT);
+        appliance_report(a, "not imported: NICs beyond the first %d", MACHINE_NETS_LIMIT);
         return;
     }
     if (strncasecmp(model, "virtio", 6) != 0)
         appliance_report(a,
-                         "the %.20s network cards become virtio cards, which need another driver "
-                         "and may get other names in the guest",
+                         "%.20s NICs will be replaced with virtio NICs, which use a different "
+                         "driver and may be renamed in the guest",
                          *model ? model : "emulated");
     bool is_usable = appliance_parse_mac(mac, bytes);
     for (unsigned i = 0; i < a->nic_count && is_usable; i++)
         is_usable = memcmp(a->macs[i], bytes, sizeof(bytes)) != 0;
     if (is_usable) {
         memcpy(a->macs[a->nic_count], bytes, sizeof(bytes));
-        appliance_report(a, "to keep the MAC address of net%u with --net, add mac=%s", a->nic_count,
-                         net_mac_format(bytes, text));
+        appliance_report(a, "to keep net%u's MAC address when using --net, add mac=%s",
+                         a->nic_count, net_mac_format(bytes, text));
     } else if (*mac) {
-        appliance_report(a, "not imported: the invalid or repeated MAC address '%.40s'", mac);
+        appliance_report(a, "not imported: invalid or duplicate MAC address '%.40s'", mac);
     }
     a->nic_count++;
 }

@@ -106,9 +106,9 @@ static int archive_run(void *arguments, struct error *err)
             !lib->entry_hardlink(entry) && !archive_send_member(lib, archive, entry))
             status = ARCHIVE_FATAL;
     }
-    const char *why = lib->error_string(archive) ? lib->error_string(archive) : "damaged data";
+    const char *why = lib->error_string(archive) ? lib->error_string(archive) : "corrupt data";
     return status == ARCHIVE_EOF ? 0
-                                 : error_set(err, EINVAL, "the archive can't be unpacked: %.*s",
+                                 : error_set(err, EINVAL, "cannot extract the archive: %.*s",
                                              (int)strcspn(why, "\n"), why);
 }
 
@@ -134,7 +134,7 @@ static int archive_begin_member(struct archive_receiver *receiver, const char *n
     receiver->writer.offset = 0;
     receiver->writer.fd =
         openat(receiver->files->directory, file, O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    return receiver->writer.fd < 0 ? error_set_errno(err, errno, "unpacking '%s'", name) : 0;
+    return receiver->writer.fd < 0 ? error_set_errno(err, errno, "cannot extract '%s'", name) : 0;
 }
 
 static int archive_store(struct archive_receiver *receiver, const struct archive_record *record,
@@ -150,9 +150,9 @@ static int archive_store(struct archive_receiver *receiver, const struct archive
         r = sparse_end(writer);
     if (r == -EFBIG)
         return error_set(err, EFBIG,
-                         "a file in the archive is larger than the limit of %llu MiB (--max-size)",
+                         "a file in the archive exceeds the %llu MiB limit (--max-size)",
                          (unsigned long long)writer->limit >> 20);
-    return r ? error_set_errno(err, -r, "unpacking the archive")
+    return r ? error_set_errno(err, -r, "cannot extract the archive")
              : convert_check_growth(receiver->files->packed_size,
                                     writer->stored + receiver->blocks * 8192, err);
 }
@@ -187,7 +187,7 @@ int archive_unpack(struct import_files *files, int fd, struct error *err)
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "unpacking the archive");
+        return error_set_errno(err, errno, "cannot extract the archive");
     image_report_begin(files->report, IMAGE_STEP_UNPACK, files->source);
     image_report_update(files->report, 0, (uint64_t)lseek(fd, 0, SEEK_END));
     lseek(fd, 0, SEEK_SET);

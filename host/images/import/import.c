@@ -95,12 +95,12 @@ static int import_best_member(struct import_files *files, unsigned depth,
         best = rank > best ? rank : best;
     }
     if (!chosen)
-        return error_set(err, EINVAL, "none of its files is a disk or an OVF description");
+        return error_set(err, EINVAL, "no disk image or OVF descriptor found");
     if (rival)
-        return error_set(err, EINVAL,
-                         "both '%s' and '%s' could be the machine: unpack the files, and import "
-                         "one of them",
-                         chosen, rival);
+        return error_set(
+            err, EINVAL,
+            "found multiple candidates ('%s' and '%s'). Extract the files and import one of them",
+            chosen, rival);
     return best == RANK_DESCRIPTION ? import_description(files, chosen, target, err)
                                     : import_any(files, chosen, depth + 1, target, err);
 }
@@ -119,7 +119,7 @@ static void import_report_unused(const struct import_files *files)
     if (count > SHOWN)
         text_list_add(list, sizeof(list), " ", "and %u more", count - SHOWN);
     if (count)
-        image_report_note(files->report, "not imported: the file%s %s", count > 1 ? "s" : "", list);
+        image_report_note(files->report, "not imported: file%s %s", count > 1 ? "s" : "", list);
 }
 
 static int import_members(struct import_files *files, unsigned depth, struct import_target *target,
@@ -152,9 +152,9 @@ static int import_begin_members(const struct import_files *outer, const struct i
         mkdirat(work->fd, "members", 0700) != 0 && errno != EEXIST
             ? -1
             : openat(work->fd, "members", O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
-    return inner->directory < 0
-               ? error_set_errno(err, errno, "making a directory in '%s'", outer->store->path)
-               : 0;
+    return inner->directory < 0 ? error_set_errno(err, errno, "cannot create a directory in '%s'",
+                                                  outer->store->path)
+                                : 0;
 }
 
 // libarchive could decompress, too, but doesn't verify the CRC of gzip.
@@ -279,8 +279,7 @@ int image_store_import(const struct image_store *store, const char *file, const 
         whole_name, {.source = file, .image.added = (uint64_t)time(NULL)}, image};
     image->lock = -1;
     if (name && *name && !image_name_is_valid(name))
-        return error_set(err, EINVAL, "'%s' is not a name for an image (examples: mine, debian:12)",
-                         name);
+        return error_set(err, EINVAL, "invalid image name '%s' (examples: mine, debian:12)", name);
     snprintf(whole_name, sizeof(whole_name), "%s", name ? name : "");
     target.record.image.origin =
         options && options->is_implicit ? IMAGE_ORIGIN_IMPLICIT : IMAGE_ORIGIN_IMPORT;
@@ -306,5 +305,5 @@ int image_store_import(const struct image_store *store, const char *file, const 
     import_files_free(&files);
     if (r)
         image_store_remove_added(&recording);
-    return r ? error_prefix(err, "importing '%s'", file) : 0;
+    return r ? error_prefix(err, "cannot import '%s'", file) : 0;
 }

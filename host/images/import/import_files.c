@@ -48,11 +48,11 @@ int import_files_add_member(struct import_files *files, const char *name,
     import_files_normalize(name, path);
     if (json_object_size(files->members) == MEMBERS_LIMIT)
         return error_set(err, E2BIG,
-                         "the archive has more than %d files: ferry imports disks and machines, "
-                         "but no root file systems",
+                         "too many files in the archive (maximum: %d). ferry imports disks and "
+                         "machines, not root file systems",
                          MEMBERS_LIMIT);
     if (json_object_get(files->members, path))
-        return error_set(err, EINVAL, "the archive has two files named '%s'", path);
+        return error_set(err, EINVAL, "duplicate file '%s' in the archive", path);
     snprintf(file, MEMBER_FILE_SIZE, "%zu", json_object_size(files->members));
     return json_object_set_new_nocheck(files->members, path, json_string(file))
                ? error_set(err, ENOMEM, "out of memory")
@@ -81,8 +81,8 @@ int import_files_find(const struct import_files *files, const char *referrer, co
     if (r == -ENOENT)
         r = import_files_locate(files, referrer, unescaped, path);
     if (r && files->members)
-        return error_set(err, ENOENT, "the archive lacks the file '%s'", name);
-    return r ? error_set_errno(err, -r, "the file '%s'", name) : 0;
+        return error_set(err, ENOENT, "'%s' not found in the archive", name);
+    return r ? error_set_errno(err, -r, "cannot access '%s'", name) : 0;
 }
 
 // ---- consent ----
@@ -120,8 +120,8 @@ int import_files_get_consent(const struct import_files *files, char (*paths)[PAT
     if (!asked || (options && options->ask && options->ask(others, asked)))
         return 0;
     return error_set(err, EPERM,
-                     "the description names files of this host: if the guest may have them, give "
-                     "each path, or their directory, to `ferry image import --allow-file`");
+                     "the descriptor refers to files on this host. To allow the guest to read "
+                     "them, pass each path or its directory to `ferry image import --allow-file`");
 }
 
 bool import_files_is_public_sibling(const char *description, const char *path)
@@ -169,8 +169,8 @@ static int import_files_verify(const struct import_files *files, const char *pat
     int r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
                         files->report, err);
     return r == -EBADMSG ? error_set(err, EBADMSG,
-                                     "'%s' doesn't match its checksum in the manifest: get the "
-                                     "file again. If you have edited the file, remove the .mf file",
+                                     "'%s' doesn't match its checksum in the manifest. Get a fresh "
+                                     "copy or, if you edited it, remove the .mf file",
                                      path)
                          : r;
 }
@@ -193,9 +193,9 @@ int import_files_read(struct import_files *files, const char *path, char **text,
         return fd;
     int r = bounded_read(fd, APPLIANCE_TEXT_LIMIT, text, length);
     if (r == -EFBIG)
-        return error_set(err, EFBIG, "the description '%s' has more than %d MiB", path,
+        return error_set(err, EFBIG, "descriptor '%s' is too large (maximum: %d MiB)", path,
                          APPLIANCE_TEXT_LIMIT >> 20);
-    return r ? error_set_errno(err, -r, "reading '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot read '%s'", path) : 0;
 }
 
 // ---- manifests ----
@@ -247,8 +247,8 @@ int import_files_read_manifest(struct import_files *files, const char *descripti
         is_valid &= import_files_add_checksum(files, path, strsep(&rest, "\n"));
     if (!is_valid)
         image_report_note(files->report,
-                          "some checksums of '%s' weren't verified: their files are missing, or "
-                          "they aren't SHA-1, SHA-256 or SHA-512",
+                          "some checksums in '%s' weren't verified because the files are missing "
+                          "or the algorithm isn't SHA-1, SHA-256 or SHA-512",
                           path);
     return r;
 }

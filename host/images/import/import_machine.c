@@ -41,8 +41,8 @@ static int import_check_raw(int fd, struct error *err)
     return image_format_is_plain(format)
                ? 0
                : error_set(err, EINVAL,
-                           "the disk should be raw, but looks like %s: correct the description, or "
-                           "convert the disk first (qemu-img convert -f raw -O qcow2)",
+                           "the disk is declared as raw but looks like %s. Fix the descriptor, or "
+                           "convert the disk first with `qemu-img convert -f raw -O qcow2`",
                            image_format_name(format));
 }
 
@@ -68,11 +68,11 @@ static int import_empty_disk(const struct import_files *files, uint64_t size,
 {
     if (size > files->limit)
         return error_set(err, EFBIG,
-                         "an empty disk has %llu MiB, more than the limit of %llu MiB (--max-size)",
+                         "an empty disk (%llu MiB) exceeds the %llu MiB limit (--max-size)",
                          (unsigned long long)size >> 20, (unsigned long long)files->limit >> 20);
     auto_close int fd = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     return fd < 0 || ftruncate(fd, (off_t)size) != 0
-               ? error_set_errno(err, errno, "creating a file in '%s'", files->store->path)
+               ? error_set_errno(err, errno, "cannot create a file in '%s'", files->store->path)
                : import_store_file(files, fd, target, err);
 }
 
@@ -84,7 +84,7 @@ static int import_boot_file(struct import_files *files, const char *path,
         return from;
     auto_close int to = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     int r = to < 0 ? -errno : stored_file_pack(from, to);
-    return r ? error_set_errno(err, -r, "copying '%s'", path)
+    return r ? error_set_errno(err, -r, "cannot copy '%s'", path)
              : import_store_file(files, to, target, err);
 }
 
@@ -97,14 +97,13 @@ static int import_machine_disk(struct machine_import *m, unsigned index,
         return import_empty_disk(m->files, disk->capacity, target, err);
     int r = import_disk(m->files, m->paths[index], disk->is_raw, target, err);
     if (r) {
-        error_prefix(err, "the disk '%s'", disk->path);
+        error_prefix(err, "disk '%s'", disk->path);
         return r;
     }
     auto_close int fd = import_files_peek(m->files, m->paths[index], NULL);
     if (target->image->size < disk->capacity || (uint64_t)lseek(fd, 0, SEEK_END) < disk->file_size)
         appliance_report(m->appliance,
-                         "the disk '%.200s' is smaller than the description says, and may be "
-                         "incomplete",
+                         "disk '%.200s' is smaller than its declared size and may be incomplete",
                          disk->path);
     return 0;
 }
@@ -151,10 +150,10 @@ static int import_add_hardware(const struct appliance *a, json_t *record, struct
     const bool has_seed = json_object_get(export, "seed") != NULL;
     if (hardware.disk_count != a->disk_count + has_seed ||
         json_field_number(export, "seed") >= hardware.disk_count)
-        return error_set(err, EINVAL, "the disks of <FerrySection> don't match those of the OVF");
+        return error_set(err, EINVAL,
+                         "the disks in <FerrySection> don't match the rest of the OVF");
     if (!export && a->disk_count == MACHINE_DISKS_LIMIT)
-        return error_set(err, ENOTSUP, "the machine has more than %d disks, which is ferry's limit",
-                         MACHINE_DISKS_LIMIT - 1);
+        return error_set(err, ENOTSUP, "too many disks (maximum: %d)", MACHINE_DISKS_LIMIT - 1);
     json_object_del(export, "hardware");
     json_object_set(record, "export", export);
     json_object_set(record, "hardware", config_json);
@@ -214,8 +213,7 @@ static int import_parts(struct machine_import *m, const struct import_target *ta
         }
     }
     if (!r && json_dumpb(record, NULL, 0, JSON_COMPACT) >= IMAGE_MACHINE_SIZE)
-        return error_set(err, E2BIG, "the machine's settings have more than %d bytes",
-                         IMAGE_MACHINE_SIZE);
+        return error_set(err, E2BIG, "the machine's settings exceed %d bytes", IMAGE_MACHINE_SIZE);
     part = *target;
     part.record.machine = record;
     part.record.torrent = NULL; // a lookup by torrent would find the disk without its machine
@@ -228,7 +226,7 @@ static void import_report_losses(const struct machine_import *m, const struct im
     struct appliance *a = m->appliance;
     if (a->firmware == FIRMWARE_BIOS && image->firmware != FIRMWARE_BIOS && !*a->settings &&
         !*a->files[APPLIANCE_KERNEL])
-        appliance_report(a, "the machine gets UEFI, because its disk has no boot code for a BIOS");
+        appliance_report(a, "using UEFI because the disk has no BIOS boot code");
     for (char *rest = a->reported; rest && *rest;)
         image_report_note(m->files->report, "%s", strsep(&rest, "\n"));
 }
@@ -239,7 +237,7 @@ int import_machine(struct import_files *files, const char *path, struct applianc
     if (!a->disk_count)
         return error_set(err, EINVAL, "the machine has no hard disk");
     if (!*a->disks[a->boot_disk].path)
-        return error_set(err, EINVAL, "the disk from which the machine boots is empty");
+        return error_set(err, EINVAL, "the boot disk is empty");
     auto_free struct machine_import *m = calloc(1, sizeof(*m));
     json_auto_t *record = json_pack(
         "{s:i, s:I, s:i, s:b, s:b, s:i, s:[]}", "cpus", (int)a->cpus, "memory",

@@ -37,8 +37,8 @@ static int libvirt_take_current_memory(struct appliance *a, const struct xml_nod
         appliance_parse_number(memory->text, libvirt_unit_of(memory), &all) &&
         current + (1 << 20) <= all)
         appliance_report(a,
-                         "the guest starts with all of its memory, not with the %llu MiB of "
-                         "<currentMemory>: `ferry balloon` takes memory back",
+                         "ignoring <currentMemory> (%llu MiB): the guest will start with all of "
+                         "its memory. Use `ferry balloon` to reclaim some",
                          (unsigned long long)current >> 20);
     return 0;
 }
@@ -47,7 +47,7 @@ static int libvirt_take_cpus(struct appliance *a, const struct xml_node *node, s
 {
     const char *current = xml_text(node, "@current");
     if (*current && strcmp(current, node->text) != 0)
-        appliance_report(a, "not imported: the spare CPUs for hot plug (<vcpu current>)");
+        appliance_report(a, "not imported: spare vCPUs for hotplug (<vcpu current>)");
     return appliance_add_cpus(a, *current ? current : node->text, err);
 }
 
@@ -59,7 +59,7 @@ static int libvirt_take_os(struct appliance *a, const struct xml_node *os, struc
     if (!*xml_text(os, "kernel"))
         return 0;
     if (a->firmware == FIRMWARE_UEFI)
-        appliance_report(a, "the <kernel> starts without UEFI firmware");
+        appliance_report(a, "<kernel> is booted directly, without UEFI firmware");
     int r = appliance_copy_text(a->append, sizeof(a->append), xml_text(os, "cmdline"), err);
     for (unsigned i = APPLIANCE_KERNEL; i <= APPLIANCE_INITRD && !r; i++)
         r = appliance_copy_text(a->files[i], APPLIANCE_PATH_SIZE,
@@ -108,8 +108,8 @@ static int libvirt_take_disk(struct appliance *a, const struct xml_node *node, s
         file = xml_text(node, "source/@dev");
     if (!*file || !xml_is(node, "@type", "|file|block"))
         return error_set(err, ENOTSUP,
-                         "the disk '%.20s' (type '%.20s') has no file: copy the disk to a file, "
-                         "and name that file in <source file>",
+                         "disk '%.20s' (type '%.20s') isn't backed by a file. Copy it to a file "
+                         "and specify the path in <source file>",
                          xml_text(node, "target/@dev"), xml_text(node, "@type"));
     int r = appliance_copy_text(disk.path, sizeof(disk.path), file, err);
     return r ? r : appliance_add_disk(a, &disk, strcmp(bus, "virtio") == 0 ? NULL : bus, err);
@@ -119,7 +119,8 @@ static int libvirt_take_drive(struct appliance *a, const struct xml_node *node, 
 {
     const struct xml_node *source = xml_find(node, "source");
     if (source && source->children)
-        appliance_report(a, "not imported: the medium '%.200s' of the %s drive%s (--disk FILE,ro)",
+        appliance_report(a,
+                         "not imported: '%.200s' in the %s drive%s (attach it with --disk FILE,ro)",
                          source->children->text, xml_text(node, "@device"),
                          xml_find(node, "boot") ? ", which is in the boot order" : "");
     return RULE_SKIP_CHILDREN;
@@ -129,7 +130,7 @@ static int libvirt_take_nic(struct appliance *a, const struct xml_node *node, st
 {
     const struct xml_node *source = xml_find(node, "source");
     if (!xml_is(node, "@type", "user"))
-        appliance_report(a, "net%u gets --net user instead of its <interface type='%.20s'> %.60s",
+        appliance_report(a, "net%u will use --net user instead of <interface type='%.20s'> %.60s",
                          a->nic_count, xml_text(node, "@type"),
                          source && source->children ? source->children->text : "");
     appliance_add_nic(a, xml_text(node, "model/@type"), xml_text(node, "mac/@address"));
@@ -140,7 +141,7 @@ static int libvirt_take_nic(struct appliance *a, const struct xml_node *node, st
 static int libvirt_take_port(struct appliance *a, const struct xml_node *node, struct error *err)
 {
     if (node != xml_find(node->parent, node->name))
-        appliance_report(a, "not imported: each <%s> after the first one", node->name);
+        appliance_report(a, "not imported: additional <%s> elements", node->name);
     return 0;
 }
 
@@ -175,17 +176,17 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_DROPPED, .path = "vcpu/@placement"},
     {RULE_MAPPED, .path = "domain/cpu"},
     {RULE_DROPPED, .path = "cpu/@mode|@match|@check|@migratable"},
-    {RULE_REPORTED, "cpu/model", .text = "the CPU model, which --cpu chooses"},
+    {RULE_REPORTED, "cpu/model", .text = "the CPU model, which you can set with --cpu"},
 
     // Booting
     {RULE_MAPPED, "domain/os", .take = libvirt_take_os},
     {RULE_MAPPED, "os/type", .when = {"", "hvm"}},
-    {RULE_REFUSED, "os/type", .text = "ferry runs neither containers nor paravirtualized guests"},
+    {RULE_REFUSED, "os/type", .text = "containers and paravirtualized guests aren't supported"},
     {RULE_MAPPED, "type/@arch", .when = {"", "x86_64|i?86"}},
-    {RULE_REFUSED, "type/@arch", .text = "ferry only runs guests for x86 processors"},
+    {RULE_REFUSED, "type/@arch", .text = "only x86 guests are supported"},
     {RULE_DROPPED, "type/@machine", .when = {"", "pc|pc-*|q35"}},
     {RULE_REFUSED, "type/@machine", .when = {"", "virt|virt-*|pseries*|s390*"},
-     .text = "ferry only runs guests for x86 processors"},
+     .text = "only x86 guests are supported"},
     {RULE_MAPPED, .path = "os/@firmware|firmware|kernel|initrd|cmdline"},
     {RULE_REPORTED, "os/loader", .when = {"", "*secboot*|*.ms.*"}, .text = "Secure Boot"},
     {RULE_REPORTED, "os/loader", .when = {"@secure", "yes"}, .text = "Secure Boot"},
@@ -193,7 +194,7 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_MAPPED, .path = "loader/@type|@readonly|@secure|@format"},
     {RULE_DROPPED, "firmware/feature", .when = {"@enabled", "no"}},
     {RULE_REPORTED, "firmware/feature", .text = "Secure Boot"},
-    {RULE_REPORTED, "os/nvram", .text = "the UEFI variables, which --firmware-vars takes"},
+    {RULE_REPORTED, "os/nvram", .text = "UEFI variables, which you can pass with --firmware-vars"},
     {RULE_DROPPED, "os/boot", .when = {"@dev", "hd"}},
     {RULE_DROPPED, .path = "os/bootmenu|bios"},
 
@@ -201,7 +202,7 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_MAPPED, .path = "domain/features|clock|pm"},
     {RULE_DROPPED, .path = "features/acpi|apic|pae|hap|vmport|vmcoreinfo"},
     {RULE_MAPPED, "clock/@offset", .when = {"", "utc"}},
-    {RULE_REPORTED, "clock/@offset", .text = "a clock that doesn't run in UTC"},
+    {RULE_REPORTED, "clock/@offset", .text = "non-UTC clock"},
     {RULE_DROPPED, "clock/timer", .when = {"@frequency", ""}},
     {RULE_DROPPED, "pm/*", .when = {"@enabled", "no"}},
     {RULE_MAPPED, "domain/on_poweroff|on_crash", .when = {"", "destroy"}},
@@ -216,17 +217,19 @@ static const struct appliance_rule libvirt_rules[] = {
     {RULE_MAPPED, "disk/@device", .when = {"", "disk"}},
     {RULE_MAPPED, .path = "disk/source|target|boot/@file|@dev|@bus|@order"},
     {RULE_MAPPED, "disk/driver/@type", .when = {"", "raw|qcow2|vmdk|vdi|vpc|vhd|vhdx"}},
-    {RULE_REFUSED, "disk/driver/@type", .text = "convert this disk first (qemu-img convert)"},
+    {RULE_REFUSED, "disk/driver/@type",
+     .text = "unsupported format. Convert the disk first with `qemu-img convert`"},
     {RULE_MAPPED, "blockio/@logical_block_size", .when = {"", "512|4096"}},
-    {RULE_REFUSED, "blockio/@logical_block_size", .text = "sectors have 512 or 4096 bytes"},
+    {RULE_REFUSED, "blockio/@logical_block_size",
+     .text = "the sector size must be 512 or 4096 bytes"},
     {RULE_REFUSED, "disk|source/encryption",
-     .text = "ferry can't read encrypted disks: decrypt the disk first (qemu-img convert)"},
+     .text = "the disk is encrypted. Decrypt it first with `qemu-img convert`"},
     {RULE_DROPPED, "disk/backingStore", .when = {"@type", ""}},
     {RULE_REFUSED, "disk|source/backingStore|dataStore|slices",
-     .text = "the disk is not one whole file: merge it first (qemu-img convert)"},
-    {RULE_REPORTED, "disk/serial|wwn", .text = "a serial number, which /dev/disk/by-id shows"},
+     .text = "the disk isn't a standalone file. Flatten it first with `qemu-img convert`"},
+    {RULE_REPORTED, "disk/serial|wwn", .text = "the serial number used in /dev/disk/by-id"},
     {RULE_REPORTED, "disk/driver/@cache", .when = {"", "writethrough|directsync"},
-     .text = "write-through caching, which the disk option cache=writethrough turns back on"},
+     .text = "write-through caching, which you can enable with the cache=writethrough disk option"},
     {RULE_DROPPED, .path = "disk/source/@index|@startupPolicy"},
     {RULE_DROPPED, .path = "disk/driver/@name|@cache|@io|@discard|@detect_zeroes|@iothread|@queues|"
                            "@queue_size|@ioeventfd|@event_idx|@copy_on_read|metadata_cache"},
@@ -249,7 +252,7 @@ static const struct appliance_rule libvirt_rules[] = {
      .take = libvirt_take_agent},
     {RULE_MAPPED, "devices/graphics", .take = libvirt_take_screen},
     {RULE_MAPPED, "graphics/@type", .when = {"", "vnc"}},
-    {RULE_REPORTED, "graphics/@type", .text = "a protocol for the screen other than VNC"},
+    {RULE_REPORTED, "graphics/@type", .text = "non-VNC display protocol"},
     {RULE_DROPPED, .path = "graphics/*"}, // `ferry screen` decides how viewers connect
     {RULE_DROPPED, "devices/video", .when = {"model/@type", "none"}},
     {RULE_MAPPED, "devices/video", .take = libvirt_take_screen},

@@ -109,17 +109,18 @@ static int ovf_copy_path(const struct xml_node *file, char *path, struct error *
 {
     const char *href = xml_text(file, "@href");
     if (!*href)
-        return error_set(err, EINVAL, "the description uses a file that <References> doesn't list");
+        return error_set(err, EINVAL,
+                         "the descriptor uses a file that isn't listed in <References>");
     if (xml_find(file, "@chunkSize"))
         return error_set(err, ENOTSUP,
-                         "the file '%.100s' is split into chunks: join them with cat, and remove "
-                         "chunkSize from the description",
+                         "'%.100s' is split into chunks. Join them with cat and remove chunkSize "
+                         "from the descriptor",
                          href);
     if (xml_is(file, "@href", "http://*|https://*|ftp://*"))
-        return error_set(err, ENOTSUP,
-                         "the file '%.200s' is on a server: download the file, and put its name "
-                         "into the description",
-                         href);
+        return error_set(
+            err, ENOTSUP,
+            "'%.200s' is a remote file. Download it and point the descriptor to the local copy",
+            href);
     return appliance_copy_text(path, APPLIANCE_PATH_SIZE,
                                href + (xml_is(file, "@href", "file://*") ? 7 : 0), err);
 }
@@ -171,13 +172,12 @@ static int ovf_take_disk(struct appliance *a, const struct xml_node *item, struc
                                   .address = ovf_address_of(item, parent),
                                   .boot_order = ovf_boot_order_of(item, entry)};
     if (!*file_id && !disk.capacity)
-        return error_set(err, EINVAL,
-                         "the description has neither a file nor a valid size for the disk '%.80s'",
+        return error_set(err, EINVAL, "disk '%.80s' has no file or valid size in the descriptor",
                          resource);
     if (*xml_text(entry, "@parentRef"))
         return error_set(err, ENOTSUP,
-                         "the disk '%.80s' has only the changes to a parent disk (parentRef): "
-                         "export the machine without snapshots or linked clones",
+                         "disk '%.80s' depends on a parent disk (parentRef). Export the machine "
+                         "without snapshots or linked clones",
                          id);
     int r = *file_id ? ovf_copy_path(file, disk.path, err) : 0;
     return r ? r
@@ -191,7 +191,7 @@ static int ovf_check_disk_is_used(struct appliance *a, const struct xml_node *di
     while (user && strcmp(basename(user->text), xml_text(disk, "@diskId")) != 0)
         user = xml_next(user, "HostResource");
     if (!user)
-        appliance_report(a, "not imported: the disk '%.80s', which is attached to no controller",
+        appliance_report(a, "not imported: disk '%.80s', which isn't attached to a controller",
                          xml_text(disk, "@diskId"));
     return 0;
 }
@@ -229,10 +229,10 @@ static int ovf_take_nic(struct appliance *a, const struct xml_node *item, struct
     if (*a->settings) // the settings of a ferry export already list the NICs
         return 0;
     if (*network && strcasecmp(network, "NAT") != 0)
-        appliance_report(a, "net%u gets --net user instead of the network '%.80s'", a->nic_count,
+        appliance_report(a, "net%u will use --net user instead of network '%.80s'", a->nic_count,
                          network);
     if (xml_is(item, "AutomaticAllocation", "false|0"))
-        appliance_report(a, "net%u was disconnected, and is now connected", a->nic_count);
+        appliance_report(a, "net%u was disconnected but will now be connected", a->nic_count);
     appliance_add_nic(a, ovf_field(item, "ResourceSubType"),
                       *mac ? mac : ovf_virtualbox_mac(item, a->nic_count));
     return 0;
@@ -243,7 +243,7 @@ static int ovf_take_drive(struct appliance *a, const struct xml_node *item, stru
     const char *resource = ovf_field(item, "HostResource");
     const struct xml_node *file = ovf_find(item, "File", "@id", basename(resource));
     if (*resource)
-        appliance_report(a, "not imported: the CD or floppy '%.200s' (--disk FILE,ro)",
+        appliance_report(a, "not imported: CD or floppy '%.200s' (attach it with --disk FILE,ro)",
                          file ? xml_text(file, "@href") : resource);
     return RULE_SKIP_CHILDREN;
 }
@@ -278,7 +278,7 @@ static int ovf_take_item(struct appliance *a, const struct xml_node *item, struc
 {
     const unsigned long type = strtoul(ovf_field(item, "ResourceType"), NULL, 10);
     if (item->parent != ovf_first(item, ITEM)->parent) {
-        appliance_report(a, "not imported: each <VirtualHardwareSection> after the first one");
+        appliance_report(a, "not imported: additional <VirtualHardwareSection> elements");
         return RULE_SKIP_CHILDREN;
     }
     if (!ovf_is_chosen(item))
@@ -289,7 +289,7 @@ static int ovf_take_item(struct appliance *a, const struct xml_node *item, struc
         if (ovf_items[i].type == type)
             return ovf_items[i].take ? ovf_items[i].take(a, item, err) : 0;
     const char *name = ovf_field(item, "ElementName"), *kind = ovf_field(item, "ResourceSubType");
-    appliance_report(a, "not imported: the device '%.80s' (resource type %lu%s%.40s)",
+    appliance_report(a, "not imported: device '%.80s' (resource type %lu%s%.40s)",
                      *name ? name : ovf_field(item, "Caption"), type, *kind ? ", " : "", kind);
     return RULE_SKIP_CHILDREN;
 }
@@ -300,7 +300,7 @@ static int ovf_take_system(struct appliance *a, const struct xml_node *node, str
 {
     return xml_next(node, "VirtualSystem|Content")
                ? error_set(err, ENOTSUP,
-                           "the description has several machines: export them one by one")
+                           "the descriptor contains multiple machines. Export each one separately")
                : 0;
 }
 
@@ -313,7 +313,7 @@ static int ovf_take_firmware(struct appliance *a, const struct xml_node *node, s
 
 static int ovf_take_property(struct appliance *a, const struct xml_node *node, struct error *err)
 {
-    appliance_report(a, "not imported: settings for the guest (OVF properties)");
+    appliance_report(a, "not imported: guest settings (OVF properties)");
     return RULE_SKIP_CHILDREN;
 }
 
@@ -322,7 +322,7 @@ static int ovf_take_boot_file(struct appliance *a, const struct xml_node *node, 
     for (unsigned i = 0; i < APPLIANCE_FILES; i++)
         if (xml_is(node, "", appliance_file_names[i]))
             return ovf_copy_path(ovf_find(node, "File", "@id", node->text), a->files[i], err);
-    return error_set(err, ENOTSUP, "the file '%.80s' needs a newer ferry", node->text);
+    return error_set(err, ENOTSUP, "'%.80s' requires a newer version of ferry", node->text);
 }
 
 static int ovf_take_omitted(struct appliance *a, const struct xml_node *node, struct error *err)
@@ -336,17 +336,17 @@ static const struct appliance_rule ovf_rules[] = {
                           "VirtualHardwareSection|VirtualSystemCollection|Section"},
     {RULE_MAPPED, "VirtualSystem|Content", .take = ovf_take_system},
     {RULE_REFUSED, "@osType|OSType", .when = {"", OTHER_PROCESSORS},
-     .text = "ferry only runs guests for x86 processors"},
+     .text = "only x86 guests are supported"},
     {RULE_REFUSED, "Platform", .when = {"@architecture", "ARM*"},
-     .text = "ferry only runs guests for x86 processors"},
-    {RULE_REFUSED, "Encrypt*", .text = "ferry can't read encrypted appliances"},
+     .text = "only x86 guests are supported"},
+    {RULE_REFUSED, "Encrypt*", .text = "encrypted appliances aren't supported"},
     {RULE_MAPPED, .path = "OperatingSystemSection"},
     // Text for people, and what identifies a node.
     {RULE_DROPPED, .path = "Info|Name|Description|Caption|ElementName|Label|Strings|Annotation*|"
                            "System|OSType|@osType|@id|@required|@version"},
     {RULE_DROPPED, .path = "Envelope|ProductSection|Section|Content/@*"},
     {RULE_DROPPED, .path = "ProductSection|Section/Product|Vendor|*Version|*Url|Icon|Category"},
-    {RULE_REPORTED, "EulaSection", .text = "a licence agreement, which you should read"},
+    {RULE_REPORTED, "EulaSection", .text = "a license agreement, which you should read"},
     {RULE_MAPPED, "Property", .take = ovf_take_property},
     {RULE_DROPPED, .path = "@transport|IpAssignmentSection"}, // only matter for properties
     {RULE_DROPPED, .path = "NetworkSection"},                 // each NIC names its network
@@ -356,14 +356,14 @@ static const struct appliance_rule ovf_rules[] = {
     {RULE_MAPPED, "Disk", .take = ovf_check_disk_is_used},
     {RULE_MAPPED, .path = "Disk/@diskId|@fileRef|@parentRef|@capacity*|@boot"},
     {RULE_DROPPED, .path = "Disk/@format|@populatedSize"},
-    {RULE_REPORTED, "Disk/@uuid", .text = "a serial number, which /dev/disk/by-id shows"},
+    {RULE_REPORTED, "Disk/@uuid", .text = "the serial number used in /dev/disk/by-id"},
 
     {RULE_MAPPED, ITEM, .take = ovf_take_item},
     {RULE_MAPPED, .path = ITEM "/@configuration|@bound|InstanceID|Resource*Type|Parent|Address|"
                                "AddressOnParent|BusNumber|HostResource|Connection"},
     {RULE_MAPPED, .path = ITEM "/VirtualQuantity*|AllocationUnits|AutomaticAllocation"},
     {RULE_DROPPED, ITEM "/InstructionSet", .when = {"", "*x86*"}},
-    {RULE_REFUSED, ITEM "/InstructionSet", .text = "ferry only runs guests for x86 processors"},
+    {RULE_REFUSED, ITEM "/InstructionSet", .text = "only x86 guests are supported"},
     {RULE_DROPPED, ITEM "/Reservation|Limit|Weight", .when = {"", "0|-1"}},
 
     // VMware
@@ -373,7 +373,7 @@ static const struct appliance_rule ovf_rules[] = {
     {RULE_MAPPED, "*Config", .when = {"@key", "firmware"}, .take = ovf_take_firmware},
     {RULE_DROPPED, "*Config", .when = {"@value", "false"}},
     {RULE_REPORTED, "*Config", .when = {"@key", "*SecureBoot*"}, .text = "Secure Boot"},
-    {RULE_REPORTED, "*Config", .when = {"@key", "nvram"}, .text = "the firmware's variables"},
+    {RULE_REPORTED, "*Config", .when = {"@key", "nvram"}, .text = "firmware variables"},
     {RULE_DROPPED, "*Config",
      .when = {"@key", "tools.*|powerOpInfo.*|slotInfo.*|*.pciSlotNumber|pciBridge*|connectable.*|"
                       "wakeOnLanEnabled|uptCompatibilityEnabled|*SizeInKB|use3dRenderer|svga.*"}},
@@ -382,7 +382,7 @@ static const struct appliance_rule ovf_rules[] = {
     {RULE_MAPPED, .path = "Machine|Hardware|Platform|x86|BIOS|CPU|UART|LPT"},
     {RULE_REPORTED, "Machine/@uuid", .text = "the machine's identity"},
     {RULE_DROPPED, .path = "Machine|Platform/@*"},
-    {RULE_REFUSED, "Firmware", .when = {"@type", "EFI32"}, .text = "ferry has no 32-bit UEFI"},
+    {RULE_REFUSED, "Firmware", .when = {"@type", "EFI32"}, .text = "32-bit UEFI isn't supported"},
     {RULE_MAPPED, "Firmware", .take = ovf_take_firmware},
     {RULE_DROPPED, "*", .when = {"@enabled", "false"}},
     {RULE_DROPPED, "CPU|Display/@*", .when = {"", "false|1"}},
@@ -424,8 +424,8 @@ static void ovf_report_unclear_boot(struct appliance *a)
     }
     if (differ)
         appliance_report(a,
-                         "the description has no boot order for its controllers: the disk "
-                         "'%.100s' boots, unless --boot chooses another one",
+                         "the descriptor specifies no controller boot order, so the machine will "
+                         "boot from '%.100s'. Use --boot to override",
                          a->disks[0].path);
 }
 
@@ -433,7 +433,7 @@ int ovf_read(struct appliance *a, const struct xml_node *root, struct error *err
 {
     const struct xml_node *own = xml_next(root, "FerrySection");
     if (own && !xml_is(own, "@version", "1"))
-        return error_set(err, ENOTSUP, "the export has version %.20s, which needs a newer ferry",
+        return error_set(err, ENOTSUP, "export format %.20s requires a newer version of ferry",
                          xml_text(own, "@version"));
     a->firmware = FIRMWARE_BIOS;
     int r = appliance_copy_text(a->settings, sizeof(a->settings), xml_text(own, "Settings"), err);

@@ -34,11 +34,11 @@ static int split_vmdk_add_extent(const struct import_files *files, const char *p
     const bool is_zero = strcasecmp(type, "ZERO") == 0, is_sparse = strcasecmp(type, "SPARSE") == 0;
     const bool is_flat = strcasecmp(type, "FLAT") == 0 || strcasecmp(type, "VMFS") == 0;
     if (!sectors || !(is_zero || ((is_sparse || is_flat) && *name)))
-        return error_set(err, EINVAL, "the VMDK extent '%.100s' is damaged or not supported", line);
+        return error_set(err, EINVAL, "invalid or unsupported VMDK extent '%.100s'", line);
     if (vmdk->count == EXTENTS_LIMIT)
-        return error_set(err, E2BIG, "the VMDK disk has more than %d extents", EXTENTS_LIMIT);
+        return error_set(err, E2BIG, "too many VMDK extents (maximum: %d)", EXTENTS_LIMIT);
     if (sectors > (files->limit - vmdk->size) / SECTOR)
-        return error_set(err, EFBIG, "the disk is larger than the limit of %llu MiB (--max-size)",
+        return error_set(err, EFBIG, "the disk exceeds the %llu MiB limit (--max-size)",
                          (unsigned long long)files->limit >> 20);
     const unsigned i = vmdk->count++;
     vmdk->size += sectors * SECTOR;
@@ -74,13 +74,13 @@ static int split_vmdk_read(struct import_files *files, const char *path, struct 
         else if (strcasecmp(word, "encryption") == 0)
             r = error_set(err, EINVAL, IMAGE_FORMAT_IS_ENCRYPTED);
         else if (*word && *word != '#' && !is_complete && !strchr(line, '='))
-            r = error_set(err, EINVAL, "the line '%.100s' of the VMDK descriptor is damaged", line);
+            r = error_set(err, EINVAL, "invalid line '%.100s' in the VMDK descriptor", line);
     }
     text_list_add(vmdk->descriptor, sizeof(vmdk->descriptor), "", "\n");
     return r || (vmdk->count && is_complete)
                ? r
                : error_set(err, EINVAL,
-                           "the VMDK descriptor is cut off: it has no extents or no ddb entries");
+                           "the VMDK descriptor is truncated: extents or ddb entries are missing");
 }
 
 int split_vmdk_list_extents(struct import_files *files, const char *path, json_t *set,
@@ -115,7 +115,7 @@ static int split_vmdk_copy_extent(struct import_files *files, struct split_vmdk 
     else
         r = sparse_copy(from, &writer);
     if (r)
-        return error_set_errno(err, -r, "copying the extent '%s'", vmdk->paths[i]);
+        return error_set_errno(err, -r, "cannot copy extent '%s'", vmdk->paths[i]);
     vmdk->extents[i].file_size = writer.offset;
     *copied += file_range_count_data(to);
     // Limit the total size, because a descriptor can name the same archive member many times.
@@ -138,9 +138,9 @@ static int split_vmdk_convert(struct import_files *files, struct split_vmdk *vmd
     if (!r)
         r = convert_source(work, &request, &size, err);
     if (!r && size != vmdk->size)
-        r = error_set(err, EINVAL, "the sizes of the extents don't match the VMDK descriptor");
+        r = error_set(err, EINVAL, "the extent sizes don't match the VMDK descriptor");
     int fd = r ? r : regular_file_open(work->fd, "disk");
-    return fd < 0 && !r ? error_set_errno(err, -fd, "opening the converted disk") : fd;
+    return fd < 0 && !r ? error_set_errno(err, -fd, "cannot open the converted disk") : fd;
 }
 
 int split_vmdk_join(struct import_files *files, const char *path, struct error *err)

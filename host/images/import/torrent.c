@@ -45,15 +45,14 @@ static int torrent_read_line(struct torrent *t, const char *line, struct error *
         for (const char *at = strchr(line, '('); at && *at; at++)
             size = *at >= '0' && *at <= '9' ? size * 10 + (uint64_t)(*at - '0') : size;
         if (size > t->files->limit - t->size)
-            return error_set(err, EFBIG,
-                             "the download is larger than the limit of %llu MiB (--max-size)",
+            return error_set(err, EFBIG, "the download exceeds the %llu MiB limit (--max-size)",
                              (unsigned long long)t->files->limit >> 20);
         t->size += size;
     }
     if (strtoul(line, &end, 10) != t->count + 1 || *end != '|')
         return 0;
     if (t->count == FILES_LIMIT)
-        return error_set(err, E2BIG, "the torrent has more than %d files", FILES_LIMIT);
+        return error_set(err, E2BIG, "too many files in the torrent (maximum: %d)", FILES_LIMIT);
     int r = import_files_add_member(t->files, end + 1, file, err);
     if (r)
         return r;
@@ -69,16 +68,17 @@ static int torrent_list_files(struct torrent *t, struct error *err)
     byte_writer_init_fixed(&program.collected, t->listing, sizeof(t->listing) - 1);
     int r = confined_program_run(&program, err);
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "torrents need aria2c: install the package aria2");
+        return error_set(err, ENOENT, "torrents require aria2c. Install the aria2 package");
     if (r < 0 && r != -EMSGSIZE)
         return r;
     char *rest = r ? NULL : strstr(t->listing, "\nidx|");
     for (r = 0; rest && !r;)
         r = torrent_read_line(t, strsep(&rest, "\n"), err);
-    return r || t->count ? r
-                         : error_set(err, EINVAL,
-                                     "aria2c can't read the torrent: the file is damaged, or only "
-                                     "for version 2 of BitTorrent");
+    return r || t->count
+               ? r
+               : error_set(
+                     err, EINVAL,
+                     "aria2c can't read the torrent: it's either corrupt or BitTorrent v2-only");
 }
 
 // ---- the download ----
@@ -102,20 +102,19 @@ static int torrent_check_progress(void *opaque)
 static int torrent_explain(int status, struct error *err)
 {
     if (status == -EFBIG)
-        return error_set(err, EFBIG, "aria2c has written more than the torrent describes");
+        return error_set(err, EFBIG, "aria2c wrote more data than the torrent specifies");
     if (status == ARIA_DISK_FULL)
-        return error_set(
-            err, ENOSPC,
-            "the disk is full: free some space (ferry prune images), or choose another "
-            "directory (--image-dir)");
+        return error_set(err, ENOSPC,
+                         "out of disk space. Free some with `ferry prune images`, or use a "
+                         "different --image-dir");
     if (status == ARIA_TIMEOUT || status == ARIA_UNFINISHED)
-        return error_set(err, EAGAIN,
-                         "no peer has sent data for " SILENCE_SECONDS " seconds: check this host's "
-                         "network. The same command continues the download");
+        return error_set(
+            err, EAGAIN,
+            "no data received from peers for " SILENCE_SECONDS
+            " seconds. Check the network connection, then rerun the command to resume");
     return status <= 0
                ? status
-               : error_set(err, EAGAIN,
-                           "aria2c has failed with status %d, which its manual explains", status);
+               : error_set(err, EAGAIN, "aria2c exited with status %d (see `man aria2c`)", status);
 }
 
 static int torrent_fetch(struct torrent *t, struct error *err)
@@ -153,7 +152,7 @@ int torrent_download(struct import_files *files, int fd, struct error *err)
     size_t length;
     int r = t ? bounded_read(fd, TORRENT_LIMIT, &text, &length) : -ENOMEM;
     if (r)
-        return error_set_errno(err, -r, "reading the torrent");
+        return error_set_errno(err, -r, "cannot read the torrent");
     t->files = files;
     image_remove_tree(files->directory, "torrent"); // an earlier aria2c could have replaced it
     r = work_file_create(files->directory, "torrent", text, length, err);

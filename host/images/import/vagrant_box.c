@@ -35,12 +35,12 @@ int vagrant_box_read(struct appliance *a, const char *text, size_t length, struc
     const char *provider = json_field_text(box, "provider");
     const json_t *disks = json_object_get(box, "disks");
     if (!box)
-        return error_set(err, EINVAL, "line %d of metadata.json: %s", why.line, why.text);
+        return error_set(err, EINVAL, "metadata.json, line %d: %s", why.line, why.text);
     if (!*provider) // other programs also write files of this name
         return 0;
     if (!json_list_has(x86, json_field_text(box, "architecture")))
         return error_set(err, ENOTSUP,
-                         "the box is for %.20s, and ferry only runs guests for x86 processors",
+                         "unsupported box architecture '%.20s': ferry only runs x86 guests",
                          json_field_text(box, "architecture"));
     if (strcmp(provider, "libvirt") != 0 && strcmp(provider, "qemu") != 0)
         return 0;

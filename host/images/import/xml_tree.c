@@ -141,11 +141,11 @@ int xml_tree_parse(const char *text, size_t length, struct xml_node **root, stru
     expat.XML_SetElementHandler(parser, xml_open_element, xml_close_node);
     expat.XML_SetCharacterDataHandler(parser, xml_add_text);
     if (expat.XML_Parse(parser, text, (int)length, 1) != XML_STATUS_OK)
-        r = error_set(err, EINVAL, "line %lu of the description: %s",
+        r = error_set(err, EINVAL, "invalid XML on line %lu: %s",
                       (unsigned long)expat.XML_GetCurrentLineNumber(parser),
                       expat.XML_ErrorString(expat.XML_GetErrorCode(parser)));
     else if (builder.is_full)
-        r = error_set(err, EINVAL, "the description has too many elements or levels");
+        r = error_set(err, EINVAL, "the XML has too many elements or is nested too deeply");
     expat.XML_ParserFree(parser);
     *root = builder.root;
     return r;

@@ -28,17 +28,16 @@ static int add_key(int ring, const char *name, struct error *err)
     if (*name == '/') {
         int r = work_file_read(AT_FDCWD, name, KEY_LIMIT, &file, &length);
         if (r)
-            return r == -ENOENT ? r : error_set_errno(err, -r, "reading the key '%s'", name);
+            return r == -ENOENT ? r : error_set_errno(err, -r, "cannot read key '%s'", name);
         text = file;
     }
     if (!text)
-        return error_set(err, EINVAL, "ferry has no key named '%s', which the catalogue names",
-                         name);
+        return error_set(err, EINVAL, "the catalog refers to unknown key '%s'", name);
     auto_free uint8_t *binary = malloc(length + 1);
     long n = binary ? armour_decode(text, length, binary) : -ENOMEM;
     int r = n < 0 ? (int)n : file_stream_write(ring, binary, (size_t)n);
     if (r)
-        error_set_errno(err, -r, "reading the key '%s'", name);
+        error_set_errno(err, -r, "cannot read key '%s'", name);
     return r;
 }
 
@@ -49,7 +48,7 @@ static int refuse_without_key(const struct published_image *image, const char *w
     for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++)
         text_list_add(missing, sizeof(missing), " or ", "'%s'", image->keys[i]);
     return error_set(
-        err, ENOKEY, "the key that signs the %s of '%s' is not installed: there is no %s%s%s", what,
+        err, ENOKEY, "the signing key for the %s of '%s' isn't installed: %s not found%s%s", what,
         image->name, missing, image->key_help ? "; " : "", image->key_help ? image->key_help : "");
 }
 
@@ -58,7 +57,7 @@ static int write_keys(int box, const struct published_image *image, const char *
 {
     bool any = false;
     auto_close int ring = openat(box, "keys", O_WRONLY | O_CREAT | O_EXCL | O_CLOEXEC, 0600);
-    int r = ring < 0 ? error_set_errno(err, errno, "creating a key ring") : 0;
+    int r = ring < 0 ? error_set_errno(err, errno, "cannot create a keyring") : 0;
     for (int i = 0; i < KEYS_LIMIT && image->keys[i] && !r; i++) {
         r = add_key(ring, image->keys[i], err);
         any = any || !r;
@@ -87,25 +86,27 @@ static int signature_judge(const struct published_image *image, const struct sig
     const char *key = strstr(status, unknown);
     const char *what = data->what;
     if (strstr(status, "[GNUPG:] BADSIG "))
-        return data->is_missing ? 0
-                                : error_set(err, EBADMSG,
-                                            "the signature of the %s of '%s' is wrong: the %s were "
-                                            "changed after they were signed",
-                                            what, image->name, what);
+        return data->is_missing
+                   ? 0
+                   : error_set(
+                         err, EBADMSG,
+                         "bad signature on the %s of '%s': the %s were modified after signing",
+                         what, image->name, what);
     if (strstr(status, good))
         return 0;
     if (strstr(status, "[GNUPG:] EXPKEYSIG ") || strstr(status, "[GNUPG:] REVKEYSIG "))
         return error_set(err, EBADMSG,
-                         "the %s of '%s' are signed with a key that has expired or was "
-                         "revoked: name the new key in the catalogue",
+                         "the %s of '%s' are signed with an expired or revoked key. Add the new "
+                         "key to the catalog",
                          what, image->name);
     if (key)
         return error_set(err, ENOKEY,
-                         "the %s of '%s' are signed with the key %.16s, which is not among "
-                         "the keys that the catalogue names (%s)%s%s",
+                         "the %s of '%s' are signed with key %.16s, which isn't one of the "
+                         "catalog's keys (%s)%s%s",
                          what, image->name, key + strlen(unknown), image->keys[0],
                          image->key_help ? "; " : "", image->key_help ? image->key_help : "");
-    return error_set(err, EBADMSG, "the %s of '%s' have no valid signature", what, image->name);
+    return error_set(err, EBADMSG, "no valid signature found for the %s of '%s'", what,
+                     image->name);
 }
 
 static int run_gpgv(int box, const struct published_image *image, const struct signed_data *data,
@@ -125,12 +126,11 @@ static int run_gpgv(int box, const struct published_image *image, const struct s
     byte_writer_init_fixed(&program.collected, status, sizeof(status) - 1);
     int r = confined_program_run(&program, err);
     if (r == -ENOENT)
-        return error_set(err, ENOENT, "the signature of '%s' needs gpgv: install the package gpgv",
+        return error_set(err, ENOENT, "verifying '%s' requires gpgv. Install the gpgv package",
                          image->name);
     if (r < 0)
-        return r == -EMSGSIZE
-                   ? error_set(err, EBADMSG, "the signature of '%s' is malformed", image->name)
-                   : r;
+        return r == -EMSGSIZE ? error_set(err, EBADMSG, "malformed signature for '%s'", image->name)
+                              : r;
     return signature_judge(image, data, status, err);
 }
 
@@ -155,7 +155,7 @@ int signature_verify(const struct image_work *work, const struct published_image
         *text = NULL;
         r = work_file_read(box, "signed", KEY_LIMIT, text, length);
         if (r)
-            error_set_errno(err, -r, "reading the signed checksums of '%s'", image->name);
+            error_set_errno(err, -r, "cannot read the signed checksums for '%s'", image->name);
     }
     work_box_close(work, box);
     return r;
@@ -168,7 +168,7 @@ int signature_verify_image(const struct image_work *work, const struct published
     const struct signed_data data = {
         .what = "contents", .file = fd < 0 ? "text" : "-", .input = fd, .is_missing = fd < 0};
     if (fd >= 0 && lseek(fd, 0, SEEK_SET) != 0)
-        return error_set_errno(err, errno, "reading the download of '%s'", image->name);
+        return error_set_errno(err, errno, "cannot read downloaded image '%s'", image->name);
     int box = work_box_open(work, err);
     if (box < 0)
         return box;

@@ -35,8 +35,8 @@ static int daemon_access_connect_here(const char *runtime_dir, int timeout_ms,
     r = daemon_client_connect(&dir, timeout_ms, client, err);
     if ((r == -ENOENT || r == -ECONNREFUSED) && is_roots(runtime_dir))
         error_set(err, EACCES,
-                  "the ferryd of this host answers only root: use `sudo ferry ...`, or a client's "
-                  "certificate (`ferry cluster client-certificate`)");
+                  "only root can access ferryd on this host. Use sudo, or a client certificate "
+                  "(see `ferry cluster client-certificate`)");
     runtime_dir_close(&dir);
     return r;
 }

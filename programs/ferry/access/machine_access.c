@@ -44,12 +44,11 @@ static int explain_without_cluster(const struct common_options *common, const ch
         return 0;
     runtime_dir_list(&search.dir, machine_access_compare_name, &search, &ignored);
     runtime_dir_close(&search.dir);
-    return search.local[0]
-               ? error_set(err, ENOENT,
-                           "'%s' is a machine of a cluster, which doesn't answer here. On this "
-                           "host its name is %s",
-                           name, search.local)
-               : 0;
+    return search.local[0] ? error_set(err, ENOENT,
+                                       "'%s' belongs to a cluster that isn't responding. On this "
+                                       "host, refer to the machine as %s",
+                                       name, search.local)
+                           : 0;
 }
 
 static bool machine_access_is_here(const struct common_options *common, const char *name)
@@ -75,8 +74,8 @@ static int machine_access_ask_cluster(const struct subcommand *command,
     int r = daemon_has_machine(common, name, here, &silent);
     if (here && r == 1)
         return error_set(err, EEXIST,
-                         "this host and the cluster both have a machine '%s': use `ferry vm %s` "
-                         "for the cluster's machine, or `--cluster none` for the local machine",
+                         "machine name '%s' is ambiguous: use `ferry vm %s` for the cluster "
+                         "machine, or `--cluster none` for the local one",
                          name, command->name);
     common->in_cluster = r == 1;
     if (r >= 0 || here)
@@ -85,7 +84,8 @@ static int machine_access_ask_cluster(const struct subcommand *command,
     if (r || !(cluster_access_is_elsewhere(common) || silent.answer || silent.code == ETIMEDOUT))
         return r; // without a cluster, there is no such machine
     *err = silent;
-    return error_prefix(err, "'%s' isn't on this host, and the cluster doesn't answer", name);
+    return error_prefix(
+        err, "machine '%s' not found on this host, and the cluster isn't responding", name);
 }
 
 // Refuses options that don't apply to this kind of machine (local or cluster).
@@ -96,9 +96,8 @@ static int machine_access_check_options(const struct subcommand *command,
     const enum option_scope other = common->in_cluster ? OPTION_HERE : OPTION_IN_CLUSTER;
     for (unsigned i = 0; command->options[i].name; i++)
         if (common->given[i] && command->options[i].scope == other)
-            return error_set(
-                err, EINVAL, "'%s' is a machine of %s, and --%s doesn't apply to such machines",
-                name, common->in_cluster ? "the cluster" : "this host", command->options[i].name);
+            return error_set(err, EINVAL, "'%s' is a %s machine, so --%s doesn't apply", name,
+                             common->in_cluster ? "cluster" : "local", command->options[i].name);
     return 0;
 }
 

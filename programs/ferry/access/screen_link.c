@@ -16,7 +16,7 @@ static int screen_link_proxied(struct machine_link *link, const char *method, st
     if (send(fd, "", 1, MSG_NOSIGNAL) == 1)
         return fd;
     close(fd);
-    return error_set(err, ECONNRESET, "the machine's host has closed the connection");
+    return error_set(err, ECONNRESET, "connection closed by the machine's host");
 }
 
 int screen_link_vnc(struct machine_link *link, struct error *err)

@@ -66,11 +66,11 @@ static int ssh_target_start(struct ssh_target *t, struct error *err)
                                NULL};
     int ends[2], r = command ? ssh_target_collect_errors(t) : -EILSEQ;
     if (r || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) < 0)
-        return error_set_errno(err, r ? -r : errno, "starting ssh");
+        return error_set_errno(err, r ? -r : errno, "cannot run ssh");
     t->stream = ends[0];
     r = program_start(arguments, ends[1], ends[1], t->errors, &t->ssh);
     close(ends[1]);
-    return r ? error_set_errno(err, -r, "starting ssh") : 0;
+    return r ? error_set_errno(err, -r, "cannot run ssh") : 0;
 }
 
 int ssh_target_log_out(struct ssh_target *t)
@@ -97,22 +97,22 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     if (*line && line[strlen(line) - 1] == '.')
         line[strlen(line) - 1] = 0;
     const char *prefix = strstr(line, own);
-    const char *reason = "no reason was given";
+    const char *reason = "unknown error";
     if (prefix)
         reason = prefix + strlen(own);
     else if (*line)
         reason = line;
     if (status == STATUS_NO_PROGRAM)
         return error_set(err, ENOENT,
-                         "'%s' has no ferry, or a command over SSH doesn't find it (ssh %s %s "
-                         "version): install ferry there, or give its path with --ferry-path",
+                         "ferry not found on '%s'. Install it there, or specify its location with "
+                         "--ferry-path. To check, run: ssh %s %s version",
                          host, host, t->login.program);
     if (status == STATUS_NO_LOGIN)
         return error_set(err, ECONNREFUSED,
-                         "logging in to '%s' by SSH: %s. Check it with `ssh %s true`. Without a "
-                         "terminal, the login must work without a password",
+                         "cannot log in to '%s' over SSH: %s. Non-interactive use requires "
+                         "passwordless login. To test it, run: ssh %s true",
                          host, reason, host);
-    return error_set(err, EPROTO, "ferry on '%s' can't receive the machine: %s", host, reason);
+    return error_set(err, EPROTO, "host '%s' can't receive the machine: %s", host, reason);
 }
 
 // Removes the complete lines from `text`, and returns the answer if one of them ends with it. The
@@ -138,8 +138,8 @@ static int ssh_target_report_timeout(const struct ssh_login *login, struct error
 {
     return error_set(
         err, ETIMEDOUT,
-        "ferry on '%s' hasn't answered in time. Check it with `ssh %s %s version`: the start-up "
-        "files of the shell there must not read input or start another shell",
+        "timed out waiting for ferry on '%s'. Make sure the remote shell's startup files don't "
+        "read input or start another shell. To check, run: ssh %s %s version",
         login->host, login->host, login->program);
 }
 
@@ -162,8 +162,8 @@ static int ssh_target_exchange(struct ssh_target *t, const json_t *request, stru
             return ssh_target_report_timeout(&t->login, err);
         if (clock_monotonic_ns() >= note_at) { // a plain line, because ssh may ask for a password
             fprintf(stderr,
-                    "waiting for the SSH login to '%s', for up to %" PRIu64
-                    " s. `ssh -v %s %s version` shows where it stops\n",
+                    "waiting for SSH login to '%s' (timeout: %" PRIu64
+                    " s). To see where it's stuck, run: ssh -v %s %s version\n",
                     t->login.host, t->login.timeout_ns / NSEC_PER_SEC, t->login.host,
                     t->login.program);
             note_at = UINT64_MAX;
@@ -189,7 +189,7 @@ static int ssh_tunnel_run(void *arguments, struct error *err)
 {
     signal(SIGPIPE, SIG_IGN);
     int r = stream_tunnel_accept(HELPER_FIRST_FD, HELPER_FIRST_FD + 1, HELPER_SOCKET);
-    return r ? error_set_errno(err, -r, "the tunnel through SSH") : 0;
+    return r ? error_set_errno(err, -r, "the SSH tunnel failed") : 0;
 }
 
 // local_socket_accept() reads the map of user IDs.
@@ -210,7 +210,7 @@ static int ssh_target_start_tunnel(struct ssh_target *t, struct error *err)
     auto_close int listener = socket(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
     if (listener < 0 || bind(listener, (struct sockaddr *)&address, sizeof(address)) < 0 ||
         listen(listener, LOCAL_SOCKET_BACKLOG) < 0)
-        return error_set_errno(err, errno, "making a socket for the tunnel through SSH");
+        return error_set_errno(err, errno, "cannot create a socket for the SSH tunnel");
     const struct helper_request request = {
         .kind = &tunnel_helper, .fds = {t->stream, listener}, .fd_count = 2};
     int r = helper_start(&request, &t->tunnel, err);
@@ -223,7 +223,8 @@ static int ssh_target_find_way(struct ssh_target *t, struct error *err)
     struct channel_address address;
     if (channel_address_parse_numeric(json_field_text(t->answer, "to"), &address, NULL) != 0 ||
         !address.tls)
-        return error_set(err, EPROTO, "ferry on '%s' did not report an address: update ferry there",
+        return error_set(err, EPROTO,
+                         "host '%s' didn't report an address. Upgrade ferry on that host",
                          t->login.host);
     channel_address_format(&address, t->address, sizeof(t->address));
     auto_close int probe = -1;
@@ -243,7 +244,7 @@ int ssh_target_open(struct ssh_target *t, const struct ssh_login *login, json_t 
     if (!login->timeout_ns || login->timeout_ns > LOGIN_SECONDS * NSEC_PER_SEC)
         t->login.timeout_ns = LOGIN_SECONDS * NSEC_PER_SEC;
     if (login->host[0] == '-' || !login->host[0])
-        return error_set(err, EINVAL, "'%s' is not a valid host for ssh", login->host);
+        return error_set(err, EINVAL, "invalid SSH host '%s'", login->host);
     int r = program_check_installed("ssh", "openssh-client", err);
     json_auto_t *request = r ? NULL : migration_keys_create(&t->keys, err);
     if (!request)

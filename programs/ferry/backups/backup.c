@@ -39,8 +39,7 @@ int backups_check_machine(const char *runtime_dir, const char *name, struct erro
     runtime_dir_close(&dir);
     return runs ? 0
                 : error_set(err, ENOENT,
-                            "there is no machine named '%s' (see `ferry ps -a`, and `ferry backup "
-                            "--help`)",
+                            "machine '%s' not found (see `ferry ps -a` and `ferry backup --help`)",
                             name);
 }
 
@@ -106,7 +105,8 @@ int backups_make_here(const struct backup_options *o, const struct backup_target
     if (!r && backup_histories_add(o->common.runtime_dir, &machine.configs.now.uuid,
                                    target->location, *summary, NULL, &why))
         backup_observer_note(&display.observer,
-                             "`ferry ps` and schedules won't know this backup: %s", why.message);
+                             "failed to record this backup for `ferry ps` and schedules: %s",
+                             why.message);
     if (!r && o->keep)
         backup_rules_add(rules, json_field_text(*summary, "uuid"), o->keep, time_zone_local(zone),
                          &machine.configs.now);
@@ -126,12 +126,12 @@ void backups_print_made(const json_t *summary, int format)
     for (size_t i = 0; i < json_array_size(omitted); i++)
         text_list_add(lacking, sizeof(lacking), ", ", "%s",
                       output_text_of(json_array_get(omitted, i), "what"));
-    snprintf(text, sizeof(text), "is complete%s%s: %s read, %s added",
-             *lacking ? " except for " : "", lacking,
+    snprintf(text, sizeof(text), "completed%s%s: %s read, %s added", *lacking ? " without " : "",
+             lacking,
              units_format_size(json_field_number(summary, "read_bytes"), read, sizeof(read)),
              units_format_size(json_field_number(summary, "added_bytes"), added, sizeof(added)));
     if (cycle > 1)
-        text_list_add(text, sizeof(text), "; ", "spot checks cover the disks in %llu backups",
+        text_list_add(text, sizeof(text), "; ", "spot checks cover all data every %llu backups",
                       cycle);
     backups_print(summary, text, format);
 }
@@ -146,7 +146,7 @@ static int backups_create_one(const struct backup_options *o, const struct backu
         return o->common.arguments[1] ? error_prefix(err, "%s", name) : -err->code;
     backups_print_made(summary, o->common.format);
     if (o->keep && backup_remove_old(target, rules, false, err))
-        return error_prefix(err, "'%s' is backed up, but its old backups aren't removed", name);
+        return error_prefix(err, "backed up '%s', but failed to remove old backups", name);
     return 0;
 }
 
@@ -161,9 +161,8 @@ static int backups_find_machines(const struct subcommand *command, struct common
                  : backups_check_machine(common->runtime_dir, *name, err)))
             return -err->code;
         if (name > common->arguments && common->in_cluster != was_in_cluster)
-            return error_set(
-                err, EINVAL,
-                "back up this host's machines and the cluster's machines with separate commands");
+            return error_set(err, EINVAL,
+                             "cannot back up local and cluster machines in the same command");
     }
     return 0;
 }
@@ -174,7 +173,7 @@ static int backups_create(const struct subcommand *command, void *values, struct
     struct backup_target target;
     int status = STATUS_OK;
     if (!o->location)
-        return options_usage_error(command, "say where the backup goes: --to DIR");
+        return options_usage_error(command, "no repository specified. Use --to DIR");
     if (backups_find_machines(command, values, err))
         return -err->code;
     int r = o->common.in_cluster ? backups_cluster_prepare(o, true, &target, err)
@@ -187,33 +186,39 @@ static int backups_create(const struct subcommand *command, void *values, struct
 
 static const struct option_spec create_options[] = {
     TEXT_OPTION("to", "DIR|URL", struct backup_options, location,
-                "the repository: a directory, sftp:[USER@]HOST:PATH, s3:HOST/BUCKET[/PATH], "
-                "rest:https://HOST/PATH or rclone:REMOTE:PATH"),
+                "Destination repository: a directory, sftp:[USER@]HOST:PATH, "
+                "s3:HOST/BUCKET[/PATH], rest:https://HOST/PATH or rclone:REMOTE:PATH"),
     BACKUP_OPTION_PASSWORD,
     CALL_OPTION("keep", "RULE", backups_option_keep,
-                "then remove old backups: 7d,4w,12m keeps one for each of 7 days, 4 weeks and 12 "
-                "months; also h and y, and a plain number for the newest ones"),
+                "After the backup, delete old backups not kept by RULE, such as 7d,4w,12m"),
     CHOICE_OPTION("freeze", "auto|on|off", freeze_choice_names, struct backup_options, freeze,
-                  "briefly freeze the guest's file systems (auto: if the guest has an agent)"),
+                  "Briefly freeze the guest's file systems; auto does so if a guest agent is "
+                  "available (default: auto)"),
     FLAG_OPTION("full", struct backup_options, full,
-                "read the whole disks; only blocks that the repository lacks are stored"),
+                "Read the disks in full, but still store only new blocks"),
     FLAG_OPTION("declare-real", struct backup_options, is_declared_real,
-                "this copy of the machine is the real one, although another has made the newest "
-                "backup; that copy can then make no more"),
+                "Treat this copy of the machine as the real one, and block further backups from "
+                "the copy that was backed up last"),
     SIZE_OPTION("buffer", "SIZE", struct backup_options, buffer,
-                "the most local space for a running guest's last changes (4G)", .min = 1 << 20),
-    FLAG_OPTION(
-        "slow-guest", struct backup_options, slow_guest,
-        "limit the guest's writes if its changes don't fit into the buffer, instead of failing"),
+                "Maximum local space for buffering a running guest's final changes (default: 4G)",
+                .min = 1 << 20),
+    FLAG_OPTION("slow-guest", struct backup_options, slow_guest,
+                "Throttle guest writes instead of failing when the buffer is too small"),
     OPTIONS_COMMON,
     {0},
 };
 static const struct subcommand backup_create_command = {
     .name = "backup create",
     .arguments = "NAME...",
-    .summary = "backs up running or stopped machines, and reads only what has changed",
-    .details = "The repository has restic's format. The first backup creates it, with a random "
-               "password unless you give one.",
+    .summary = "Back up running or stopped machines incrementally",
+    .details =
+        "Backups read only the data that changed and are stored in a restic repository. The first "
+        "backup creates the repository, with a random password unless you provide one.\n\n"
+        "The rule 7d,4w,12m keeps 7 daily, 4 weekly and 12 monthly backups and removes the rest. "
+        "You can also use h for hourly, y for yearly, or a plain number N for the latest N "
+        "backups.",
+    .examples = "# Back up a machine to a directory\n"
+                "ferry backup create web --to /mnt/nas/backups\n",
     .options = create_options,
     OPTION_VALUES(struct backup_options),
     .act = backups_create,
@@ -243,9 +248,13 @@ const struct subcommand command_backup = {
     .name = "backup",
     .arguments = "NAME...",
     .summary = "Back up machines to other storage, and restore them",
-    .examples = "ferry backup web --to /mnt/nas/backups\n"
-                "ferry backup web db --to sftp:anna@nas:backups --keep 7d,4w,12m\n"
+    .examples = "# Back up a machine to a directory\n"
+                "ferry backup web --to /mnt/nas/backups\n"
+                "# List its backups\n"
                 "ferry backup ls web\n"
+                "# Back up two machines over SFTP and remove old backups\n"
+                "ferry backup web db --to sftp:anna@nas:backups --keep 7d,4w,12m\n"
+                "# Restore an earlier backup under a new name\n"
                 "ferry backup restore web --at 2026-12-20 --name web2\n",
     .options = create_options,
     .group = backup_commands,

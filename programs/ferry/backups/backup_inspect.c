@@ -18,13 +18,13 @@ static void backups_inspect_print(const json_t *result)
         printf("  %-16s %s\n", name,
                units_format_size((uint64_t)json_integer_value(value), size, sizeof(size)));
     json_array_foreach (json_object_get(result, "omitted"), i, value)
-        printf("%s is left out, because %s.\n", output_text_of(value, "what"),
+        printf("%s was skipped because %s.\n", output_text_of(value, "what"),
                output_text_of(value, "reason"));
     printf("UUID: %s\n", output_text_of(result, "uuid"));
     if (*host)
         printf("Host: %s\n", host);
     if (*claims)
-        printf("Settings that need --accept-settings: %s\n", claims);
+        printf("Settings that require --accept-settings: %s\n", claims);
 }
 
 static int backups_inspect(const struct subcommand *command, void *values, struct error *err)
@@ -65,9 +65,10 @@ static const struct option_spec options[] = {
 const struct subcommand backup_inspect_command = {
     .name = "backup inspect",
     .arguments = "NAME",
-    .summary = "shows what a backup has and lacks, and which settings it asks for",
-    .details = "With --format json, the output has the machine's whole description.",
-    .examples = "ferry backup inspect web --from /mnt/nas/backups\n",
+    .summary = "Show a backup's contents, settings and anything it omits",
+    .details = "To see the machine's full configuration, use --format json.",
+    .examples = "# Inspect the latest backup\n"
+                "ferry backup inspect web --from /mnt/nas/backups\n",
     .options = options,
     OPTION_VALUES(struct backup_options),
     .act = backups_inspect,

@@ -27,13 +27,13 @@ static json_t *backups_list_locations(const struct backup_options *o, struct err
     *err = (struct error){0};
     if (json_array_size(locations))
         return json_incref(locations);
-    error_set(err, ENOENT, "this host has made no backups: name the repository with --from");
+    error_set(err, ENOENT, "this host has no backup history. Specify a repository with --from");
     return NULL;
 }
 
 static int backups_refuse_locations(struct error *err)
 {
-    return error_set(err, EINVAL, "this host has several repositories: choose one with --from");
+    return error_set(err, EINVAL, "this host uses multiple repositories. Specify one with --from");
 }
 
 // Like backup_list(), but includes the backups from before a local machine was renamed.
@@ -96,7 +96,7 @@ int backups_find_source(const struct backup_options *o, bool takes_namesake,
     const struct backup_choice choice = backups_choose(o, takes_namesake, own);
     for (size_t i = 0; i < json_array_size(locations); i++)
         if (backups_collect_choice(o, &choice, json_array_get(locations, i), target, all, err))
-            return error_prefix(err, "without --from, all repositories of this host are searched");
+            return error_prefix(err, "cannot search all repositories (use --from to select one)");
     if (backup_resolve(all, &choice, uuid, err))
         return -err->code;
     const json_t *chosen = backup_choose(all, o->at, uuid);
@@ -157,10 +157,12 @@ static const struct option_spec ls_options[] = {
 const struct subcommand backup_ls_command = {
     .name = "backup ls",
     .arguments = "[NAME]",
-    .summary = "lists the backups of a machine, or of all machines",
-    .details =
-        "SIZE is that of the disks. Backups share their unchanged blocks, so they take less space.",
-    .examples = "ferry backup ls web\n"
+    .summary = "List backups of one machine or all machines",
+    .details = "SIZE is the size of the disks. Backups use less space because they share unchanged "
+               "blocks.",
+    .examples = "# List a machine's backups\n"
+                "ferry backup ls web\n"
+                "# List all backups in a repository\n"
                 "ferry backup ls --from /mnt/nas/backups --password-file password\n",
     .options = ls_options,
     OPTION_VALUES(struct backup_options),
@@ -198,7 +200,7 @@ static int backups_prune(const struct subcommand *command, void *values, struct 
     const struct backup_options *o = values;
     const char *name = o->common.arguments[0];
     if (!name != !o->keep)
-        return options_usage_error(command, "give both a machine's name and --keep, or neither");
+        return options_usage_error(command, "a machine name and --keep must be specified together");
     json_auto_t *locations = backups_list_locations(o, err), *rules = json_object();
     const json_t *location = json_array_get(locations, 0);
     struct backup_target target;
@@ -215,7 +217,7 @@ static int backups_prune(const struct subcommand *command, void *values, struct 
 
 static const struct option_spec prune_options[] = {
     CALL_OPTION("keep", "RULE", backups_option_keep,
-                "remove the machine's backups except these, such as 7d,4w,12m"),
+                "Retention rule for the machine's backups, such as 7d,4w,12m"),
     BACKUP_OPTION_FROM,
     BACKUP_OPTION_PASSWORD,
     OPTIONS_FORMAT,
@@ -225,10 +227,11 @@ static const struct option_spec prune_options[] = {
 const struct subcommand backup_prune_command = {
     .name = "backup prune",
     .arguments = "[NAME]",
-    .summary = "removes old backups, and frees the space that no backup needs",
-    .details = "The command runs `restic forget` and `restic prune`. No backup to the repository "
-               "can run meanwhile.",
-    .examples = "ferry backup prune web --keep 7d,4w,12m\n",
+    .summary = "Remove old backups and reclaim unused space",
+    .details = "Runs `restic forget` and `restic prune`. You can't back up to the repository until "
+               "they finish.",
+    .examples = "# Keep 7 daily, 4 weekly and 12 monthly backups\n"
+                "ferry backup prune web --keep 7d,4w,12m\n",
     .options = prune_options,
     OPTION_VALUES(struct backup_options),
     .act = backups_prune,

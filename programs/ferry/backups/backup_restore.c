@@ -19,7 +19,7 @@ static int backups_option_net(void *opaque, const char *text, struct error *err)
 {
     struct backup_restore *restore = opaque;
     if (restore->net_count == MACHINE_NETS_LIMIT)
-        return error_set(err, E2BIG, "a machine has at most %d network cards", MACHINE_NETS_LIMIT);
+        return error_set(err, E2BIG, "too many NICs (maximum: %d)", MACHINE_NETS_LIMIT);
     restore->nets[restore->net_count++] = text;
     return 0;
 }
@@ -32,8 +32,8 @@ static int backups_restore_disk(const struct backup_options *o, struct backup *b
     if (!o->restore.name && backups_find_uuid(o->common.runtime_dir, name, uuid) &&
         strcmp(uuid, json_field_text(backup->summary, "uuid")) != 0)
         return error_set(err, EINVAL,
-                         "the backup is of another machine than this host's '%s': to give it the "
-                         "disk anyway, add --name %s",
+                         "the backup belongs to a different machine, not the local '%s'. To "
+                         "restore the disk anyway, add --name %s",
                          name, name);
     return backup_restore_disk(backup, number, o->common.runtime_dir, name, err);
 }
@@ -53,7 +53,7 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
     json_object_set_new(backup->summary, o->output ? "file" : "name",
                         json_string(o->output ? o->output : restore.name));
     if (o->output && backup->record && !o->disk)
-        return error_set(err, EINVAL, "say which disk goes to the file, such as --disk disk0");
+        return error_set(err, EINVAL, "--output requires --disk, for example --disk disk0");
     char output[PATH_MAX];
     if (o->output &&
         host_path_resolve_output(o->output, restore.runtime_dir, restore.name, output, err) != 0)
@@ -64,9 +64,8 @@ static int backups_restore_from(const struct backup_options *o, struct backup *b
     if (o->disk)
         return backups_restore_disk(o, backup, disk, restore.name, err);
     if (json_object_get(backup->record, "extra"))
-        backup_observer_note(&backup->observer,
-                             "the machine will belong to this host alone: `ferry vm backup "
-                             "restore` restores into a cluster");
+        backup_observer_note(&backup->observer, "restoring as a local machine. To restore into a "
+                                                "cluster, use `ferry vm backup restore`");
     int r = backup_restore_machine(backup, &restore, err);
     json_object_set_new(backup->summary, "copy", json_boolean(!restore.keeps_identity));
     return r;
@@ -99,15 +98,15 @@ static int backups_restore_one(const struct backup_options *o, const struct back
     if (o->start &&
         machine_spawn_saved(name, &(struct start_request){.runtime_dir = o->common.runtime_dir},
                             err) != STATUS_OK) {
-        error_prefix(err, "'%s' is restored, but doesn't start", name);
+        error_prefix(err, "'%s' was restored but failed to start", name);
         return -EIO;
     }
     if (o->output)
-        snprintf(outcome, sizeof(outcome), "is restored to %s", o->output);
+        snprintf(outcome, sizeof(outcome), "restored to %s", o->output);
     else if (o->start)
-        snprintf(outcome, sizeof(outcome), "is restored, and '%s' runs", name);
+        snprintf(outcome, sizeof(outcome), "restored; '%s' is running", name);
     else
-        snprintf(outcome, sizeof(outcome), "is restored. To start it: ferry start %s", name);
+        snprintf(outcome, sizeof(outcome), "restored. To boot it, run: ferry start %s", name);
     backups_print(summary, outcome, o->common.format);
     return 0;
 }
@@ -124,7 +123,7 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     uuid_parse(json_field_text(newest, "uuid"), &uuid);
     int r = saved_machine_find_copy(o->common.runtime_dir, &uuid, "", &present, err);
     if (r > 0) {
-        fprintf(stderr, "note: '%s' is on this host already\n", present.name);
+        fprintf(stderr, "note: '%s' already exists on this host\n", present.name);
         return 0;
     }
     one.common.arguments = (char *[]){uuid_format(&uuid, text), NULL};
@@ -139,8 +138,8 @@ static bool backups_confirm_dead(const struct backup_options *o, const json_t *s
     for (size_t i = 0; i < json_array_size(summaries); i++)
         fprintf(stderr, "  %s\n", output_text_of(json_array_get(summaries, i), "machine"));
     fprintf(stderr,
-            "Any of them that migrated away after the host's last backup could then run twice.\n"
-            "To exclude those, first back up your surviving hosts to the same repository.\n");
+            "Any that migrated after the host's last backup could end up running on two hosts.\n"
+            "To exclude them, first back up your surviving hosts to the same repository.\n");
     return o->yes || (isatty(STDIN_FILENO) && terminal_confirm());
 }
 
@@ -156,14 +155,14 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     if (o->restore.is_original_dead && json_array_size(summaries) &&
         !backups_confirm_dead(o, summaries))
         return error_set(err, ECANCELED,
-                         "cannot restore without confirmation: pass --yes if none of these "
-                         "machines runs elsewhere");
+                         "cannot restore without confirmation. Pass --yes if none of these "
+                         "machines is running elsewhere");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);
     if (r > 0)
-        return error_set(err, EAGAIN, "%d machine%s left out, whose host is uncertain", r,
-                         r == 1 ? " is" : "s are");
+        return error_set(err, EAGAIN, "skipped %d machine%s whose host couldn't be determined", r,
+                         r == 1 ? "" : "s");
     return r ? r : status;
 }
 
@@ -172,13 +171,14 @@ static int backups_restore_find_place(const struct subcommand *command, struct b
                                       struct error *err)
 {
     if (o->all && (command->cluster_only || cluster_access_is_elsewhere(&o->common)))
-        return error_set(err, EINVAL, "--all restores to one host: name each machine of a cluster");
+        return error_set(err, EINVAL,
+                         "--all isn't supported for clusters. Restore each machine by name");
     if (o->all)
         return 0;
     if (o->output)
         o->common.cluster = NULL; // this computer reads the repository, whatever FERRY_CLUSTER says
     else if ((o->pool || o->tenant) && cluster_access_is_none(&o->common))
-        return error_set(err, EINVAL, "--pool and --tenant are only for a cluster");
+        return error_set(err, EINVAL, "--pool and --tenant only apply to clusters");
     else if (o->pool || o->tenant)
         o->common.in_cluster = true;
     else
@@ -192,13 +192,13 @@ static int backups_restore(const struct subcommand *command, void *values, struc
     struct backup_target target;
     const int disk = o->disk ? disk_id_parse(o->disk) : 0;
     if (disk < 0)
-        return options_usage_error(command, "--disk takes the ID of a disk, such as disk0");
+        return options_usage_error(command, "--disk expects a disk ID, such as disk0");
     if (o->output &&
         options_check_form(command, o->common.given, "with --output",
                            "output disk from at password-file format runtime-dir") != OPTIONS_GO)
         return STATUS_USAGE;
     if (o->all == (o->common.arguments[0] != NULL))
-        return options_usage_error(command, "give either a machine's name or --all");
+        return options_usage_error(command, "specify either a machine name or --all");
     if (o->all &&
         options_check_form(command, o->common.given, "with --all",
                            "all host from at password-file declare-dead accept-settings disk-dir "
@@ -207,7 +207,7 @@ static int backups_restore(const struct subcommand *command, void *values, struc
     if (backups_restore_find_place(command, values, err))
         return -err->code;
     if (o->common.in_cluster && o->restore.disk_dir)
-        return error_set(err, EINVAL, "--disk-dir is for one host: a cluster takes --pool");
+        return error_set(err, EINVAL, "--disk-dir doesn't apply to clusters. Use --pool");
     if (o->common.in_cluster)
         return backups_cluster_restore(o, err);
     if (backups_find_source(o, true, &target, err))
@@ -223,41 +223,44 @@ static const struct option_spec options[] = {
     BACKUP_OPTION_AT,
     BACKUP_OPTION_PASSWORD,
     TEXT_OPTION("name", "NAME", struct backup_options, restore.name,
-                "the name of the restored machine (that in the backup)"),
+                "Name for the restored machine (default: its original name)"),
     FLAG_OPTION("declare-dead", struct backup_options, restore.is_original_dead,
-                "the original will never run again, so keep its UUID, MAC addresses and SSH keys",
+                "Confirm that the original will never run again, and reuse its UUID, MAC addresses "
+                "and SSH keys",
                 .excludes = "disk"),
-    FLAG_OPTION("accept-settings", struct backup_options, restore.accepts_settings,
-                "also give the machine the networks, ports, folders and policies that the backup "
-                "names (see `ferry backup inspect`)",
-                .excludes = "disk"),
+    FLAG_OPTION(
+        "accept-settings", struct backup_options, restore.accepts_settings,
+        "Also restore networks, ports, shared folders and policies (see `ferry backup inspect`)",
+        .excludes = "disk"),
     TEXT_OPTION("disk-dir", "DIR", struct backup_options, restore.disk_dir,
-                "where the disks go (the machine's data directory)", .excludes = "disk"),
+                "Directory for the disks (default: the machine's data directory)",
+                .excludes = "disk"),
     FLAG_OPTION("all", struct backup_options, all,
-                "restore all machines of a lost host, as of its last backups"),
+                "Restore all of a lost host's machines from its latest backups"),
     TEXT_OPTION("host", "NAME", struct backup_options, host,
-                "that host, as in `ferry backup ls --wide` (the only one in the repository)",
+                "Host to recover, as shown by `ferry backup ls --wide` (default: the repository's "
+                "only host)",
                 .needs = "all"),
     FLAG_OPTION("yes", struct backup_options, yes,
                 "Don't ask before declaring all of a host's machines dead", .letter = 'y',
                 .needs = "all"),
     OPTION_USE_SPARE(struct backup_options, use_spare_capacity),
     MEMBER_CALL_OPTION("net", "KIND[,...]", backups_option_net, struct backup_options, restore,
-                       "the network of the next card, as for `ferry run`; can be repeated",
+                       "Network for each NIC in order, as in `ferry run` (repeatable)",
                        .excludes = "disk"),
     FLAG_OPTION("start", struct backup_options, start,
-                "then start the machine, as a cluster always does"),
+                "Start the restored machine (cluster machines are always started)"),
     TEXT_OPTION("disk", "ID", struct backup_options, disk,
-                "restore only this disk, such as disk0, to the stopped machine. Its present disk "
-                "is detached, and keeps its data"),
+                "Restore a single disk, such as disk0, to a stopped machine. The disk it replaces "
+                "is detached and kept"),
     TEXT_OPTION("output", "FILE", struct backup_options, output,
-                "write that disk to a new file instead: raw, or .qcow2, .vmdk, .vdi or .vhdx",
+                "Write the disk to a new raw, .qcow2, .vmdk, .vdi or .vhdx file instead",
                 .letter = 'o'),
     TEXT_OPTION("pool", "POOL", struct backup_options, pool,
                 "Pool for all disks (default: each disk's original pool)",
                 .scope = OPTION_IN_CLUSTER),
     TEXT_OPTION("tenant", "NAME", struct backup_options, tenant,
-                "the tenant that owns the machine (the one in TENANT/NAME)",
+                "Tenant that owns the machine (default: taken from TENANT/NAME)",
                 .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
@@ -265,13 +268,16 @@ static const struct option_spec options[] = {
 const struct subcommand backup_restore_command = {
     .name = "backup restore",
     .arguments = "[NAME]",
-    .summary = "makes a machine, or one disk, from a backup",
-    .details = "The machine keeps its UUID and MAC addresses only if the original was removed or "
-               "is declared dead. Otherwise it is a copy. Limits and other restrictions always "
-               "come back. NAME may also be a UUID.",
-    .examples = "ferry backup restore web --at 2026-12-20 --name web2\n"
-                "ferry backup restore --all --from /mnt/nas/backups --declare-dead\n"
-                "ferry backup restore web --disk disk0 --output web.raw\n",
+    .summary = "Restore a machine or a single disk from a backup",
+    .details = "Specify the machine by name or UUID. It's restored as a copy, with a new UUID and "
+               "MAC addresses, unless the original was removed or declared dead. Limits and other "
+               "restrictions are always reapplied.",
+    .examples = "# Restore an earlier backup under a new name\n"
+                "ferry backup restore web --at 2026-12-20 --name web2\n"
+                "# Extract a disk to a file\n"
+                "ferry backup restore web --disk disk0 --output web.raw\n"
+                "# Recover all machines after losing a host\n"
+                "ferry backup restore --all --from /mnt/nas/backups --declare-dead\n",
     .options = options,
     OPTION_VALUES(struct backup_options),
     .act = backups_restore,

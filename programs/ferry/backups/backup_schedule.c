@@ -112,7 +112,7 @@ static void schedule_back_up(struct schedule_walk *walk, const struct schedule_d
     if (!duty->is_due)
         return;
     if (!duty->config || !backup_may_retry(&duty->history, schedule_now_ms())) {
-        error_set(&err, EAGAIN, "the backup is still missing: %s", duty->failure);
+        error_set(&err, EAGAIN, "the backup is still overdue: %s", duty->failure);
     } else if (backups_find_target(&o, location, &target, &err) ||
                backups_make_here(&o, &target, duty->name, &summary, NULL, &err)) {
         backup_histories_add(walk->runtime_dir, &duty->config->uuid, location, NULL, err.message,
@@ -166,7 +166,7 @@ static void schedule_remove_old(struct schedule_walk *walk, const char *location
     }
     if (backups_find_target(walk->options, location, &target, &err) ||
         backup_remove_old(&target, rules, true, &err)) {
-        error_prefix(&err, "removing old backups");
+        error_prefix(&err, "cannot remove old backups");
         schedule_report(walk, location, err.message);
     }
     backup_histories_add(walk->runtime_dir, &retention_subject, location, err.code ? NULL : begun,
@@ -192,8 +192,7 @@ int backups_drop_schedules(const char *runtime_dir, const char *name, struct err
 {
     const int count = backup_schedules_drop(runtime_dir, name, err);
     if (count > 0)
-        fprintf(stderr, "note: %s: its schedule of backups has ended with it. The backups stay\n",
-                name);
+        fprintf(stderr, "note: %s: backup schedule removed. Existing backups were kept\n", name);
     return count < 0 ? count : 0;
 }
 
@@ -313,9 +312,9 @@ static int schedule_find(const struct subcommand *command, struct schedule_optio
 {
     struct common_options *common = &o->backup.common;
     if (o->all == (common->arguments[0] != NULL))
-        return options_usage_error(command, "give either a machine's name or --all");
+        return options_usage_error(command, "specify either a machine name or --all");
     if (!o->backup.location)
-        return options_usage_error(command, "name the repository with --to");
+        return options_usage_error(command, "no repository specified. Use --to DIR");
     return o->all ? backups_choose_cluster(command, common, err)
                   : machine_access_find(command, common, common->arguments[0], need, err);
 }
@@ -330,10 +329,10 @@ static void schedule_print(const struct common_options *common, const char *loca
     if (common->format == OUTPUT_JSON)
         output_json_line(result);
     else
-        printf("%s: the schedule for %s is %s\n",
+        printf("%s: backup schedule for %s %s\n",
                name                 ? name
-               : common->in_cluster ? "all machines of the cluster"
-                                    : "all machines of this host",
+               : common->in_cluster ? "all cluster machines"
+                                    : "all local machines",
                location, state);
 }
 
@@ -348,14 +347,14 @@ static int schedule_add_here(const struct schedule_options *o, json_t *schedule,
     if (!o->all && !saved_machine_exists(common->runtime_dir, name))
         return error_set(
             err, EINVAL,
-            "'%s' has no saved description, which a schedule needs: start the machine with --name",
+            "cannot schedule backups for '%s': it has no saved configuration. Start it with --name",
             name);
     if (backups_prepare_target(&o->backup, target, err))
         return -err->code;
     if (json_object_update_missing_new(schedule,
                                        json_pack("{s:s, s:s, s:s}", "machine", name, "location",
                                                  target->location, "keep", "")))
-        return error_set(err, EINVAL, "the repository's name must be valid UTF-8");
+        return error_set(err, EINVAL, "the repository name must be valid UTF-8");
     int r = backup_schedules_change(common->runtime_dir, name, target->location, schedule,
                                     !o->no_timer, err);
     if (!r && !o->no_timer && geteuid() != 0)
@@ -371,7 +370,7 @@ static int schedule_add_in_cluster(const struct schedule_options *o, json_t *sch
     if (o->no_timer)
         return error_set(
             err, EINVAL,
-            "--no-timer has no effect in a cluster: --cluster none means this host's own machines");
+            "--no-timer has no effect in a cluster. For local machines, use --cluster none");
     if (backups_cluster_prepare(&o->backup, true, target, err))
         return -err->code;
     json_object_update_new(schedule, json_pack("{s:s*, s:s}", "name", common->arguments[0],
@@ -426,34 +425,40 @@ static int schedule_rm(const struct subcommand *command, void *values, struct er
 // ---- the commands ----
 
 #define SCHEDULE_OPTIONS_WHICH                                                                     \
-    FLAG_OPTION("all", struct schedule_options, all,                                               \
-                "all machines, also later ones: those of the cluster, if this host is in one"),    \
+    FLAG_OPTION(                                                                                   \
+        "all", struct schedule_options, all,                                                       \
+        "Select all current and future machines (cluster-wide if this host is in a cluster)"),     \
         TEXT_OPTION("to", "DIR|URL", struct backup_options, location,                              \
-                    "the repository, as for `ferry backup`")
+                    "Destination repository (see `ferry backup`)")
 
 static const struct option_spec add_options[] = {
     SCHEDULE_OPTIONS_WHICH,
     TEXT_OPTION("every", "INTERVAL", struct schedule_options, every,
-                "hour, day, week, or a time such as 6h (day)"),
+                "Backup interval: hour, day, week or a duration such as 6h (default: day)"),
     TEXT_OPTION("at", "HH:MM", struct schedule_options, time_of_day,
-                "the local time at which an interval begins (00:00)"),
-    CALL_OPTION("keep", "RULE", backups_option_keep,
-                "remove old backups except these, such as 7d,4w,12m (keep all)"),
+                "Start of the interval, in local time (default: 00:00)"),
+    CALL_OPTION(
+        "keep", "RULE", backups_option_keep,
+        "Delete old backups not kept by RULE, such as 7d,4w,12m (default: keep all backups)"),
     FLAG_OPTION("slow-guest", struct backup_options, slow_guest,
-                "limit the writes of a guest that writes too fast, instead of failing"),
+                "Throttle a write-heavy guest instead of failing"),
     BACKUP_OPTION_PASSWORD,
-    FLAG_OPTION("no-timer", struct schedule_options, no_timer,
-                "install no systemd timer, because cron calls `ferry backup schedule run`",
-                .scope = OPTION_HERE),
+    FLAG_OPTION(
+        "no-timer", struct schedule_options, no_timer,
+        "Don't install a systemd timer (call `ferry backup schedule run` from cron instead)",
+        .scope = OPTION_HERE),
     OPTIONS_COMMON,
     {0},
 };
 static const struct subcommand schedule_add_command = {
     .name = "backup schedule add",
     .arguments = "[NAME]",
-    .summary = "backs up a machine regularly, or all machines",
-    .details = "The schedule replaces an earlier one for the same machine and repository. In a "
-               "cluster, it follows the machine, and includes the cluster's records.",
+    .summary = "Schedule backups of one machine or all machines",
+    .details =
+        "Replaces any existing schedule for the same machine and repository. In a cluster, the "
+        "schedule follows the machine between hosts and also backs up the cluster's records.",
+    .examples = "# Back up a machine every night\n"
+                "ferry backup schedule add db --to /mnt/nas/backups --at 02:00\n",
     .options = add_options,
     OPTION_VALUES(struct schedule_options, .every = "day"),
     .act = schedule_add,
@@ -461,14 +466,16 @@ static const struct subcommand schedule_add_command = {
 static const struct subcommand schedule_ls_command = {
     .name = "backup schedule ls",
     .arguments = "",
-    .summary = "lists the schedules, with the backups that are due and their failures",
+    .summary = "List schedules, due backups and failures",
     .options = (const struct option_spec[]){OPTIONS_WIDE, OPTIONS_COMMON, {0}},
     .act = schedule_ls,
 };
 static const struct subcommand schedule_rm_command = {
     .name = "backup schedule rm",
     .arguments = "[NAME]",
-    .summary = "removes a schedule; its backups stay",
+    .summary = "Remove a schedule but keep its backups",
+    .examples = "# Stop a machine's scheduled backups\n"
+                "ferry backup schedule rm db --to /mnt/nas/backups\n",
     .options = (const struct option_spec[]){SCHEDULE_OPTIONS_WHICH, OPTIONS_COMMON, {0}},
     OPTION_VALUES(struct schedule_options),
     .act = schedule_rm,
@@ -476,9 +483,9 @@ static const struct subcommand schedule_rm_command = {
 static const struct subcommand schedule_run_command = {
     .name = "backup schedule run",
     .arguments = "",
-    .summary = "makes the backups that are due on this host; the timer calls this",
-    .details = "The command fails for as long as a scheduled backup is missing, or old backups "
-               "can't be removed.",
+    .summary = "Run the backups that are due on this host",
+    .details = "The backup timer runs this command. It keeps failing as long as a scheduled backup "
+               "is missing or old backups can't be removed.",
     .options = options_here,
     OPTION_VALUES(struct backup_options),
     .act = schedule_run,
@@ -487,9 +494,11 @@ static const struct subcommand schedule_run_command = {
 const struct subcommand backup_schedule_command = {
     .name = "backup schedule",
     .arguments = "[NAME]",
-    .summary = "makes backups regularly, and removes old ones",
-    .examples = "ferry backup schedule --all --every day --keep 7d,4w,12m --to /mnt/nas/backups\n"
-                "ferry backup schedule ls\n",
+    .summary = "Manage scheduled backups and their retention",
+    .examples = "# List schedules\n"
+                "ferry backup schedule ls\n"
+                "# Back up all machines daily\n"
+                "ferry backup schedule --all --every day --keep 7d,4w,12m --to /mnt/nas/backups\n",
     .options = add_options,
     .group = (const struct subcommand *const[]){&schedule_add_command, &schedule_ls_command,
                                                 &schedule_rm_command, &schedule_run_command, NULL},

@@ -73,10 +73,10 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
             return error_set(err, EINTR, "interrupted");
         if (has_stopped || clock_monotonic_ns() > deadline)
             return error_set(err, ETIMEDOUT,
-                             "the backup's data is intact, but %s before the guest printed '%s'%s. "
-                             "The console ends with: %s",
-                             has_stopped ? "the machine ended" : "--timeout passed", trial->text,
-                             trial->options->expect ? "" : " (see --expect) or its agent answered",
+                             "the backup is intact, but %s before the guest printed '%s'%s. Last "
+                             "console output: %s",
+                             has_stopped ? "the machine stopped" : "--timeout expired", trial->text,
+                             trial->options->expect ? "" : " (see --expect) or its agent responded",
                              trial->tail + strspn(trial->tail, " "));
     }
 }
@@ -90,14 +90,13 @@ static int trial_run(struct boot_trial *trial, struct error *err)
                                           .timeout_ns = trial->options->timeout_ns +
                                                         BOOT_SECONDS * NSEC_PER_SEC};
     struct error why = {0};
-    int r =
-        machine_spawn_saved(trial->name, &request, &why) == STATUS_OK
-            ? trial_await_boot(trial, err)
-            : error_set(err, EIO, "the backup's data is intact, but the machine doesn't start: %s",
-                        why.message);
+    int r = machine_spawn_saved(trial->name, &request, &why) == STATUS_OK
+                ? trial_await_boot(trial, err)
+                : error_set(err, EIO, "the backup is intact, but the machine failed to start: %s",
+                            why.message);
     kill_machine(&trial->dir, trial->name, &why);
     if (saved_machine_remove_whole(&trial->dir, runtime_dir, trial->name, &why))
-        backup_observer_note(trial->observer, "the copy '%s' remains: %s", trial->name,
+        backup_observer_note(trial->observer, "failed to remove test machine '%s': %s", trial->name,
                              why.message);
     return r;
 }
@@ -114,11 +113,11 @@ static int backups_verify_boot(const struct backup_options *o, struct backup *ba
     r = backup_restore_machine(backup, &restore, err);
     if (r == -EEXIST)
         error_set(err, EEXIST,
-                  "another command is booting this backup, or was killed meanwhile: wait, or "
-                  "remove its copy with `ferry kill` and `ferry rm %s`",
+                  "another boot test of this backup is running or was interrupted. Wait for it, or "
+                  "clean up with `ferry kill` and `ferry rm %s`",
                   trial.name);
     if (!r) {
-        backup_observer_note(trial.observer, "booting the backup as '%s', without a network",
+        backup_observer_note(trial.observer, "booting the backup as '%s' without networking",
                              trial.name);
         r = trial_run(&trial, err);
     }
@@ -131,7 +130,8 @@ static int backups_verify(const struct subcommand *command, void *values, struct
     const struct backup_options *o = values;
     struct backup_target target;
     if (o->expect && (!*o->expect || strlen(o->expect) > EXPECT_LIMIT))
-        return options_usage_error(command, "--expect takes 1 to %d characters", EXPECT_LIMIT);
+        return options_usage_error(command, "--expect must be 1 to %d characters long",
+                                   EXPECT_LIMIT);
     int r = backups_find_source(o, false, &target, err);
     if (r)
         return r;
@@ -149,7 +149,8 @@ static int backups_verify(const struct subcommand *command, void *values, struct
     }
     image_progress_end(&display.progress);
     json_object_set_new(backup.summary, "state", json_string(o->boot ? "booted" : "intact"));
-    backups_print(backup.summary, o->boot ? "is intact, and boots" : "is intact", o->common.format);
+    backups_print(backup.summary, o->boot ? "is intact and bootable" : "is intact",
+                  o->common.format);
     return STATUS_OK;
 }
 
@@ -158,12 +159,12 @@ static const struct option_spec options[] = {
     BACKUP_OPTION_AT,
     BACKUP_OPTION_PASSWORD,
     FLAG_OPTION("boot", struct backup_options, boot,
-                "also start a temporary copy without a network, and wait for the guest"),
+                "Also boot a temporary copy with no network and wait for it to come up"),
     TEXT_OPTION("expect", "TEXT", struct backup_options, expect,
-                "wait for this text on the console (a login prompt, or an answer of the agent)",
+                "Console text to wait for (default: a login prompt or a guest agent response)",
                 .needs = "boot"),
     TIMEOUT_OPTION("timeout", "TIME", struct backup_options, timeout_ns,
-                   "how long the guest may need (5m)", .needs = "boot"),
+                   "Time to wait for the guest (default: 5m)", .needs = "boot"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -171,9 +172,11 @@ static const struct option_spec options[] = {
 const struct subcommand backup_verify_command = {
     .name = "backup verify",
     .arguments = "NAME",
-    .summary = "reads a whole backup, and compares it with its checksums",
-    .details = "With --boot, the data directory needs space for the machine's disks.",
-    .examples = "ferry backup verify web\n"
+    .summary = "Verify an entire backup against its checksums",
+    .details = "--boot requires enough space in the data directory for the machine's disks.",
+    .examples = "# Verify the latest backup\n"
+                "ferry backup verify web\n"
+                "# Also check that it boots\n"
                 "ferry backup verify web --boot\n",
     .options = options,
     OPTION_VALUES(struct backup_options, .timeout_ns = BOOT_SECONDS * NSEC_PER_SEC),

@@ -100,7 +100,7 @@ void backups_print(const json_t *summary, const char *outcome, int format)
     if (format == OUTPUT_JSON)
         output_json_line(summary);
     else
-        printf("%s: backup %.8s of %s %s\n", output_text_of(summary, "machine"),
+        printf("%s: backup %.8s (%s) %s\n", output_text_of(summary, "machine"),
                output_text_of(summary, "id"), date, outcome);
     fflush(stdout);
 }
@@ -118,7 +118,7 @@ int backups_find_target(const struct backup_options *o, const char *location,
     if (r || *target->password || !terminal_is_ours(STDIN_FILENO) ||
         backup_target_try(target, &(struct error){0}) != -ENOKEY)
         return r;
-    const char *typed = getpass("The repository's password: ");
+    const char *typed = getpass("Repository password: ");
     return backup_target_set_password(target, typed ? typed : "", err);
 }
 
@@ -135,11 +135,12 @@ int backups_prepare_target(const struct backup_options *o, struct backup_target 
     if (r)
         return r;
     if (*created)
-        fprintf(stderr,
-                "Created the encrypted repository %s. Its password is in\n  %s\n"
-                "Keep a copy of that file on another computer: without it, no backup can be "
-                "restored.\n",
-                target->location, created);
+        fprintf(
+            stderr,
+            "Created encrypted repository %s. The password is stored in\n"
+            "  %s\n"
+            "Keep a copy of this file on another computer. You can't restore backups without it.\n",
+            target->location, created);
     return 0;
 }
 
@@ -172,7 +173,7 @@ int backups_open(const struct backup_options *o, bool takes_namesake,
     const char *chosen = json_field_text(backup->summary, "uuid");
     if (!r && choice.uuid && strcmp(choice.uuid, chosen) != 0)
         backup_observer_note(&display->observer,
-                             "this backup is of %s, which is another machine than your '%s'",
+                             "this backup belongs to a different machine (%s), not the local '%s'",
                              chosen, choice.machine);
     return r;
 }

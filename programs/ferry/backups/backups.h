@@ -26,15 +26,15 @@ struct backup_options {
 
 #define BACKUP_OPTION_PASSWORD                                                                     \
     TEXT_OPTION("password-file", "FILE", struct backup_options, password_file,                     \
-                "the repository's password (the one that this host keeps, or "                     \
-                "RESTIC_PASSWORD_FILE, or RESTIC_PASSWORD)")
+                "Read the repository password from FILE (default: this host's saved password, "    \
+                "RESTIC_PASSWORD_FILE or RESTIC_PASSWORD)")
 #define BACKUP_OPTION_FROM                                                                         \
     TEXT_OPTION("from", "DIR|URL", struct backup_options, location,                                \
-                "the repository (those to which this host has made backups)")
+                "Repository to use (default: any this host has backed up to)")
 #define BACKUP_OPTION_AT                                                                           \
     CALL_OPTION("at", "DATE|ID", backups_option_at,                                                \
-                "the last backup up to this date, such as 2026-12-20 or '2026-12-20 14:30', or "   \
-                "the one with this ID (the newest)")
+                "Select a backup by ID, or the latest as of a date such as 2026-12-20 or "         \
+                "'2026-12-20 14:30' (default: latest)")
 int backups_option_at(void *options, const char *text, struct error *err);
 int backups_option_keep(void *options, const char *text, struct error *err);
 

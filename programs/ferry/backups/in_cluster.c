@@ -28,10 +28,9 @@ int backups_choose_cluster(const struct subcommand *command, struct common_optio
     common->in_cluster = r == 0;
     if (!r || r == -ENOENT || error_is(&why, "wrong-state"))
         return 0;
-    return error_set(
-        err, why.code,
-        "this host's cluster doesn't answer (--cluster none means this host's own machines): %s",
-        why.message);
+    return error_set(err, why.code,
+                     "the cluster isn't responding (for local machines, use --cluster none): %s",
+                     why.message);
 }
 
 // ---- repositories ----
@@ -78,7 +77,7 @@ static int backups_cluster_add(const struct backup_options *o, const char *tenan
                                json_pack("{s:s, s:s, s:s}", "password", target->password, "key",
                                          target->key, "environment", target->environment)))
         return error_set(err, EINVAL,
-                         "a cluster needs a password and a login that are valid UTF-8");
+                         "the password and credentials must be valid UTF-8 in a cluster");
     return daemon_call_patiently(&o->common, "backup.repository_add", json_incref(params), NULL,
                                  err);
 }
@@ -92,8 +91,8 @@ int backups_cluster_prepare(const struct backup_options *o, bool may_create,
         return r;
     if (cluster_access_is_elsewhere(&o->common))
         return o->password_file ? error_set(err, EINVAL,
-                                            "--password-file: a cluster gets passwords only on its "
-                                            "hosts (`ferry backup repository add`)")
+                                            "--password-file cannot be used with a remote cluster. "
+                                            "Run `ferry backup repository add` on a cluster host")
                                 : 0;
     if (backups_cluster_add_locations(&o->common, known, err))
         return -err->code;
@@ -135,7 +134,7 @@ static void backups_repository_add_row(struct table *table, const json_t *reposi
 static const struct option_spec add_options[] = {
     BACKUP_OPTION_PASSWORD,
     TEXT_OPTION("tenant", "NAME", struct backup_options, tenant,
-                "let this tenant use the repository, and read all backups in it"),
+                "Allow this tenant to use the repository and read every backup in it"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -143,9 +142,11 @@ static const struct option_spec add_options[] = {
 static const struct subcommand repository_add = {
     .name = "backup repository add",
     .arguments = "DIR|URL",
-    .summary = "lets the cluster use a repository, or gives it a new password or login",
-    .details = "Run the command on a member of the cluster. A missing repository is created. Each "
-               "host must reach it.",
+    .summary = "Add a repository to the cluster or update its credentials",
+    .details = "Run this command on a cluster member. The repository is created if needed and must "
+               "be reachable from every host.",
+    .examples = "# Add a repository for a tenant\n"
+                "ferry backup repository add /mnt/nas/acme --tenant acme\n",
     .options = add_options,
     OPTION_VALUES(struct backup_options),
     .act = backups_repository_add,
@@ -153,7 +154,9 @@ static const struct subcommand repository_add = {
 static const struct subcommand repository_rm = {
     .name = "backup repository rm",
     .arguments = "DIR|URL",
-    .summary = "makes the cluster forget a repository; the backups stay",
+    .summary = "Remove a repository from the cluster but keep its backups",
+    .examples = "# Remove a repository but keep its backups\n"
+                "ferry backup repository rm /mnt/nas/backups\n",
     .options = options_here,
     .act = backups_repository_rm,
 };
@@ -162,7 +165,7 @@ static const struct table_column repository_columns[] = {
 static const struct subcommand repository_ls = {
     .name = "backup repository ls",
     .arguments = "",
-    .summary = "lists the cluster's repositories",
+    .summary = "List the cluster's repositories",
     .calls = &(const struct method_command){"backup.repositories", .list = "repositories",
                                             .columns = repository_columns,
                                             .add_row = backups_repository_add_row},
@@ -170,8 +173,9 @@ static const struct subcommand repository_ls = {
 const struct subcommand backup_repository_command = {
     .name = "backup repository",
     .arguments = "COMMAND ...",
-    .summary = "the repositories to which a cluster may back up",
-    .examples = "ferry backup repository add /mnt/nas/acme --tenant acme\n",
+    .summary = "Manage the cluster's backup repositories",
+    .examples = "# Add a repository for a tenant\n"
+                "ferry backup repository add /mnt/nas/acme --tenant acme\n",
     .group =
         (const struct subcommand *const[]){&repository_add, &repository_ls, &repository_rm, NULL},
 };
@@ -204,12 +208,13 @@ static json_t *backups_cluster_await(const struct common_options *common, const 
         heard_ns = status ? now : heard_ns;
         if (!status &&
             (error_is(err, "not-found") || now - heard_ns > SILENCE_SECONDS * NSEC_PER_SEC)) {
-            error_prefix(err, "the backup's result is unknown");
+            error_prefix(err, "cannot get the backup result");
             return NULL;
         }
         if (display.observer.is_cancelled(&display)) {
-            backup_observer_note(&display.observer, "the backup continues on the machine's host");
-            error_set(err, EINTR, "the command was interrupted");
+            backup_observer_note(&display.observer,
+                                 "the backup is still running on the machine's host");
+            error_set(err, EINTR, "interrupted");
             return NULL;
         }
         if (progress)
@@ -241,8 +246,8 @@ int backups_cluster_make(const struct backup_options *o, const char *location, c
     if (!end)
         return error_set(
             err, EAGAIN,
-            "later backups of '%s' have replaced the result of this one: see `ferry backup ls %s`",
-            name, name);
+            "the result was superseded by newer backups of '%s' (see `ferry backup ls %s`)", name,
+            name);
     backups_cluster_print_notes(end);
     if (json_object_get(end, "summary"))
         backups_print_made(json_object_get(end, "summary"), o->common.format);
@@ -320,7 +325,7 @@ static int backups_cluster_find_source(const struct backup_options *o, struct ba
         return -err->code;
     if (json_array_size(known) != 1 || o->password_file)
         return error_set(err, EINVAL,
-                         "name the repository with --from (`ferry backup repository ls`)");
+                         "specify a repository with --from (see `ferry backup repository ls`)");
     return backup_target_parse(target, json_string_value(json_array_get(known, 0)), err);
 }
 
@@ -349,8 +354,8 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
     char name[DAEMON_NAME_SIZE], outcome[DAEMON_NAME_SIZE + 60];
     if (o->disk)
         return error_set(err, ENOTSUP,
-                         "a cluster restores whole machines: write the disk to a file in a pool "
-                         "with --output, and add that file with `ferry set NAME --disk FILE`");
+                         "cannot restore a single disk in a cluster. Use --output to save it to a "
+                         "file in a pool, then attach it: ferry set NAME --disk FILE");
     if (backups_cluster_add_nets(&o->restore, params, err) ||
         backups_cluster_find_source(o, &target, err))
         return -err->code;
@@ -363,13 +368,13 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
     if (vm_await_first_start(&o->common, name, true, err)) {
         const struct error why = *err;
         return error_set(err, why.code,
-                         "%s. The cluster keeps trying: stop the machine before you restore "
-                         "another backup, or delete it",
+                         "%s. The cluster will keep retrying. Stop or delete the machine before "
+                         "restoring another backup",
                          why.message);
     }
     json_t *summary = json_object_get(result, "backup"), *is_copy = json_object_get(result, "copy");
     json_object_update_new(summary, json_pack("{s:s, s:O}", "name", name, "copy", is_copy));
-    snprintf(outcome, sizeof(outcome), "is restored%s, and '%s' runs",
+    snprintf(outcome, sizeof(outcome), "restored%s; '%s' is running",
              json_is_true(is_copy) ? " as a copy" : "", name);
     backups_print(summary, outcome, o->common.format);
     return 0;

@@ -42,17 +42,17 @@ static void print_voters(const json_t *status)
         between = ", ";
     }
     if (json_field_flag(status, "on_confirmations"))
-        printf("): the store doesn't answer\n");
+        printf("): not responding\n");
     else if (may_fail == 1)
-        printf("): any one%s may fail\n", down ? " more" : "");
+        printf("): tolerates 1%s failure\n", down ? " more" : "");
     else if (may_fail)
-        printf("): any %" PRIu64 "%s may fail\n", may_fail, down ? " more" : "");
+        printf("): tolerates %" PRIu64 "%s failures\n", may_fail, down ? " more" : "");
     else if (voters == 1)
-        printf("): its loss stops everything, running machines included\n");
+        printf("): losing it would stop the cluster and its machines\n");
     else if (down)
-        printf("): the loss of one more stops everything, running machines included\n");
+        printf("): one more failure would stop the cluster and its machines\n");
     else
-        printf("): the loss of one stops everything, running machines included; use one or three "
+        printf("): a single failure would stop the cluster and its machines; use one or three "
                "voters\n");
     json_array_foreach (json_object_get(status, "members"), i, member) {
         const char *role = output_text_of(member, "role");
@@ -69,18 +69,18 @@ static void print_voters(const json_t *status)
     }
     uint64_t clients = output_number_of(status, "client_hosts");
     if (clients)
-        printf("          and %" PRIu64 " client host%s, which use%s the store remotely\n", clients,
-               clients == 1 ? "" : "s", clients == 1 ? "s" : "");
+        printf("          plus %" PRIu64 " client host%s using the store remotely\n", clients,
+               clients == 1 ? "" : "s");
 }
 
 static void print_hold(const json_t *status)
 {
     const json_t *name;
     size_t i;
-    printf("held      restored from a backup: machines start when each host of the old cluster has "
-           "reported or is declared dead\n");
+    printf("held      restored from backup: machines won't start until every original host reports "
+           "in or is declared dead\n");
     json_array_foreach (json_object_get(status, "unreported"), i, name)
-        printf("          %s: not yet\n", output_text(name));
+        printf("          waiting for %s\n", output_text(name));
 }
 
 static void print_copies(const json_t *status)
@@ -88,7 +88,7 @@ static void print_copies(const json_t *status)
     const json_t *copy;
     size_t i;
     json_array_foreach (json_object_get(status, "copies"), i, copy)
-        printf("          %s%s exists twice: %s has a copy of its disk and was refused%s\n",
+        printf("          %srejected a duplicate of %s: %s is running from a copy of its disk%s\n",
                style_begin(STYLE_BAD, stdout), output_text_of(copy, "host"),
                output_text_of(copy, "address"), style_end(STYLE_BAD, stdout));
 }
@@ -113,7 +113,7 @@ static void cluster_print_status(const json_t *result)
                output_number_of(result, "machines_deleted"));
     putchar('\n');
     if (output_number_of(result, "migrations") || output_number_of(result, "migrations_waiting"))
-        printf("migrating %" PRIu64 " under way, %" PRIu64 " waiting (`ferry vm ls`)\n",
+        printf("migrating %" PRIu64 " in progress, %" PRIu64 " queued (`ferry vm ls`)\n",
                output_number_of(result, "migrations"),
                output_number_of(result, "migrations_waiting"));
     printf("manager   %s\n", output_text_of(result, "manager"));
@@ -126,17 +126,16 @@ static void cluster_print_status(const json_t *result)
            (double)output_number_of(settings, "lease_ns") / 1e9,
            (double)output_number_of(settings, "deadline_ns") / 1e9);
     if (output_number_of(settings, "next_lease_ns"))
-        printf(
-            "          changing to %.1f s and %.1f s, when all hosts have taken the first step\n",
-            (double)output_number_of(settings, "next_lease_ns") / 1e9,
-            (double)output_number_of(settings, "next_deadline_ns") / 1e9);
+        printf("          changing to %.1f s and %.1f s once all hosts are ready\n",
+               (double)output_number_of(settings, "next_lease_ns") / 1e9,
+               (double)output_number_of(settings, "next_deadline_ns") / 1e9);
     if (json_field_flag(result, "on_confirmations"))
-        printf("failsafe  %sthe machines of '%s' run on confirmations of all other hosts%s; this "
-               "status may be old\n",
+        printf("failsafe  %sactive: machines on '%s' keep running as long as all other hosts "
+               "respond%s; this status may be stale\n",
                style_begin(STYLE_BAD, stdout), output_text_of(result, "host"),
                style_end(STYLE_BAD, stdout));
     else if (json_field_flag(settings, "failsafe"))
-        printf("failsafe  on: without the store, machines continue while all hosts confirm each "
+        printf("failsafe  on: machines survive a store outage as long as all hosts can reach each "
                "other\n");
     const json_t *warning;
     size_t i;
@@ -176,11 +175,10 @@ static int status_command(const struct subcommand *command, void *values, struct
 static const struct subcommand cluster_status = {
     .name = "cluster status",
     .arguments = "",
-    .summary = "shows the state of the cluster",
-    .details =
-        "Exit status: 3 if there is a warning, as for each machine, host and backup schedule that "
-        "is "
-        "stuck or\nunknown. Also 3 if a voter is down, or the cluster is held after a restore.",
+    .summary = "Show the cluster's status",
+    .details = "Exits with status 3 if a voter is down, the cluster is on hold after a restore, or "
+               "there are warnings, such as a machine, host or backup schedule that is stuck or in "
+               "an unknown state.",
     .options = options_common,
     .act = status_command,
 };
@@ -192,7 +190,7 @@ static void format_space(const json_t *pool, char *out, size_t size)
 {
     char free[32];
     if (json_object_get(pool, "error"))
-        text_list_add(out, size, " ", "(fails: %s)", output_text_of(pool, "error"));
+        text_list_add(out, size, " ", "(error: %s)", output_text_of(pool, "error"));
     else if (json_object_get(pool, "free"))
         text_list_add(out, size, " ", "(%s free)",
                       units_format_size(output_number_of(pool, "free"), free, sizeof(free)));
@@ -269,7 +267,7 @@ static void cluster_add_host(struct table *table, const json_t *host)
 static const struct subcommand cluster_hosts = {
     .name = "cluster hosts",
     .arguments = "",
-    .summary = "lists the hosts and their resources",
+    .summary = "List hosts and their resources",
     .options = hosts_options,
     .calls = &(const struct method_command){.method = "cluster.hosts",
                                             .list = "hosts",
@@ -281,12 +279,12 @@ static const struct subcommand cluster_hosts = {
 
 static const struct option_spec drain_options[] = {
     FLAG_OPTION("wait", struct drain_options, wait,
-                "wait until the host is empty, or no remaining machine can migrate", .letter = 'w'),
-    TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout, "how long to wait (no limit)",
-                   .implies = "wait"),
+                "Wait until the host is empty or no more machines can migrate", .letter = 'w'),
+    TIMEOUT_OPTION("timeout", "TIME", struct drain_options, timeout,
+                   "Time to wait (default: no limit)", .implies = "wait"),
     DURATION_OPTION(
         "forward-for", "TIME", struct drain_options, forward_ns,
-        "how long the host forwards connections and ports to a machine that has left (10m)"),
+        "How long to keep forwarding connections and ports to migrated machines (default: 10m)"),
     OPTIONS_COMMON,
     {0},
 };
@@ -308,7 +306,7 @@ static void cluster_print_obstacle(const json_t *machine, const json_t *last)
         json_list_find(json_object_get(last, "machines"), "uuid", output_text_of(machine, "uuid"));
     if (strcmp(output_text_of(machine, "verdict"), "unknown") == 0 &&
         strcmp(output_text_of(before, "verdict_reason"), reason) != 0)
-        fprintf(stderr, "%s: it can't leave yet: %s (see `ferry cluster status`)\n",
+        fprintf(stderr, "%s: cannot migrate yet: %s (see `ferry cluster status`)\n",
                 output_text_of(machine, "name"), reason);
     const char *failure = output_text_of(machine, "reason");
     if (before && *failure && strcmp(output_text_of(machine, "state"), "running") == 0 &&
@@ -344,7 +342,7 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
         return 0;
     error_set(err, EBUSY, "%u machine%s on '%s' %s", emptying->left,
               emptying->left == 1 ? " is still" : "s are still", emptying->host,
-              emptying->still < STUCK_POLLS ? "after the timeout" : "and can't leave");
+              emptying->still < STUCK_POLLS ? "after the timeout" : "and can't be migrated");
     if (!emptying->still)
         return 1;
     return emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
@@ -375,7 +373,7 @@ static int await_empty(const struct drain_options *o, const char *host, struct e
     if (r)
         print_rest(&emptying);
     json_decref(emptying.last);
-    return r == -ETIMEDOUT ? error_prefix(err, "host '%s' isn't known to be empty", host) : r;
+    return r == -ETIMEDOUT ? error_prefix(err, "cannot confirm that host '%s' is empty", host) : r;
 }
 
 // The drain's operation names the machines that have left the host by a reboot.
@@ -396,8 +394,7 @@ static void cluster_print_copies(uint64_t bytes)
     const uint64_t per_minute = UINT64_C(60) * 110 * 1000 * 1000; // what 1 Gbit/s carries
     char size[32];
     uint64_t minutes = (bytes + per_minute - 1) / per_minute;
-    printf("its machines take their disks along: up to %s, which takes up to %" PRIu64
-           " minute%s at 1 Gbit/s\n",
+    printf("local disks will be copied too: up to %s (%" PRIu64 " minute%s at 1 Gbit/s)\n",
            units_format_size(bytes, size, sizeof(size)), minutes, minutes == 1 ? "" : "s");
     fflush(stdout);
 }
@@ -428,14 +425,15 @@ static int drain(const struct subcommand *command, void *values, struct error *e
 static const struct subcommand cluster_drain = {
     .name = "cluster drain",
     .arguments = "HOST",
-    .summary = "migrates all machines away from a host, and starts none there",
-    .details = "Two machines migrate at a time. `ferry vm ls` shows which are left, and why. With "
-               "--wait the command\n"
-               "returns when the host is empty, or fails with the reasons if the remaining "
-               "machines can't migrate. Disks in local pools are\n"
-               "copied, including those of stopped machines. The host hands the store's leadership "
-               "over, and its vote if it is\n"
-               "the only voter. The command warns if the store can't do without the host.",
+    .summary = "Migrate all machines off a host and stop scheduling to it",
+    .details = "Machines migrate two at a time, and disks in local pools are copied even if their "
+               "machine is stopped. To see which machines remain and why, run `ferry vm ls`. With "
+               "--wait, the command returns once the host is empty, or fails and explains why the "
+               "rest can't migrate.\n\n"
+               "The host also hands off store leadership, along with its vote if it's the only "
+               "voter. A warning is printed if the store still depends on the host.",
+    .examples = "# Empty a host before maintenance\n"
+                "ferry cluster drain host1 --wait\n",
     .options = drain_options,
     OPTION_VALUES(struct drain_options, .forward_ns = UINT64_MAX),
     .act = drain,
@@ -444,60 +442,63 @@ static const struct subcommand cluster_drain = {
 static const struct subcommand cluster_undrain = {
     .name = "cluster undrain",
     .arguments = "HOST",
-    .summary = "allows machines to start on a host again",
+    .summary = "Allow machines to start on a drained host",
+    .examples = "# Return a host to service\n"
+                "ferry cluster undrain host1\n",
     .calls = &(const struct method_command){.method = "cluster.undrain"},
 };
 
 static const struct subcommand cluster_revoke_lease = {
     .name = "cluster revoke-lease",
     .arguments = "HOST",
-    .summary = "takes the machines away from a host that is unmanaged or silent",
-    .details =
-        "Machines keep running without ferryd or the store, but can't be managed. If the host "
-        "can't be repaired, this command makes\n"
-        "them stop and reboot on other hosts. Machines that can't start elsewhere keep "
-        "running. If ferryd comes\n"
-        "back before the host is fenced, the host keeps its machines.",
+    .summary = "Fail over machines from an unmanaged or unresponsive host",
+    .details = "When a host loses ferryd or the store, its machines keep running but can't be "
+               "managed. If you can't repair the host, use this command to stop them and restart "
+               "them on other hosts. Machines that can't start elsewhere are left running, and the "
+               "host keeps all its machines if ferryd recovers before the host is fenced.",
+    .examples = "# Restart an unresponsive host's machines elsewhere\n"
+                "ferry cluster revoke-lease host2\n",
     .calls = &(const struct method_command){.method = "cluster.revoke-lease"},
 };
 
 static const struct subcommand cluster_remove = {
     .name = "cluster remove",
     .arguments = "HOST",
-    .summary = "removes a dead host from the cluster and from the store's members",
-    .details = "Use this command for hosts that won't come back. A new host with the same name "
-               "replaces a dead host\n"
-               "automatically.",
+    .summary = "Remove a dead host from the cluster and its store",
+    .details = "Use this command for permanently lost hosts. If a new host joins under the same "
+               "name, it replaces the dead one automatically.",
+    .examples = "# Remove a dead host\n"
+                "ferry cluster remove host2\n",
     .calls = &(const struct method_command){.method = "cluster.remove"},
 };
 
 static void cluster_print_left(const json_t *result)
 {
-    printf("This host has left its cluster, and ferryd exits. Start ferryd again to join a "
-           "cluster.\n");
+    printf("This host left the cluster, and ferryd is shutting down. Restart ferryd before joining "
+           "a cluster.\n");
 }
 
 static const struct subcommand cluster_leave = {
     .name = "cluster leave",
     .arguments = "",
-    .summary = "removes this host from its cluster",
-    .details = "Drain the host first. Its ferryd exits. After ferryd is started again, the host "
-               "can join any cluster,\n"
-               "including the same cluster under another name.",
+    .summary = "Remove this host from its cluster",
+    .details = "Drain the host first. ferryd exits when the host leaves, and once you restart it, "
+               "the host can join any cluster or rejoin this one under a different name.",
     .calls = &(const struct method_command){"cluster.leave", .print = cluster_print_left},
 };
 
 static const struct subcommand cluster_set = {
     .name = "cluster set",
     .arguments = "",
-    .summary = "changes settings of the cluster",
-    .details = "In the failsafe mode, which is the default, machines continue without the store as "
-               "long as every\n"
-               "other host that could take them over confirms their host.\n\n"
-               "Longer lease times put less load on the store, but a lost host's machines restart "
-               "later. The cluster\n"
-               "changes the times in two steps while machines run; `ferry cluster status` shows "
-               "when it has finished.",
+    .summary = "Change cluster settings",
+    .details =
+        "In failsafe mode (the default), machines keep running during a store outage as long as "
+        "their host is acknowledged by every other host that could take them over.\n\n"
+        "Longer lease times reduce load on the store but delay failover when a host is lost. New "
+        "times are rolled out in two steps without stopping machines; use `ferry cluster status` "
+        "to see when the change is complete.",
+    .examples = "# Balance load automatically\n"
+                "ferry cluster set --balance auto\n",
     .calls = &(const struct method_command){.method = "cluster.set"},
 };
 
@@ -539,8 +540,11 @@ const struct subcommand command_cluster = {
     .name = "cluster",
     .arguments = "COMMAND ...",
     .summary = "Create and manage a cluster of hosts",
-    .examples = "ferry cluster init\n"
+    .examples = "# Create a cluster on this host\n"
+                "ferry cluster init\n"
+                "# Check its health\n"
                 "ferry cluster status\n"
+                "# Drain a host for maintenance\n"
                 "ferry cluster drain host2 --wait\n",
     .group = subcommands,
 };

@@ -36,7 +36,7 @@ static int take_list(struct cluster_access *access, const char *list, struct err
         list += length + (list[length] == ',');
     }
     if (!r && !access->count)
-        r = error_set(err, EINVAL, "--cluster: no address is given (tls://HOST:PORT)");
+        r = error_set(err, EINVAL, "--cluster requires an address (tls://HOST:PORT)");
     return r;
 }
 
@@ -53,7 +53,7 @@ static int cluster_access_choose_directory(struct cluster_access *access, const 
         n = snprintf(access->directory, sizeof(access->directory), "%s/.config/ferry/cluster",
                      home ? home : "");
     return n < 0 || (size_t)n >= sizeof(access->directory)
-               ? error_set(err, ENAMETOOLONG, "the path of the certificate directory is too long")
+               ? error_set(err, ENAMETOOLONG, "the certificate directory path is too long")
                : 0;
 }
 
@@ -63,23 +63,22 @@ static int cluster_access_find(struct cluster_access *access, const struct commo
     const char *cluster = common->cluster;
     struct stat st;
     if (common->runtime_dir)
-        return error_set(err, EINVAL,
-                         "--cluster selects a remote cluster and --runtime-dir selects this host: "
-                         "give one, not both");
+        return error_set(
+            err, EINVAL,
+            "--cluster (a remote cluster) and --runtime-dir (this host) cannot be used together");
     if (strncmp(cluster, "tls://", 6) == 0) {
         int r = cluster_access_choose_directory(access, common->certificates, err);
         return r ? r : take_list(access, cluster, err);
     }
     if (stat(cluster, &st) != 0 || !S_ISDIR(st.st_mode))
-        return error_set(
-            err, ENOENT,
-            "cluster '%s': neither a directory (`ferry cluster client-certificate` on a "
-            "host makes one) nor tls://HOST:PORT",
-            cluster);
+        return error_set(err, ENOENT,
+                         "invalid cluster '%s': expected tls://HOST:PORT or a directory created by "
+                         "`ferry cluster client-certificate`",
+                         cluster);
     if (common->certificates && common->certificates != getenv("FERRY_CERTIFICATES"))
         return error_set(err, EINVAL,
-                         "--certificates needs --cluster tls://HOST:PORT: the directory '%s' has "
-                         "its own certificates",
+                         "--certificates requires --cluster tls://HOST:PORT (directory '%s' has "
+                         "its own certificates)",
                          cluster);
     return cluster_access_choose_directory(access, cluster, err);
 }

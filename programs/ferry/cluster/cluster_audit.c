@@ -14,7 +14,7 @@ struct audit_options {
 
 static const struct option_spec options[] = {
     DURATION_OPTION("since", "TIME", struct audit_options, since,
-                    "show only this recent period, such as 1h or 7d (24h)"),
+                    "How far back to look, such as 1h or 7d (default: 24h)"),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
     {0},
@@ -62,10 +62,12 @@ static int audit(const struct subcommand *command, void *values, struct error *e
 const struct subcommand cluster_audit = {
     .name = "cluster audit",
     .arguments = "",
-    .summary = "shows who has changed what, from where, and with which result",
-    .details = "Refused attempts are shown, too. The cluster keeps the last 10,000 changes and "
-               "2,000 refused\n"
-               "attempts. Each ferryd also logs the changes that clients request from it.",
+    .summary = "Show the cluster's audit log",
+    .details = "The log shows who changed what, where the request came from, and the result. It "
+               "holds the last 10,000 changes and 2,000 denied attempts. Each ferryd also logs the "
+               "change requests it receives from clients.",
+    .examples = "# Show the last week's changes\n"
+                "ferry cluster audit --since 7d\n",
     .options = options,
     OPTION_VALUES(struct audit_options, .since = 24 * 3600 * NSEC_PER_SEC),
     .act = audit,

@@ -37,10 +37,11 @@ static int backup(const struct subcommand *command, void *values, struct error *
 const struct subcommand cluster_backup = {
     .name = "cluster backup",
     .arguments = "FILE",
-    .summary = "saves the cluster's records to a file",
-    .details = "The backup contains all committed records: hosts, machines and settings. It "
-               "doesn't contain disks,\n"
-               "memory or the key of the cluster's CA.",
+    .summary = "Back up the cluster's records to a file",
+    .details = "The backup includes all committed host, machine and settings records, but not "
+               "disks, memory or the cluster's CA key.",
+    .examples = "# Save the cluster's records\n"
+                "ferry cluster backup cluster.backup\n",
     .options = options_here,
     .act = backup,
 };

@@ -51,8 +51,8 @@ static bool balance_is_needed(const json_t *host)
 static void balance_print_loss(const json_t *host)
 {
     if (balance_is_needed(host)) {
-        printf("if %s fails, the store has no majority: no machine starts elsewhere, and those "
-               "with a deadline are paused\n",
+        printf("if %s fails, the store loses quorum: nothing can fail over, and machines with a "
+               "deadline are paused\n",
                output_text_of(host, "host"));
         if (!output_number_of(host, "unplaced"))
             return;
@@ -60,7 +60,7 @@ static void balance_print_loss(const json_t *host)
     }
     const bool lacks_capacity = output_number_of(host, "unplaced");
     const enum style style = lacks_capacity ? STYLE_BAD : STYLE_PLAIN;
-    printf("%sif %s fails, these stay down: ", style_begin(style, stdout),
+    printf("%sif %s fails, failover isn't possible for: ", style_begin(style, stdout),
            output_text_of(host, "host"));
     balance_print_stranded(host, false);
     if (lacks_capacity && output_number_of(host, "bound"))
@@ -72,7 +72,7 @@ static void balance_print_loss(const json_t *host)
 void cluster_print_capacity(const json_t *status)
 {
     const json_t *hosts = json_object_get(status, "room"), *host;
-    const char *title = "room";
+    const char *title = "capacity";
     char names[HOSTS_SHOWN * (NAME_LIMIT + 2)] = "";
     size_t i, shown = 0, fine = 0;
     // Hosts that lack room come before those that only have bound machines.
@@ -91,14 +91,15 @@ void cluster_print_capacity(const json_t *status)
         }
     }
     if (shown > HOSTS_SHOWN)
-        printf("%-10sand likewise for %zu more hosts (--format json)\n", "", shown - HOSTS_SHOWN);
+        printf("%-10sthe same applies to %zu more hosts (see --format json)\n", "",
+               shown - HOSTS_SHOWN);
     if (fine > HOSTS_SHOWN)
         snprintf(names, sizeof(names), "the %zu %shosts", fine, shown ? "other " : "");
     if (fine)
-        printf("%-10sif %s%s fails, all its machines find a place\n", title,
+        printf("%-10sif %s%s fails, all its machines can fail over\n", title,
                fine > 1 ? "one of " : "", names);
     if (json_is_true(json_object_get(json_object_get(status, "settings"), "keep_room")))
-        printf("%-10snew starts may not use up the room for a failure\n", "");
+        printf("%-10sfailover capacity is reserved and can't be used to start machines\n", "");
 }
 
 // `title` begins the first line, and the others are indented as far.
@@ -113,7 +114,7 @@ static void balance_print_plan(const json_t *plan, const char *title)
                output_text_of(one, "from"), output_text_of(one, "to"),
                output_text_of(one, "reason"));
         if (output_number_of(one, "disk_bytes"))
-            printf("; copies up to %s of local disks",
+            printf("; up to %s of local disk data to copy",
                    units_format_size(output_number_of(one, "disk_bytes"), size, sizeof(size)));
         putchar('\n');
         title = "";
@@ -121,8 +122,8 @@ static void balance_print_plan(const json_t *plan, const char *title)
     json_array_foreach (json_object_get(plan, "overloaded"), i, one) {
         if (!output_text_of(one, "obstacle")[0])
             continue;
-        printf("%-*s%s, but no machine moves: %s\n", indent, title, output_text_of(one, "symptom"),
-               output_text_of(one, "obstacle"));
+        printf("%-*s%s, but no migration is planned: %s\n", indent, title,
+               output_text_of(one, "symptom"), output_text_of(one, "obstacle"));
         title = "";
     }
 }
@@ -133,7 +134,7 @@ void cluster_print_balance(const json_t *status)
     balance_print_plan(plan, "balance   ");
     if (json_array_size(json_object_get(plan, "moves")) &&
         strcmp(output_text_of(plan, "mode"), "auto") != 0)
-        printf("%-10s`ferry cluster balance --apply` carries this out\n", "");
+        printf("%-10sto apply this plan, run: ferry cluster balance --apply\n", "");
 }
 
 // ---- balance ----
@@ -145,13 +146,13 @@ static void balance_print_result(const struct balance_options *o, const json_t *
     if (output_text_of(plan, "refill_obstacle")[0])
         printf("%s\n", output_text_of(plan, "refill_obstacle"));
     else if (has_moves && !o->apply)
-        printf("Nothing has migrated yet: --apply carries this out.\n");
+        printf("No machines were migrated. To apply this plan, pass --apply.\n");
     else if (!has_moves && strcmp(output_text_of(plan, "mode"), "off") == 0)
-        printf("Hosts don't measure their load: `ferry cluster set --balance propose` changes "
-               "that.\n");
+        printf("Load monitoring is disabled. To enable it, run: ferry cluster set --balance "
+               "propose\n");
     else if (!has_moves && !json_array_size(json_object_get(plan, "overloaded")))
-        printf("No guests have waited for CPUs or memory for long, so nothing has to migrate. "
-               "--refill HOST fills an empty host.\n");
+        printf("Nothing to migrate: no sustained CPU or memory pressure. To move machines to an "
+               "empty host, use --refill HOST.\n");
 }
 
 static int balance_check_move(void *opaque, const json_t *machine, struct error *err)
@@ -164,11 +165,11 @@ static int balance_check_move(void *opaque, const json_t *machine, struct error 
     if (json_equal(json_object_get(machine, "host"), json_object_get(move, "to")))
         return 0;
     if (json_object_get(machine, "migrate_to") || (stage[0] && strcmp(stage, "aborted") != 0)) {
-        error_set(err, EBUSY, "it is still migrating, which goes on (`ferry vm ls`)");
+        error_set(err, EBUSY, "still migrating in the background (see `ferry vm ls`)");
         return 1;
     }
-    error_set(err, EBUSY, "it hasn't migrated: %s",
-              reason[0] ? reason : "the migration was cancelled, or the target has changed");
+    error_set(err, EBUSY, "not migrated: %s",
+              reason[0] ? reason : "the migration was canceled or its destination changed");
     return -EBUSY;
 }
 
@@ -191,7 +192,7 @@ static int balance_await_moves(const struct balance_options *o, json_t *moves, s
         fflush(stdout);
     }
     if (failed)
-        return error_set(err, EBUSY, "%zu of %zu machines haven't reached their target", failed,
+        return error_set(err, EBUSY, "%zu of %zu migrations didn't complete", failed,
                          json_array_size(moves));
     return 0;
 }
@@ -214,12 +215,12 @@ static int balance_run(const struct subcommand *command, void *values, struct er
 
 static const struct option_spec balance_options[] = {
     FLAG_OPTION("apply", struct balance_options, apply,
-                "carry out the plan, and wait for its migrations"),
+                "Apply the plan and wait for the migrations to finish"),
     TEXT_OPTION("refill", "HOST", struct balance_options, refill,
-                "also migrate machines to this host until it is as full as the others, as after "
+                "Also move machines to HOST until it's as full as the others, for example after "
                 "maintenance"),
     TIMEOUT_OPTION("timeout", "TIME", struct balance_options, timeout,
-                   "how long to wait for each migration (no limit)"),
+                   "Time to wait for each migration (default: no limit)"),
     OPTIONS_COMMON,
     {0},
 };
@@ -227,13 +228,14 @@ static const struct option_spec balance_options[] = {
 const struct subcommand cluster_balance = {
     .name = "cluster balance",
     .arguments = "",
-    .summary = "shows which machines should migrate because guests suffer, and migrates them",
-    .details = "A machine migrates if guests on its host have waited for CPUs or memory for a "
-               "minute, and another host can\n"
-               "take it without such waits. It then stays for an hour. With `ferry cluster set "
-               "--balance auto`, the\n"
-               "cluster does this by itself. `ferry set NAME --balance off` excludes a machine.",
-    .examples = "ferry cluster balance\n"
+    .summary = "Plan and run migrations to relieve overloaded hosts",
+    .details = "A machine is migrated when guests on its host have been contending for CPU or "
+               "memory for a minute and another host can run it without contention. It won't be "
+               "moved again for an hour. To rebalance automatically, run `ferry cluster set "
+               "--balance auto`. To exclude a machine, run `ferry set NAME --balance off`.",
+    .examples = "# Preview the plan\n"
+                "ferry cluster balance\n"
+                "# Move machines back after maintenance\n"
                 "ferry cluster balance --refill host2 --apply\n",
     .options = balance_options,
     OPTION_VALUES(struct balance_options),

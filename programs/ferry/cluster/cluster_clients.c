@@ -25,7 +25,7 @@ struct client_options {
 // ---- client-certificate ----
 
 static const struct option_spec make_options[] = {
-    TEXT_OPTION("out", "DIR", struct client_options, out, "the directory to create (NAME)",
+    TEXT_OPTION("out", "DIR", struct client_options, out, "Directory to create (default: NAME)",
                 .letter = 'o'),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -39,12 +39,12 @@ static int cluster_clients_write_file(const char *directory, const char *name, c
     struct whole_file file;
     int n = snprintf(path, sizeof(path), "%s/%s", directory, name);
     if (n < 0 || (size_t)n >= sizeof(path))
-        return error_set(err, ENAMETOOLONG, "'%s': the path is too long", directory);
+        return error_set(err, ENAMETOOLONG, "path '%s' is too long", directory);
     int r = whole_file_open(&file, path, err);
     if (r)
         return r;
     if (fputs(text, file.stream) < 0)
-        r = error_set_errno(err, errno, "'%s' can't be written", path);
+        r = error_set_errno(err, errno, "cannot write '%s'", path);
     return whole_file_end(&file, r, err);
 }
 
@@ -85,7 +85,7 @@ static int cluster_clients_make(const struct subcommand *command, void *values, 
         return -err->code;
     // Create the directory first, because a certificate that can't be stored would be useless.
     if (mkdir(directory, 0700) != 0)
-        return error_set_errno(err, errno, "directory '%s' can't be made", directory);
+        return error_set_errno(err, errno, "cannot create directory '%s'", directory);
     int r = daemon_call(&o->common, "cluster.client_certificate", json_incref(o->common.params),
                         &result, err);
     if (!r)
@@ -100,12 +100,13 @@ static int cluster_clients_make(const struct subcommand *command, void *values, 
 const struct subcommand cluster_client_certificate = {
     .name = "cluster client-certificate",
     .arguments = "NAME",
-    .summary = "gives access to the cluster from another computer",
-    .details = "Creates a directory with a key, a certificate, the cluster's CA and the addresses "
-               "of its hosts. With this directory,\n"
-               "`ferry vm` and `ferry cluster` work from anywhere: --cluster DIR, or "
-               "FERRY_CLUSTER=DIR. Hosts can't\n"
-               "use this certificate. `ferry cluster client-revoke NAME` revokes it.",
+    .summary = "Create a certificate for remote access to the cluster",
+    .details = "Creates a directory containing a key, a certificate, the cluster CA and the host "
+               "addresses. Pass it with --cluster DIR or FERRY_CLUSTER=DIR to use `ferry vm` and "
+               "`ferry cluster` from anywhere. The certificate can't be used as a host "
+               "certificate. To revoke it, run `ferry cluster client-revoke NAME`.",
+    .examples = "# Give alice read-only access\n"
+                "ferry cluster client-certificate alice --read-only\n",
     .options = make_options,
     OPTION_VALUES(struct client_options),
     .calls = &(const struct method_command){.method = "cluster.client_certificate"},
@@ -141,7 +142,7 @@ static const struct table_column columns[] = {{.title = "NAME"},
 const struct subcommand cluster_clients = {
     .name = "cluster clients",
     .arguments = "",
-    .summary = "lists the certificates of clients",
+    .summary = "List client certificates",
     .calls = &(const struct method_command){.method = "cluster.clients",
                                             .list = "clients",
                                             .columns = columns,
@@ -153,8 +154,10 @@ const struct subcommand cluster_clients = {
 const struct subcommand cluster_client_revoke = {
     .name = "cluster client-revoke",
     .arguments = "NAME|ID",
-    .summary = "revokes certificates of a client",
-    .details = "Revokes all certificates with this name, or the certificate with this ID. Hosts "
-               "then reject these certificates, and close the connections that use them.",
+    .summary = "Revoke a client's certificates",
+    .details = "Specify an ID to revoke one certificate, or a name to revoke all that match. Hosts "
+               "reject revoked certificates and close any connections using them.",
+    .examples = "# Revoke all of alice's certificates\n"
+                "ferry cluster client-revoke alice\n",
     .calls = &(const struct method_command){.method = "cluster.client_revoke", .done = "revoked"},
 };

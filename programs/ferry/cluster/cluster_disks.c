@@ -91,16 +91,16 @@ int cluster_disks_check_unneeded(const struct common_options *common, const char
         return 0;
     json_t *params = json_pack("{s:s, s:s}", "host", json_field_text(status, "host"), "file", path);
     if (daemon_call_for(&here, CALL_MS, "disk.list", params, &answer, &why) != 0)
-        message_print("warning: the cluster can't say whether its machines need '%s': %s\n", path,
-                      why.message);
+        message_print("warning: cannot check whether '%s' is in use by a cluster machine: %s\n",
+                      path, why.message);
     const json_t *disk = json_array_get(json_object_get(answer, "disks"), 0);
     const json_t *user = json_array_get(json_object_get(disk, "used_by"), 0);
     if (!user)
         return 0;
-    return error_set(err, EBUSY,
-                     "the cluster's machine '%s' needs '%s': remove the disk from that machine "
-                     "first",
-                     output_text(user), path);
+    return error_set(
+        err, EBUSY,
+        "disk '%s' is in use by cluster machine '%s'. Remove it from that machine first", path,
+        output_text(user));
 }
 
 int cluster_disks_report(const struct subcommand *command, const struct cluster_disks *all)
@@ -128,7 +128,8 @@ static json_t *cluster_disks_find(const struct cluster_disks *all, const char *r
     }
     if (json_array_size(found))
         return json_incref(found);
-    error_set(err, ENOENT, "there is no disk '%s' (ferry disk ls --cluster)", reference);
+    error_set(err, ENOENT, "disk '%s' not found. To list disks, run: ferry disk ls --cluster",
+              reference);
     return NULL;
 }
 
@@ -168,7 +169,7 @@ int cluster_disks_outdate(const struct subcommand *command, const struct common_
                           const char *host, struct error *err)
 {
     if (!host)
-        return options_usage_error(command, "use --host to specify which copy is old");
+        return options_usage_error(command, "use --host to specify which copy is outdated");
     auto_cluster_disks struct cluster_disks all;
     int r = cluster_disks_read(common, host, &all, err);
     cluster_disks_report(command, &all);
@@ -190,7 +191,7 @@ static int cluster_disks_remove_one(const struct common_options *common,
     bool is_deleted = json_is_true(json_object_get(result, "deleted"));
     output_name(reference, is_deleted ? "removed" : "forgotten", common->format);
     if (!is_deleted && common->format == OUTPUT_TEXT)
-        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
+        fprintf(stderr, "note: the file was kept because ferry didn't create it\n");
     return 0;
 }
 
@@ -202,8 +203,9 @@ int cluster_disks_remove(const struct subcommand *command, const struct common_o
     if (cluster_disks_read(common, host, &all, err) != 0)
         return -err->code;
     if (cluster_disks_report(command, &all) != STATUS_OK && !host)
-        return error_set(err, EHOSTUNREACH,
-                         "not all disks are known, so use --host to specify the file");
+        return error_set(
+            err, EHOSTUNREACH,
+            "the disk list is incomplete. Use --host to specify which host has the file");
     for (char **reference = common->arguments; *reference; reference++)
         if (cluster_disks_remove_one(common, &all, *reference, err) != 0)
             status = command_fail(command, err);
@@ -227,8 +229,8 @@ static int cluster_disks_check_current(const struct common_options *common, stru
                 strcmp(json_field_text(copy, "name"), json_field_text(disk, "name")) == 0)
                 return error_set(
                     err, EBUSY,
-                    "%s is missing on host '%s', so its old copy may be all that is left: "
-                    "mount that host's storage, or delete single copies (ferry disk rm)",
+                    "%s is missing on host '%s', so an old copy may be the only one left. Mount "
+                    "that host's storage, or delete copies individually with `ferry disk rm`",
                     output_text_of(disk, "name"), output_text_of(disk, "host"));
     }
     return 0;

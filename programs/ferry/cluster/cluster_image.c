@@ -29,7 +29,7 @@ static void cluster_image_print_fault(const json_t *image, const json_t *fault)
     const char *name = output_text_of(image, "name");
     fprintf(stderr,
             strcmp(output_text_of(fault, "kind"), "dropped") == 0
-                ? "%.*s: host '%s' got wrong pieces from: %s (remove the image there)\n"
+                ? "%.*s: host '%s' received corrupt data from %s (remove the image there)\n"
                 : "%.*s: host '%s': %s\n",
             *name ? 64 : DIGEST_SHOWN, *name ? name : output_text_of(image, "digest"),
             output_text_of(fault, "host"), output_text_of(fault, "text"));
@@ -104,10 +104,11 @@ static int job_wait_check(void *opaque, const json_t *result, struct error *err)
     }
     size_t done = all - job_wait_count(wait, image, "pending");
     if (!wait->quiet && !wait->is_removal && wait->shown != done + 1)
-        fprintf(stderr, "%zu of %zu hosts are done\n", done, all);
+        fprintf(stderr, "%zu of %zu hosts finished\n", done, all);
     wait->shown = done + 1;
     if (done < all) {
-        error_set(err, EBUSY, "%zu hosts aren't done (`ferry image ls --cluster`)", all - done);
+        error_set(err, EBUSY, "%zu hosts haven't finished yet (see `ferry image ls --cluster`)",
+                  all - done);
         return 1;
     }
     json_array_foreach (json_object_get(image, "faults"), i, one) {
@@ -149,21 +150,21 @@ static int spread_add_word(void *value, const char *text, struct error *err)
 {
     json_t **list = value;
     *list = *list ? *list : json_array();
-    return json_array_append_new(*list, json_string(text))
-               ? error_set(err, EINVAL, "not valid UTF-8")
-               : 0;
+    return json_array_append_new(*list, json_string(text)) ? error_set(err, EINVAL, "invalid UTF-8")
+                                                           : 0;
 }
 
 static const struct option_spec spread_options[] = {
     MEMBER_CALL_OPTION("host", "HOST", spread_add_word, struct spread_options, hosts,
-                       "only to this host", .repeats = true),
+                       "Copy only to this host (repeatable)", .repeats = true),
     MEMBER_CALL_OPTION("host-label", "LABEL", spread_add_word, struct spread_options, labels,
-                       "only to hosts with this label", .repeats = true),
+                       "Copy only to hosts with this label (repeatable)", .repeats = true),
     FLAG_OPTION("no-wait", struct spread_options, no_wait,
-                "return as soon as the job is submitted to the hosts"),
+                "Return as soon as the job is submitted"),
     DURATION_OPTION("timeout", "TIME", struct spread_options, timeout,
-                    "how long to wait (1h). The hosts continue afterwards", .excludes = "no-wait"),
-    FLAG_OPTION("quiet", struct spread_options, quiet, "show no progress", .letter = 'q'),
+                    "Time to wait; transfers continue after a timeout (default: 1h)",
+                    .excludes = "no-wait"),
+    FLAG_OPTION("quiet", struct spread_options, quiet, "Suppress progress output", .letter = 'q'),
     OPTIONS_COMMON,
     {0},
 };
@@ -189,8 +190,11 @@ static int spread_run(const struct subcommand *command, void *values, struct err
 const struct subcommand image_spread = {
     .name = "image spread",
     .arguments = "IMAGE",
-    .summary = "distributes an image to the hosts of a cluster, before machines need it",
-    .details = "If no host has it, one of them downloads it. The others get it from each other.",
+    .summary = "Distribute an image to cluster hosts ahead of time",
+    .details =
+        "Hosts copy the image from each other. If none has it yet, one host downloads it first.",
+    .examples = "# Copy an image to every host\n"
+                "ferry image spread debian:12\n",
     .options = spread_options,
     OPTION_VALUES(struct spread_options, .timeout = UINT64_C(3600000000000)),
     .act = spread_run,
@@ -263,12 +267,12 @@ static void peers_print(const json_t *result)
 const struct subcommand image_peers = {
     .name = "image peers",
     .arguments = "IMAGE [HOST]",
-    .summary = "shows the transfers of an image between the hosts of a cluster",
-    .details = "A seed has all pieces, and a leecher is receiving them. RATE is the average since "
-               "the transfer\n"
-               "began. `choked` means that the leecher waits for its turn at that host. `dropped` "
-               "means that the host\n"
-               "has sent a corrupt piece.",
+    .summary = "Show an image's transfers between cluster hosts",
+    .details = "A seed has the complete image, while a leecher is still receiving pieces. RATE is "
+               "averaged over the transfer so far. `choked` means the leecher is waiting its turn "
+               "to download from that host, and `dropped` means the host sent a corrupt piece.",
+    .examples = "# Show an image's transfers\n"
+                "ferry image peers debian:12\n",
     .options = options_common,
     .calls = &(const struct method_command){.method = "image.peers", .print = peers_print},
 };

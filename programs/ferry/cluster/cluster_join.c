@@ -52,7 +52,7 @@ static int check_here(void *opaque, const json_t *result, struct error *err)
             return 0;
     }
     if (result)
-        error_set(err, EAGAIN, "the host isn't listed as alive");
+        error_set(err, EAGAIN, "the host isn't reported as alive");
     return 1;
 }
 
@@ -65,29 +65,29 @@ static int await_here(const struct join_options *o, json_t **status, struct erro
         return r;
     char *name = (char *)(uintptr_t)output_text_of(*status, "host");
     r = daemon_await(&o->common, o->timeout, "cluster.hosts", json_object(), check_here, name, err);
-    return r ? error_prefix(err, "this host belongs to the cluster, but doesn't work yet; its "
-                                 "ferryd's log says why")
+    return r ? error_prefix(err,
+                            "this host joined the cluster but isn't ready yet (see the ferryd log)")
              : 0;
 }
 
 static void cluster_print_joined(const json_t *status)
 {
-    printf("This host belongs to cluster %s now.\n",
+    printf("This host is now a member of cluster %s.\n",
            output_text_of(json_object_get(status, "settings"), "cluster"));
 }
 
 static void cluster_print_restored(const json_t *status)
 {
-    printf("restored, and held: make sure that no host of the old cluster runs machines, and let "
-           "its hosts join again, or use `ferry cluster declare-dead` or `ferry cluster "
-           "release`\n");
+    printf("The cluster was restored and is on hold. Make sure none of the original hosts are "
+           "running machines, then rejoin them, or use `ferry cluster declare-dead` or `ferry "
+           "cluster release`.\n");
 }
 
 // ---- init ----
 
 static const struct option_spec init_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
-                   "how long to wait for the first leader (60s)"),
+                   "Time to wait for the first leader (default: 60s)"),
     ETCD_OPTIONS(struct join_options, etcd),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -116,12 +116,14 @@ static void print_next_steps(const struct join_options *o, const char *cluster)
     json_auto_t *token = NULL;
     printf("This host is the first member of cluster %s.\n", cluster);
     if (call_until(o, "cluster.token", json_object(), &token, &err) == 0) {
-        printf("Start ferryd on the next host, and run this command there within an hour:\n\n"
+        printf("To add a host, start ferryd on it and run this command there within an hour:\n\n"
                "  ");
         cluster_print_join(token);
-        printf("\n`ferry cluster token` prints such a command for each further host.\n");
+        printf(
+            "\n"
+            "For each additional host, generate a new join command with `ferry cluster token`.\n");
     } else {
-        printf("`ferry cluster token` prints the command for the next host.\n");
+        printf("To add a host, generate a join command with `ferry cluster token`.\n");
     }
 }
 
@@ -148,11 +150,12 @@ static int init(const struct subcommand *command, void *values, struct error *er
 const struct subcommand cluster_init = {
     .name = "cluster init",
     .arguments = "",
-    .summary = "creates a cluster with this host as its first member",
-    .details = "This host's ferryd creates the store, if there is none yet, and generates the "
-               "cluster's CA and its own\n"
-               "certificate (docs/reference/cluster.md). Lease times that could let a machine run "
-               "twice are refused.",
+    .summary = "Create a cluster with this host as its first member",
+    .details = "The local ferryd creates the store if needed, then generates the cluster CA and "
+               "its own certificate (see docs/reference/cluster.md). Lease times are rejected if "
+               "they could let a machine run on two hosts.",
+    .examples = "# Create a cluster with the default settings\n"
+                "ferry cluster init\n",
     .options = init_options,
     OPTION_VALUES(struct join_options),
     .calls = &(const struct method_command){.method = "cluster.init"},
@@ -163,9 +166,9 @@ const struct subcommand cluster_init = {
 
 static const struct option_spec join_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
-                   "how long to wait until the cluster knows this host (60s)"),
+                   "Time to wait for this host to register (default: 60s)"),
     MEMBER_CALL_OPTION("token-file", "FILE", options_read_secret, struct join_options, token,
-                       "Read the token from this file, so that the argument is only HOST:PORT"),
+                       "Read the token from FILE; the argument is then just HOST:PORT"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -178,9 +181,8 @@ static int join(const struct subcommand *command, void *values, struct error *er
     if (o->token) {
         const char *address = o->common.arguments[0];
         if (strchr(o->token, '@') || strchr(address, '@'))
-            return options_usage_error(
-                command,
-                "with --token-file, put only the token in the file, and pass only HOST:PORT");
+            return options_usage_error(command, "with --token-file, the file must contain only the "
+                                                "token, and the argument must be HOST:PORT");
         json_object_set_new(o->common.params, "token", json_sprintf("%s@%s", o->token, address));
     }
     int r = daemon_call(&o->common, "cluster.join", json_incref(o->common.params), NULL, err);
@@ -195,20 +197,21 @@ const struct subcommand cluster_join = {
     .name = "cluster join",
     .arguments = "TOKEN@HOST:PORT",
     .first_secret = 1,
-    .summary = "adds this host to a cluster",
-    .details = "`ferry cluster token` on a host of the cluster prints the whole command. HOST:PORT "
-               "is that host's\n"
-               "client address. The token proves to this host's ferryd that it has reached the "
-               "right cluster.\n"
-               "ferryd then generates a key, and gets a certificate for it. If the join is "
-               "interrupted, repeat the command\n"
-               "with the same token.\n\n"
-               "member   has the whole store, and votes if that makes an odd number of voters, up "
-               "to seven\n"
-               "learner  has the whole store, and doesn't vote by itself\n"
-               "client   has no store, and asks the members: for most hosts of a large cluster\n"
-               "witness  votes, and runs no machines: with it, either of two hosts may fail\n"
-               "auto     a member while there are fewer than nine, then a client",
+    .summary = "Add this host to a cluster",
+    .details = "To get the full join command, run `ferry cluster token` on an existing host. "
+               "HOST:PORT is that host's client address. The local ferryd uses the token to verify "
+               "the cluster's identity, then generates a key and obtains a certificate. If the "
+               "join is interrupted, you can retry with the same token.\n\n"
+               "Roles:\n"
+               "member   Replicates the store, and votes if that results in an odd number of "
+               "voters (up to seven)\n"
+               "learner  Replicates the store, but never becomes a voter automatically\n"
+               "client   Queries the members instead of replicating the store; suits most hosts in "
+               "a large cluster\n"
+               "witness  Votes but runs no machines, so a two-host cluster can lose either host\n"
+               "auto     Joins as a member if there are fewer than nine, otherwise as a client",
+    .examples = "# Join with a token from `ferry cluster token`\n"
+                "ferry cluster join TOKEN@10.0.0.1:7001\n",
     .options = join_options,
     OPTION_VALUES(struct join_options),
     .calls = &(const struct method_command){.method = "cluster.join"},
@@ -219,7 +222,7 @@ const struct subcommand cluster_join = {
 
 static const struct option_spec restore_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct join_options, timeout,
-                   "how long to wait for the new cluster (60s)"),
+                   "Time to wait for the new cluster (default: 60s)"),
     ETCD_OPTIONS(struct join_options, etcd),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -233,7 +236,7 @@ static int cluster_join_restore(const struct subcommand *command, void *values, 
     char path[PATH_MAX];
     json_t *status = NULL;
     if (!realpath(file, path))
-        return error_set_errno(err, errno, "backup '%s' can't be opened", file);
+        return error_set_errno(err, errno, "cannot open backup '%s'", file);
     int r = cluster_join_create(o, "cluster.restore", json_pack("{s:s}", "file", path), NULL, err);
     if (!r)
         r = call_until(o, "cluster.status", json_object(), &status, err);
@@ -245,13 +248,14 @@ static int cluster_join_restore(const struct subcommand *command, void *values, 
 const struct subcommand cluster_restore = {
     .name = "cluster restore",
     .arguments = "FILE",
-    .summary = "creates a new cluster from a backup, with this host as its first member",
+    .summary = "Create a new cluster from a backup",
     .details =
-        "This host's ferryd must have an empty data directory. The other hosts of the old cluster "
-        "have to join\nagain, with empty directories. Machines start when each of them has joined "
-        "or "
-        "was declared dead (`ferry\ncluster declare-dead`), or after `ferry cluster "
-        "release`.",
+        "This host becomes the first member, and the old cluster's other hosts must then "
+        "rejoin. Each host must start with an empty ferryd --data directory. Machines don't start "
+        "until all hosts have rejoined or been declared dead with `ferry cluster "
+        "declare-dead`, or until you run `ferry cluster release`.",
+    .examples = "# Rebuild a cluster from a backup\n"
+                "ferry cluster restore cluster.backup\n",
     .options = restore_options,
     OPTION_VALUES(struct join_options),
     .act = cluster_join_restore,

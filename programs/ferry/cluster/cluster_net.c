@@ -35,16 +35,16 @@ int cluster_net_create(const struct common_options *common, json_t *params, stru
     daemon_await(common, VERDICTS_NS, "network.show", json_pack("{s:s}", "network", name),
                  cluster_net_has_verdicts, &network, &(struct error){0});
     json_array_foreach (json_object_get(network, "awaited"), i, one)
-        fprintf(stderr, "note: host '%s' hasn't answered yet\n", output_text(one));
+        fprintf(stderr, "note: host '%s' hasn't responded yet\n", output_text(one));
     json_array_foreach (json_object_get(network, "refusals"), i, one)
         fprintf(stderr,
-                "warning: host '%s' refuses the network, and runs none of its machines: %s\n",
+                "warning: host '%s' rejected the network and won't run machines that use it: %s\n",
                 output_text_of(one, "host"), output_text_of(one, "reason"));
     if (network && !output_number_of(network, "hosts"))
-        return error_set(
-            err, ENETDOWN,
-            "the network exists, but no host accepts it: correct the hosts, or `ferry net rm %s`",
-            name);
+        return error_set(err, ENETDOWN,
+                         "the network was created, but no host accepted it. Fix the hosts, or "
+                         "remove it with: ferry net rm %s",
+                         name);
     return 0;
 }
 
@@ -59,8 +59,8 @@ void cluster_net_warn_of_nat(const struct common_options *common, const json_t *
                     &(struct error){0});
         if (json_is_true(json_object_get(network, "nat")))
             fprintf(stderr,
-                    "warning: %s: connections to the outside through the NAT of '%s' break "
-                    "at the migration; those within the network stay\n",
+                    "warning: %s: migrating will drop outbound NAT connections on network '%s'; "
+                    "internal connections aren't affected\n",
                     output_text_of(machine, "name"), name);
     }
 }
@@ -77,7 +77,7 @@ static void cluster_net_print_check(const json_t *result)
                output_text_of(failure, "reason"));
     }
     if (!i)
-        printf("frames with %lu bytes pass between all hosts that are alive (%lu)\n",
+        printf("%lu-byte frames can be sent between all live hosts (%lu)\n",
                output_number_of(result, "mtu"), output_number_of(result, "hosts"));
 }
 

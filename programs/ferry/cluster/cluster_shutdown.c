@@ -81,11 +81,10 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
             text_list_add(names, sizeof(names), ", ", "%s", daemon_name_of(list, machine, name));
     if (!names[0])
         return 0;
-    return error_set(
-        err, ESTALE,
-        "these machines have the only copy of a deleted disk, which is lost when their "
-        "host is switched off: %s. Use `ferry backup`, then `ferry kill`",
-        names);
+    return error_set(err, ESTALE,
+                     "these machines are using deleted disks that will be lost when their host "
+                     "powers off: %s. Run `ferry backup`, then `ferry kill`",
+                     names);
 }
 
 // The machines that are still on the host, or on their way to it.
@@ -114,7 +113,7 @@ static int cluster_shutdown_check_rest(void *opaque, const json_t *list, struct 
     }
     if (!left)
         return rest->migrate ? 0 : cluster_shutdown_refuse_kept_disks(list, err);
-    error_set(err, EAGAIN, "%u machine%s left: %s", left, left == 1 ? " is" : "s are", names);
+    error_set(err, EAGAIN, "waiting for %u machine%s: %s", left, left == 1 ? "" : "s", names);
     return 1;
 }
 
@@ -139,11 +138,11 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
     json_auto_t *result = NULL;
     int r = daemon_call_for(common, STORE_ANSWER_MS, "cluster.status", NULL, &result, err);
     if (r)
-        return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the store doesn't answer") : r;
+        return r == -ETIMEDOUT ? error_set(err, ETIMEDOUT, "the store isn't responding") : r;
     const char *host = output_text_of(result, "host");
     uint64_t drain_ns = output_number_of(result, "drain_at_shutdown_ns");
     if (may_migrate && drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
-        fprintf(stderr, "ferry: cluster shutdown: not all machines have migrated: %s\n",
+        fprintf(stderr, "ferry: cluster shutdown: some machines weren't migrated: %s\n",
                 err->message);
     cluster_shutdown_resume_guests(common);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
@@ -211,7 +210,7 @@ static int cluster_shutdown_without_store(const struct common_options *common,
         *err = *cause;
         return -err->code;
     }
-    message_print("warning: shutting the guests down without the cluster: %s\n", cause->message);
+    message_print("warning: bypassing the cluster to shut down guests: %s\n", cause->message);
     while (!r) {
         r = cluster_shutdown_await_guests(&round, err);
         // A store that is back must learn of the shutdown, or the machines would start here again.
@@ -224,11 +223,10 @@ static int cluster_shutdown_without_store(const struct common_options *common,
     }
     if (r || (!round.running && !round.others))
         return r;
-    return error_set(
-        err, EBUSY,
-        "not all guests have shut down: %u ignored the power button, and %u stay paused "
-        "(`ferry ps`)",
-        round.running, round.others);
+    return error_set(err, EBUSY,
+                     "some guests didn't shut down: %u ignored the power button, %u still paused "
+                     "(see `ferry ps`)",
+                     round.running, round.others);
 }
 
 static int cluster_shutdown_shut_down(const struct subcommand *command, void *values,
@@ -254,14 +252,13 @@ static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, {0}};
 const struct subcommand cluster_shutdown = {
     .name = "cluster shutdown",
     .arguments = "",
-    .summary = "stops this host's machines before a shutdown, so that they start on other hosts",
+    .summary = "Stop this host's machines so that they restart elsewhere",
     .details =
-        "The systemd unit of ferryd runs this command. With `drain-at-shutdown` in "
-        "ferryd.conf, machines migrate first,\n"
-        "where possible. The host accepts machines again after its next boot, or after\n"
-        "`ferry cluster undrain`. If the store doesn't answer, the command shuts the running "
-        "guests down itself.\n"
-        "Before you switch all hosts off, use `ferry cluster stop`.",
+        "ferryd's systemd unit runs this command when the host shuts down. If `drain-at-shutdown` "
+        "is set in ferryd.conf, it tries to migrate them first, "
+        "and if the store isn't responding, it shuts down the guests directly. The host accepts "
+        "machines again after a reboot or `ferry cluster undrain`.\n\n"
+        "If you're powering off every host, run `ferry cluster stop` first.",
     .options = options,
     .act = cluster_shutdown_shut_down,
 };
@@ -314,8 +311,8 @@ static int cluster_shutdown_check_hosts(void *opaque, const json_t *list, struct
     *err = kept;
     return unmanaged
                ? error_set(err, EBUSY,
-                           "host '%s' is %s, and may still run machines: run `ferry cluster "
-                           "shutdown` there. The other hosts' machines have stopped",
+                           "host '%s' is %s and may still be running machines. Run `ferry cluster "
+                           "shutdown` on that host. Machines on the other hosts were stopped",
                            output_text_of(unmanaged, "name"), output_text_of(unmanaged, "state"))
                : -kept.code;
 }
@@ -329,14 +326,14 @@ static int cluster_shutdown_stop_all(const struct subcommand *command, void *val
         r = daemon_await(&o->common, o->timeout, "cluster.hosts", json_object(),
                          cluster_shutdown_check_hosts, values, err);
     if (!r)
-        printf("All machines are shut down. They start again when the hosts have booted, or with "
+        printf("All machines are shut down. They will restart when the hosts boot or when you run "
                "`ferry cluster start`.\n");
     return r;
 }
 
 static const struct option_spec stop_options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct cluster_stop_options, timeout,
-                   "how long to wait (10m)"),
+                   "Time to wait (default: 10m)"),
     OPTIONS_RUNTIME_DIR,
     {0},
 };
@@ -344,11 +341,11 @@ static const struct option_spec stop_options[] = {
 const struct subcommand cluster_stop = {
     .name = "cluster stop",
     .arguments = "",
-    .summary = "shuts all machines of the cluster down, so that all hosts can be switched off",
-    .details =
-        "No machine migrates, and none starts on another host. The machines start again when "
-        "the hosts have booted.\n"
-        "Run this command on one host, for example when a UPS reports a power failure.",
+    .summary = "Shut down all machines before powering off the cluster",
+    .details = "Run this command on any one host, for example when a UPS reports a power failure. "
+               "Machines don't migrate or fail over, and they restart when the hosts boot.",
+    .examples = "# Shut down all machines, waiting up to 5 minutes\n"
+                "ferry cluster stop --timeout 5m\n",
     .options = stop_options,
     OPTION_VALUES(struct cluster_stop_options, .timeout = 600 * NSEC_PER_SEC),
     .act = cluster_shutdown_stop_all,
@@ -363,7 +360,7 @@ static int cluster_shutdown_start_all(const struct subcommand *command, void *va
 const struct subcommand cluster_start = {
     .name = "cluster start",
     .arguments = "",
-    .summary = "starts the machines again after `ferry cluster stop`, without a boot of the hosts",
+    .summary = "Undo `ferry cluster stop` without rebooting the hosts",
     .options = options,
     .act = cluster_shutdown_start_all,
 };

@@ -22,11 +22,12 @@ const struct subcommand cluster_storage = {
     .name = "cluster storage",
     .arguments = "",
     .summary = "Show which hosts share each pool",
-    .details = "A machine starts on another host only if both hosts have the same PROOF for the "
-               "pools of its disks. Hosts get it\n"
-               "by themselves, by seeing each other's locks on the file .ferry-storage. A host "
-               "stays 'unshared' if it has a copy\n"
-               "of the directory, or if locks don't reach the server, as with NFS's nolock.",
+    .details = "A machine can start on another host only if both hosts show the same PROOF for its "
+               "disks' pools. Hosts establish this automatically by detecting each other's locks "
+               "on the .ferry-storage file. A host remains 'unshared' if it only has a copy of the "
+               "directory or its locks don't reach the server, as with the NFS nolock option.",
+    .examples = "# Show one host's pools\n"
+                "ferry cluster storage --host host2\n",
     .calls = &(const struct method_command){.method = "cluster.storage",
                                             .list = "storage",
                                             .columns = storage_columns,
@@ -36,11 +37,12 @@ const struct subcommand cluster_storage = {
 const struct subcommand cluster_adopt_storage = {
     .name = "cluster adopt-storage",
     .arguments = "HOST POOL",
-    .summary = "makes a host accept the directory that it has now",
-    .details = "Use it if a pool was replaced or emptied on purpose, and so lacks its "
-               "marker. Machines whose disks only\n"
-               "dead hosts have proved may then start on this host, even if its files are older "
-               "copies. `ferry cluster storage`\n"
-               "shows the result.",
+    .summary = "Accept a host's current directory for a pool",
+    .details = "Use this command when a pool's marker is missing because you replaced or emptied "
+               "the pool. Machines whose disks were verified only by hosts that are now dead can "
+               "then start on this host, even if its copies are outdated. To check the result, run "
+               "`ferry cluster storage`.",
+    .examples = "# Accept the replaced pool 'data' on host2\n"
+                "ferry cluster adopt-storage host2 data\n",
     .calls = &(const struct method_command){.method = "cluster.adopt_storage"},
 };

@@ -65,14 +65,18 @@ static const struct method_command list_tenants = {
 static const struct subcommand tenant_ls = {
     .name = "cluster tenant ls",
     .arguments = "",
-    .summary = "lists tenants with their resource usage and limits",
+    .summary = "List tenants with their resource usage and limits",
+    .examples = "# List all tenants\n"
+                "ferry cluster tenant ls\n",
     .calls = &list_tenants,
 };
 
 static const struct subcommand tenant_show = {
     .name = "cluster tenant show",
     .arguments = "TENANT",
-    .summary = "shows a tenant's resource usage and limits",
+    .summary = "Show a tenant's resource usage and limits",
+    .examples = "# Show a tenant's usage and limits\n"
+                "ferry cluster tenant show acme\n",
     .calls = &list_tenants,
 };
 
@@ -100,10 +104,10 @@ static int take_limit(json_t *limits, const char *key, bool size, const char *te
     bool none = strcmp(text, "none") == 0;
     if (!none && (size ? units_parse_size(text, &number)
                        : units_parse_number(text, INT64_MAX, &number)) != 0)
-        return error_set(err, EINVAL, "'%s' is neither a %s nor \"none\"", text,
+        return error_set(err, EINVAL, "invalid limit '%s': expected a %s or \"none\"", text,
                          size ? "size" : "number");
     if (number > INT64_MAX)
-        return error_set(err, ERANGE, "'%s' is too large", text);
+        return error_set(err, ERANGE, "limit '%s' is too large", text);
     json_object_set_new(limits, key, none ? json_null() : json_integer((json_int_t)number));
     return 0;
 }
@@ -119,7 +123,7 @@ static int set_label(void *params, const char *text, struct error *err)
     const char *equals = strrchr(text, '=');
     char label[128];
     if (!equals || equals == text || (size_t)(equals - text) >= sizeof(label))
-        return error_set(err, EINVAL, "'%s': a limit for a label has the form LABEL=NUMBER", text);
+        return error_set(err, EINVAL, "invalid label limit '%s': expected LABEL=NUMBER", text);
     snprintf(label, sizeof(label), "%.*s", (int)(equals - text), text);
     return take_limit(tenant_object_in(tenant_limits(params), "labels"), label, false, equals + 1,
                       err);
@@ -130,46 +134,48 @@ static int tenant_set_rule(void *params, const char *key, const char *text, stru
     bool removes = strcmp(text, strcmp(key, "networks") == 0 ? "default" : "none") == 0;
     return json_object_set_new(tenant_limits(params), key,
                                removes ? json_null() : json_string(text))
-               ? error_set(err, EINVAL, "not valid UTF-8")
+               ? error_set(err, EINVAL, "invalid UTF-8")
                : 0;
 }
 
 static const struct option_spec set_options[] = {
     KEYED_OPTION("machines", "NUMBER", tenant_set_amount, "machines", struct common_options, params,
-                 "maximum number of machines"),
+                 "Maximum number of machines"),
     KEYED_OPTION("cpus", "NUMBER", tenant_set_amount, "cpus", struct common_options, params,
-                 "maximum total vCPUs of the tenant's running machines"),
+                 "Maximum vCPUs across running machines"),
     KEYED_OPTION("memory", "SIZE", tenant_set_amount, "memory", struct common_options, params,
-                 "maximum total memory of the tenant's running machines"),
+                 "Maximum memory across running machines"),
     KEYED_OPTION("disk", "SIZE", tenant_set_amount, "disk", struct common_options, params,
-                 "maximum total disk size of all the tenant's machines"),
+                 "Maximum total disk size across all machines"),
     MEMBER_CALL_OPTION(
         "label", "LABEL=NUMBER", set_label, struct common_options, params,
-        "how many machines with this label may run, such as license:sql=4; can be repeated"),
+        "Maximum number of running machines with a label, such as license:sql=4 (repeatable)"),
     KEYED_OPTION("networks", "NET[,NET]...", tenant_set_rule, "networks", struct common_options,
                  params,
-                 "the networks that the tenant's machines may reach from their next start, as in "
-                 "`--net user,allow=...`; default removes the rule (internet,private)",
+                 "Networks that machines can reach after their next start, as in `--net "
+                 "user,allow=...`, or 'default' to reset (default: internet,private)",
                  .separator = ","),
-    KEYED_OPTION(
-        "accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options, params,
-        "let another cluster migrate machines to this tenant, using the certificate of this "
-        "client of the tenant; none turns this off"),
+    KEYED_OPTION("accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options,
+                 params,
+                 "Accept migrations from another cluster that authenticates with this tenant's "
+                 "CLIENT certificate, or 'none' to disable"),
     KEYED_OPTION("accept-pool", "POOL", tenant_set_rule, "accept_pool", struct common_options,
-                 params, "the directory pool for the disks of machines from another cluster"),
-    KEYED_OPTION(
-        "accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options, params,
-        "where hosts look up, by file name, the kernels of such machines that boot without "
-        "firmware (none)"),
+                 params, "Directory pool for disks migrated from another cluster"),
+    KEYED_OPTION("accept-kernels", "DIR", tenant_set_rule, "accept_kernels", struct common_options,
+                 params,
+                 "Directory where hosts look up kernels by file name for incoming machines that "
+                 "boot without firmware (default: none)"),
     OPTIONS_COMMON,
     {0},
 };
 static const struct subcommand tenant_set = {
     .name = "cluster tenant set",
     .arguments = "TENANT",
-    .summary = "creates a tenant, or changes its limits",
-    .details = "\"none\" instead of a number removes a limit. Other limits are unchanged. Existing "
-               "machines are never stopped.",
+    .summary = "Create a tenant or change its limits",
+    .details = "Only the limits you specify are changed, and existing machines are never stopped. "
+               "To remove a limit, set it to 'none'.",
+    .examples = "# Create a tenant with limits\n"
+                "ferry cluster tenant set acme --machines 10 --cpus 40 --memory 64G\n",
     .options = set_options,
     .calls = &(const struct method_command){.method = "cluster.tenant_set", .done = "set"},
 };
@@ -177,7 +183,9 @@ static const struct subcommand tenant_set = {
 static const struct subcommand tenant_remove = {
     .name = "cluster tenant remove",
     .arguments = "TENANT",
-    .summary = "removes a tenant without machines, tokens and certificates",
+    .summary = "Remove a tenant that has no machines, tokens or certificates",
+    .examples = "# Remove an unused tenant\n"
+                "ferry cluster tenant remove acme\n",
     .calls = &(const struct method_command){.method = "cluster.tenant_remove", .done = "removed"},
 };
 
@@ -189,6 +197,6 @@ static const struct subcommand *const commands[] = {&tenant_ls, &tenant_show, &t
 const struct subcommand cluster_tenant = {
     .name = "cluster tenant",
     .arguments = "COMMAND ...",
-    .summary = "manages tenants and their resource limits",
+    .summary = "Manage tenants and their resource limits",
     .group = commands,
 };

@@ -23,9 +23,11 @@ static void cluster_print_token(const json_t *result)
 static const struct subcommand token_create = {
     .name = "cluster token create",
     .arguments = "",
-    .summary = "creates a token for the HTTPS API and the web page",
-    .details = "The token is shown only once, because the cluster keeps just a digest of it. "
-               "`ferry cluster token` creates a join token for a host.",
+    .summary = "Create a token for the HTTPS API and web UI",
+    .details = "The token is shown only once, because the cluster stores only its hash. To create "
+               "a join token for a host, run `ferry cluster token`.",
+    .examples = "# Create an operator token\n"
+                "ferry cluster token create --role operator --name alice\n",
     .calls = &(const struct method_command){"cluster.token_create", .print = cluster_print_token},
 };
 
@@ -50,7 +52,7 @@ static const struct table_column columns[] = {
 static const struct subcommand token_ls = {
     .name = "cluster token ls",
     .arguments = "",
-    .summary = "lists the tokens for the HTTPS API",
+    .summary = "List HTTPS API tokens",
     .calls = &(const struct method_command){.method = "cluster.tokens",
                                             .list = "tokens",
                                             .columns = columns,
@@ -60,10 +62,11 @@ static const struct subcommand token_ls = {
 static const struct subcommand token_revoke = {
     .name = "cluster token revoke",
     .arguments = "NAME|ID",
-    .summary = "revokes tokens for the HTTPS API",
-    .details =
-        "Revokes all tokens with this name, or the one with this ID. They stop working within "
-        "seconds. Open\nconsoles and event streams end, too.",
+    .summary = "Revoke HTTPS API tokens",
+    .details = "Specify an ID to revoke one token, or a name to revoke all that match. Revocation "
+               "takes effect within seconds and also closes open consoles and event streams.",
+    .examples = "# Revoke all tokens named alice\n"
+                "ferry cluster token revoke alice\n",
     .calls = &(const struct method_command){.method = "cluster.token_revoke", .done = "revoked"},
 };
 
@@ -72,7 +75,7 @@ static const struct subcommand token_revoke = {
 static const struct subcommand *const commands[] = {&token_create, &token_ls, &token_revoke, NULL};
 
 static const struct option_spec join_options[] = {
-    FLAG_OPTION("quiet", struct token_options, quiet, "print only the token", .letter = 'q'),
+    FLAG_OPTION("quiet", struct token_options, quiet, "Print only the token", .letter = 'q'),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -99,15 +102,14 @@ static int token(const struct subcommand *command, void *values, struct error *e
 const struct subcommand cluster_token = {
     .name = "cluster token",
     .arguments = "[create | ls | revoke]",
-    .summary = "creates a token for a joining host, or for the web page and the API",
-    .details =
-        "Without a subcommand, this prints the command with which one host can join. Run it on "
-        "that host,\n"
-        "whose ferryd must be running. The token contains the SHA-256 of the cluster's CA, so the\n"
-        "host can't join another cluster by mistake.\n\n"
-        "`ferry cluster token create`, `ls` and `revoke` manage a different kind of token, which "
-        "people and\n"
-        "programs use for the HTTPS API and the web page.",
+    .summary = "Create a join token, or manage API and web UI tokens",
+    .details = "With no subcommand, prints a single-use join command to run on a new host, where "
+               "ferryd must already be running. The token includes the SHA-256 hash of the cluster "
+               "CA, so the host can't join the wrong cluster.\n\n"
+               "The `create`, `ls` and `revoke` subcommands manage a separate kind of token, which "
+               "authenticates users and programs to the HTTPS API and web UI.",
+    .examples = "# Print a join command that is valid for 10 minutes\n"
+                "ferry cluster token --ttl 10m\n",
     .options = join_options,
     .group = commands,
     OPTION_VALUES(struct token_options),

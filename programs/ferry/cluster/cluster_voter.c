@@ -16,8 +16,9 @@ struct voter_options {
 
 static const struct option_spec options[] = {
     TIMEOUT_OPTION("timeout", "TIME", struct voter_options, timeout,
-                   "how long to wait (60s); the change continues afterwards", .excludes = "detach"),
-    FLAG_OPTION("detach", struct voter_options, detach, "don't wait"),
+                   "Time to wait; the change continues after a timeout (default: 60s)",
+                   .excludes = "detach"),
+    FLAG_OPTION("detach", struct voter_options, detach, "Return without waiting"),
     OPTIONS_COMMON,
     {0},
 };
@@ -42,8 +43,8 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
             (!json_list_has(awaited->remove, name) || (!now && !leaving)))
             continue;
         error_set(err, EAGAIN,
-                  "'%s' doesn't have the requested role yet: a new voter must be up to copy the "
-                  "store; the change continues in the background (`ferry cluster status`)",
+                  "the role change for '%s' is continuing in the background. A new voter must be "
+                  "online to sync the store. To check, run: ferry cluster status",
                   name);
         return DAEMON_POLL; // the roles are in Raft's configuration
     }
@@ -71,9 +72,10 @@ static int voter(const struct subcommand *command, void *values, struct error *e
     const char *action = arguments[0];
     bool replace = strcmp(action, "replace") == 0, remove = strcmp(action, "remove") == 0;
     if (replace ? !arguments[2] || arguments[3] : !remove && strcmp(action, "add") != 0)
-        return options_usage_error(command, "add HOST..., remove HOST..., or replace OLD NEW");
+        return options_usage_error(command,
+                                   "expected 'add HOST...', 'remove HOST...' or 'replace OLD NEW'");
     if (replace && strcmp(arguments[1], arguments[2]) == 0)
-        return options_usage_error(command, "'%s' can't be replaced by itself", arguments[1]);
+        return options_usage_error(command, "cannot replace '%s' with itself", arguments[1]);
     json_auto_t *added = json_array(), *removed = json_array();
     json_t *result = NULL;
     for (int i = 1; arguments[i]; i++)
@@ -93,14 +95,16 @@ static int voter(const struct subcommand *command, void *values, struct error *e
 const struct subcommand cluster_voter = {
     .name = "cluster voter",
     .arguments = "add HOST... | remove HOST... | replace OLD NEW",
-    .summary = "changes which hosts vote in the store",
-    .details = "There are 1, 3, 5 or 7 voters. The other members are learners, which have the "
-               "whole store but don't\n"
-               "vote. Three voters tolerate one failure, five tolerate two, and seven tolerate "
-               "three. New voters first copy the store.\n"
-               "Then all changes happen in one step. Hosts that join become voters automatically "
-               "if that makes an\n"
-               "odd number, up to seven, unless they were removed with this command.",
+    .summary = "Change the store's voting members",
+    .details = "A cluster has 1, 3, 5 or 7 voters, which tolerate 0, 1, 2 or 3 failures "
+               "respectively. All other members are learners, which replicate the store but don't "
+               "vote. Changes are applied atomically once the new voters have copied the store.\n\n"
+               "Joining hosts are promoted automatically when that results in an odd number of "
+               "voters (up to seven), unless you removed them with this command.",
+    .examples = "# Add two voters\n"
+                "ferry cluster voter add host4 host5\n"
+                "# Replace a voter\n"
+                "ferry cluster voter replace host2 host6\n",
     .options = options,
     OPTION_VALUES(struct voter_options),
     .act = voter,

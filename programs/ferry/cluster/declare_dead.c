@@ -18,7 +18,7 @@ struct declare_options {
 };
 
 static const struct option_spec options[] = {
-    FLAG_OPTION("yes", struct declare_options, yes, "don't ask", .letter = 'y'),
+    FLAG_OPTION("yes", struct declare_options, yes, "Don't ask for confirmation", .letter = 'y'),
     OPTIONS_COMMON,
     {0},
 };
@@ -33,12 +33,12 @@ static int declare_dead_make_sure(const struct declare_options *o, const char *n
         return 0;
     if (!isatty(STDIN_FILENO))
         return error_set(err, EPERM,
-                         "there is no terminal for the confirmation: say --yes if you are sure");
+                         "cannot ask for confirmation without a terminal. Pass --yes to continue");
     fprintf(stderr, "Type '%s' to confirm: ", name);
     if (!fgets(line, sizeof(line), stdin))
         line[0] = 0;
     line[strcspn(line, "\n")] = 0;
-    return strcmp(line, name) == 0 ? 0 : error_set(err, ECANCELED, "nothing was declared");
+    return strcmp(line, name) == 0 ? 0 : error_set(err, ECANCELED, "aborted; no changes were made");
 }
 
 // ---- a machine ----
@@ -59,8 +59,8 @@ static int declare_machine(const struct subcommand *command, void *values, struc
     if (!r && strcmp(output_text_of(machine, "state"), "lost") == 0) {
         fprintf(stderr,
                 "'%s' was started on host '%s' (epoch %" PRIu64
-                ") without a deadline. If the machine or that host's ferryd is still running, the "
-                "machine will run twice, and both copies may write to disks that have no lock.\n",
+                ") without a deadline. If the machine or that host's ferryd is still running, you "
+                "will end up with two instances, and both may write to any unlocked disks.\n",
                 name, output_text_of(machine, "host"), output_number_of(machine, "epoch"));
         r = declare_dead_make_sure(o, name, err);
     }
@@ -75,15 +75,14 @@ const struct subcommand vm_declare_dead = {
     .name = "vm declare-dead",
     .arguments = "NAME",
     .summary = "Confirm that a machine on a lost host has stopped",
-    .details = "A machine with --no-ha, --host or a local disk keeps running when its host is cut "
-               "off. The cluster can't\n"
-               "know when the machine has ended: only you can. Check that its host has no power, "
-               "or that the machine's process\n"
-               "has ended and ferryd doesn't run there. If you are wrong, the machine runs twice. "
-               "Then only the locks\n"
-               "of its disks protect its data, if the storage has locks. `ferry cluster hosts` "
-               "must show the host as\n"
-               "dead.",
+    .details = "A machine that uses --no-ha, --host or a local disk keeps running when its host is "
+               "cut off, so the cluster relies on you to confirm that it has stopped. The host "
+               "must be listed as dead in `ferry cluster hosts`.\n\n"
+               "First make sure that the host is powered off, or that neither ferryd nor the "
+               "machine's process is running on it. Otherwise, the machine will run on two hosts, "
+               "with only disk locks (if the storage supports them) to protect its data.",
+    .examples = "# Confirm that web has stopped, after powering off its host\n"
+                "ferry vm declare-dead web\n",
     .options = options,
     OPTION_VALUES(struct declare_options),
     .act = declare_machine,
@@ -99,7 +98,8 @@ static json_t *request_host(const struct declare_options *o, const char *name, s
         return NULL;
     json_t *found = json_incref(json_list_find(json_object_get(result, "hosts"), "name", name));
     if (!found)
-        error_set(err, ENOENT, "there is no host '%s' (`ferry cluster hosts`)", name);
+        error_set(err, ENOENT, "host '%s' not found. To list hosts, run: ferry cluster hosts",
+                  name);
     return found;
 }
 
@@ -122,14 +122,14 @@ static void declare_dead_print_page(void *opaque, json_t *page)
         else if (strcmp(output_text_of(machine, "host"), stakes->host) != 0)
             continue;
         else if (json_is_false(json_object_get(machine, "deadline")))
-            fprintf(
-                stderr,
-                "'%s' ran there without a deadline: if it is still running, it will run twice.\n",
-                name);
+            fprintf(stderr,
+                    "'%s' was on that host without a deadline. If it's still running, you will end "
+                    "up with two instances.\n",
+                    name);
         else if (!stakes->is_fenced)
             fprintf(stderr,
-                    "'%s' ran there, and its deadline may have been extended: if it is still "
-                    "running, it will run twice.\n",
+                    "'%s' was on that host, and its deadline may have been extended. If it's still "
+                    "running, you will end up with two instances.\n",
                     name);
     }
 }
@@ -139,8 +139,8 @@ static int declare_dead_print_stakes(const struct common_options *common, struct
                                      struct error *err)
 {
     if (!stakes.host) // the backup doesn't say what was started or migrated after it
-        fprintf(stderr, "These machines may still run there, and so may machines that were created "
-                        "after the backup. Those that do will run twice:\n");
+        fprintf(stderr, "The following machines, and any created since the backup, may still be "
+                        "running there. If so, you will end up with duplicate instances:\n");
     return daemon_visit_pages(common, "vm.list",
                               json_pack("{s:s*, s:i}", "host", stakes.host, "limit", 1000),
                               declare_dead_print_page, &stakes, err);
@@ -157,7 +157,7 @@ static int declare_dead_print_host(const struct declare_options *o, const json_t
         return r;
     if (strcmp(state, "unreported") == 0 ||
         json_list_has(json_object_get(status, "unreported"), name)) {
-        fprintf(stderr, "Host '%s' hasn't joined since the restore.\n", name);
+        fprintf(stderr, "Host '%s' hasn't rejoined since the restore.\n", name);
         stakes.host = NULL;
     }
     return declare_dead_print_stakes(&o->common, stakes, err);
@@ -186,14 +186,15 @@ static int declare_host(const struct subcommand *command, void *values, struct e
 const struct subcommand cluster_declare_dead = {
     .name = "cluster declare-dead",
     .arguments = "HOST",
-    .summary = "confirms that a host is lost, with all its machines",
-    .details = "`ferry cluster hosts` must show the host as dead, or `ferry cluster status` as "
-               "silent, or as missing\n"
-               "after a restore. Check that the host has no power, or can never reach its disks "
-               "again. Then its machines\n"
-               "without a deadline can start elsewhere, and a restored cluster no longer waits for "
-               "it. If the host\n"
-               "comes back after all, it ends the machines that other hosts have taken over.",
+    .summary = "Confirm that a host and all its machines are down",
+    .details = "First make sure that the host is powered off or permanently cut off from its "
+               "disks. It must be listed as dead in `ferry cluster hosts`, or in `ferry cluster "
+               "status` as silent or missing after a restore.\n\n"
+               "Machines with no lease deadline can then start elsewhere, and a restored cluster "
+               "stops waiting for the host. If the host does reconnect, it stops any machines that "
+               "other hosts took over.",
+    .examples = "# Confirm that a powered-off host is lost\n"
+                "ferry cluster declare-dead host3\n",
     .options = options,
     OPTION_VALUES(struct declare_options),
     .act = declare_host,
@@ -212,8 +213,8 @@ static int declare_dead_release(const struct subcommand *command, void *values, 
     json_array_foreach (json_object_get(status, "unreported"), i, name)
         text_list_add(hosts, sizeof(hosts), ", ", "%s", output_text(name));
     if (!r && json_is_true(json_object_get(json_object_get(status, "settings"), "held"))) {
-        fprintf(stderr, "Not heard from since the restore: %s.\n",
-                hosts[0] ? hosts : "hosts or clusters that the backup doesn't name");
+        fprintf(stderr, "Not seen since the restore: %s.\n",
+                hosts[0] ? hosts : "hosts or clusters not listed in the backup");
         r = declare_dead_print_stakes(&o->common, (struct stakes){0}, err);
         if (!r && isatty(STDIN_FILENO))
             r = declare_dead_make_sure(o, "release", err);
@@ -222,7 +223,7 @@ static int declare_dead_release(const struct subcommand *command, void *values, 
 }
 
 static const struct option_spec release_options[] = {
-    FLAG_OPTION("yes", struct declare_options, yes, "don't ask", .letter = 'y'),
+    FLAG_OPTION("yes", struct declare_options, yes, "Don't ask for confirmation", .letter = 'y'),
     OPTIONS_RUNTIME_DIR,
     {0},
 };
@@ -230,12 +231,13 @@ static const struct option_spec release_options[] = {
 const struct subcommand cluster_release = {
     .name = "cluster release",
     .arguments = "",
-    .summary = "after a restore: confirms that no host of the old cluster runs machines",
-    .details = "Machines can then start. Use this command only when every host of the old cluster "
-               "is powered off, has\n"
-               "joined the new cluster, or is permanently lost. It lists the hosts that haven't "
-               "joined, and the machines that\n"
-               "may still run there. On a terminal, it asks for a confirmation.",
+    .summary = "Allow machines to start after a cluster restore",
+    .details = "This confirms that the old cluster is no longer running any machines, so use it "
+               "only when every old host is powered off, permanently lost or part of the new "
+               "cluster. The command lists the hosts that haven't joined and the machines they "
+               "might still be running, then asks for confirmation if run in a terminal.",
+    .examples = "# Let machines start once all old hosts are off or have rejoined\n"
+                "ferry cluster release\n",
     .options = release_options,
     OPTION_VALUES(struct declare_options),
     .act = declare_dead_release,

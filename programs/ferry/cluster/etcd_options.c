@@ -39,7 +39,7 @@ static int take_url(const struct etcd_location *options, json_t *location, struc
     size_t length = 0;
     json_object_set_new(location, "endpoints", endpoints);
     if (strncmp(options->url, scheme, sizeof(scheme) - 1) != 0)
-        return error_set(err, EINVAL, "--store '%s': the URL must begin with etcd://",
+        return error_set(err, EINVAL, "invalid --store URL '%s': must start with etcd://",
                          options->url);
     for (; *at && *at != '/'; at += length + (at[length] == ',')) {
         char one[300];
@@ -50,12 +50,12 @@ static int take_url(const struct etcd_location *options, json_t *location, struc
                 err, EINVAL,
                 "--store must not contain credentials: use --store-user and --store-password");
         if (!host_port_parse(one, &known))
-            return error_set(err, EINVAL, "--store: '%s' is not of the form HOST:PORT", one);
+            return error_set(err, EINVAL, "invalid --store endpoint '%s': expected HOST:PORT", one);
         json_array_append_new(endpoints, json_sprintf("%s://%s", tls ? "https" : "http", one));
     }
     if (!json_array_size(endpoints) || !at[0] || !at[1])
         return error_set(err, EINVAL,
-                         "--store '%s': the URL must name endpoints and a prefix, as in "
+                         "invalid --store URL '%s': expected endpoints and a prefix, as in "
                          "etcd://10.0.0.1:2379/ferry",
                          options->url);
     json_object_set_new(location, "prefix",
@@ -69,8 +69,7 @@ int etcd_location_read(const struct etcd_location *options, json_t **out, struct
     if (!options->url)
         return options->ca || options->certificate || options->key || options->user ||
                        options->password
-                   ? error_set(err, EINVAL,
-                               "--store is missing: the other --store-* options require it")
+                   ? error_set(err, EINVAL, "the --store-* options require --store")
                    : 0;
     json_t *location = json_object();
     int r = take_url(options, location, err);

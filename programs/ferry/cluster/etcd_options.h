@@ -12,17 +12,16 @@ struct etcd_location {
 
 #define ETCD_OPTIONS(type, base)                                                                   \
     TEXT_OPTION("store", "etcd://HOST:PORT,.../PREFIX", type, base.url,                            \
-                "keep the cluster's data in this etcd, instead of on the hosts"),                  \
-        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA of etcd's certificates",                \
+                "Store cluster data in etcd instead of on the hosts"),                             \
+        TEXT_OPTION("store-ca", "FILE", type, base.ca, "CA certificate for verifying etcd",        \
                     .needs = "store"),                                                             \
-        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "certificate for etcd",          \
+        TEXT_OPTION("store-cert", "FILE", type, base.certificate, "Client certificate for etcd",   \
                     .needs = "store"),                                                             \
-        TEXT_OPTION("store-key", "FILE", type, base.key, "the certificate's private key",          \
+        TEXT_OPTION("store-key", "FILE", type, base.key, "Private key for --store-cert",           \
                     .needs = "store"),                                                             \
-        TEXT_OPTION("store-user", "NAME", type, base.user, "user name for etcd",                   \
-                    .needs = "store"),                                                             \
+        TEXT_OPTION("store-user", "NAME", type, base.user, "Username for etcd", .needs = "store"), \
         TEXT_OPTION("store-password", "FILE", type, base.password,                                 \
-                    "file with the user's password", .needs = "store")
+                    "Read the etcd password from FILE", .needs = "store")
 
 // Builds the parameter `etcd` of `cluster.init`, which is NULL without --store. Reads the files
 // that the options name.

@@ -33,7 +33,8 @@ int placement_add_rule(void *values, const char *direction, const char *text, st
     size_t length = comma ? (size_t)(comma - text) : strlen(text);
     if (comma && strcmp(comma, ",soft") != 0 &&
         (strncmp(comma, ",soft=", 6) != 0 || units_parse_number(comma + 6, 1000, &weight)))
-        return error_set(err, EINVAL, "'%s': a rule is KIND:NAME[,soft[=WEIGHT]]", text);
+        return error_set(err, EINVAL, "invalid rule '%s': expected KIND:NAME[,soft[=WEIGHT]]",
+                         text);
     json_t *rule = json_pack("{s:s%, s:b}", direction, text, length, "strict", !comma);
     if (comma)
         json_object_set_new(rule, "weight", json_integer((json_int_t)weight));
@@ -54,8 +55,8 @@ int placement_set_priority(void *values, const char *key, const char *text, stru
     const bool is_negative = text[0] == '-';
     uint64_t number;
     if (units_parse_number(text + is_negative, PRIORITY_LIMIT, &number))
-        return error_set(err, EINVAL, "'%s': a priority is a whole number from %d to %d", text,
-                         -PRIORITY_LIMIT, PRIORITY_LIMIT);
+        return error_set(err, EINVAL, "invalid priority '%s': expected an integer from %d to %d",
+                         text, -PRIORITY_LIMIT, PRIORITY_LIMIT);
     return placement_set_value(values, key,
                                json_integer((json_int_t)number * (is_negative ? -1 : 1)), err);
 }
@@ -63,6 +64,6 @@ int placement_set_priority(void *values, const char *key, const char *text, stru
 int placement_set_balance(void *values, const char *key, const char *text, struct error *err)
 {
     if (strcmp(text, "on") != 0 && strcmp(text, "off") != 0)
-        return error_set(err, EINVAL, "'%s': write on or off", text);
+        return error_set(err, EINVAL, "invalid value '%s': expected on or off", text);
     return placement_set_value(values, key, json_boolean(strcmp(text, "on") == 0), err);
 }

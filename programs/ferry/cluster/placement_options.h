@@ -18,29 +18,28 @@ int placement_set_balance(void *values, const char *key, const char *text, struc
 
 #define OPTIONS_PLACEMENT(type, member)                                                            \
     KEYED_OPTION("label", "LABEL", placement_add_word, "labels", type, member,                     \
-                 "a label of the machine, for --with and --away; can be repeated",                 \
+                 "Label the machine for use with --with and --away (repeatable)",                  \
                  .scope = OPTION_IN_CLUSTER),                                                      \
         KEYED_OPTION("host-label", "LABEL", placement_add_word, "host_labels", type, member,       \
-                     "only on hosts with this label", .scope = OPTION_IN_CLUSTER),                 \
+                     "Require a host with this label", .scope = OPTION_IN_CLUSTER),                \
         KEYED_OPTION(                                                                              \
             "need-pool", "POOL", placement_add_word, "pools", type, member,                        \
-            "only on hosts with this pool (the pools of the machine's files are implied)",         \
+            "Require a host with this pool, in addition to those the machine's files are in",      \
             .scope = OPTION_IN_CLUSTER),                                                           \
         KEYED_OPTION("need-net", "NET", placement_add_word, "nets", type, member,                  \
-                     "only on hosts with this network", .scope = OPTION_IN_CLUSTER),               \
+                     "Require a host with this network", .scope = OPTION_IN_CLUSTER),              \
         KEYED_OPTION("with", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "with", type, member,     \
-                     "on the host of machine:NAME, label:LABEL, host:NAME or host-label:LABEL",    \
+                     "Colocate with machine:NAME, label:LABEL, host:NAME or host-label:LABEL",     \
                      .scope = OPTION_IN_CLUSTER),                                                  \
         KEYED_OPTION("away", "WHOM[,soft[=WEIGHT]]", placement_add_rule, "away", type, member,     \
-                     "the opposite of --with: never on that host, or with soft, preferably not",   \
+                     "Avoid the hosts that --with would select; 'soft' makes this a preference",   \
                      .scope = OPTION_IN_CLUSTER),                                                  \
         KEYED_OPTION(                                                                              \
             "priority", "N", placement_set_priority, "priority", type, member,                     \
-            "after a failure, machines with a higher priority get a host first: -1000 to "         \
-            "1000 (0)",                                                                            \
+            "Failover priority, -1000 to 1000; higher values are placed first (default: 0)",       \
             .scope = OPTION_IN_CLUSTER),                                                           \
         KEYED_OPTION("balance", "on|off", placement_set_balance, "balance", type, member,          \
-                     "whether `ferry cluster balance` may migrate the machine (on)",               \
+                     "Allow `ferry cluster balance` to migrate the machine (default: on)",         \
                      .scope = OPTION_IN_CLUSTER),                                                  \
-        TEXT_OPTION("host", "HOST", type, member.host,                                             \
-                    "the only host that the machine may run on", .scope = OPTION_IN_CLUSTER)
+        TEXT_OPTION("host", "HOST", type, member.host, "Pin the machine to this host",             \
+                    .scope = OPTION_IN_CLUSTER)

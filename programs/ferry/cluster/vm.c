@@ -25,8 +25,8 @@ enum { PAGE = 1000 }; // machines in one answer
 
 static const struct option_spec list_options[] = {
     FLAG_OPTION("all", struct vm_options, all,
-                "include deleted machines that a lost host hasn't cleaned up yet", .letter = 'a'),
-    FLAG_OPTION("quiet", struct vm_options, quiet, "Print only the machines' names", .letter = 'q',
+                "Include deleted machines awaiting cleanup on a lost host", .letter = 'a'),
+    FLAG_OPTION("quiet", struct vm_options, quiet, "Print only machine names", .letter = 'q',
                 .excludes = "format"),
     OPTIONS_WIDE,
     OPTIONS_COMMON,
@@ -122,6 +122,8 @@ static const struct subcommand vm_ls = {
     .name = "vm ls",
     .arguments = "",
     .summary = "List the cluster's machines",
+    .examples = "# Show additional columns\n"
+                "ferry vm ls --wide\n",
     .options = list_options,
     OPTION_VALUES(struct vm_options),
     .act = vm_list,
@@ -131,6 +133,8 @@ static const struct subcommand vm_show = {
     .name = "vm show",
     .arguments = "NAME",
     .summary = "Show a machine's full cluster record",
+    .examples = "# Print a machine's record as JSON\n"
+                "ferry vm show web --format json\n",
     .calls = &(const struct method_command){.method = "vm.show"},
 };
 
@@ -159,7 +163,7 @@ static void vm_cancel_if_interrupted(const struct migration_watch *watch)
     interrupted = 0;
     if (daemon_call(&watch->options->common, "vm.cancel_migration",
                     json_pack("{s:s}", "name", watch->name), NULL, &why))
-        message_print("warning: the migration can't be cancelled: %s\n", why.message);
+        message_print("warning: cannot cancel the migration: %s\n", why.message);
 }
 
 // Says which steps the migration has taken, and at the end its result. Neither is worth a long wait
@@ -216,7 +220,7 @@ static void vm_complete_error(const struct vm_options *o, const char *name, stru
     while ((gap = strstr(ending, MESSAGE_GAP)))
         ending = gap + strspn(gap, MESSAGE_GAP " ");
     if (*ending && strstr(whole, ending))
-        error_set(err, err->code, "its migration failed: %s", whole);
+        error_set(err, err->code, "migration failed: %s", whole);
 }
 
 // Adds where the machine is to the error of a migration that was aborted, or is still queued.
@@ -235,12 +239,12 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
         return; // it has arrived without its memory
     const char *state = output_text_of(machine, "state");
     if (cause.code == EIO && strcmp(state, "running") == 0)
-        error_set(err, ECANCELED, "%s; '%s' runs on '%s' as before", cause.message, name, place);
+        error_set(err, ECANCELED, "%s; '%s' is still running on '%s'", cause.message, name, place);
     else if (cause.code == EIO)
-        error_set(err, ECANCELED, "%s; '%s' is on '%s' as before, and its state is '%s'",
-                  cause.message, name, place, state);
+        error_set(err, ECANCELED, "%s; '%s' is still on '%s' (state: %s)", cause.message, name,
+                  place, state);
     else if (waits[0])
-        error_set(err, cause.code, "the machine is %s on '%s', and waits %s", state, place, waits);
+        error_set(err, cause.code, "the machine is %s on '%s', waiting %s", state, place, waits);
 }
 
 // A stopped machine reports no progress, so its record has to tell.
@@ -300,8 +304,7 @@ int vm_migrate(const struct vm_options *o, const char *name, json_t *params, str
         return r;
     const char *state = output_text_of(machine, "state");
     if (!json_object_get(result, "to")) {
-        fprintf(stderr, "note: '%s' is on '%s' already, and its state is '%s'\n", name, o->host,
-                state);
+        fprintf(stderr, "note: '%s' is already on '%s' (state: %s)\n", name, o->host, state);
         output_name(name, state, o->common.format);
         return 0;
     }
@@ -325,15 +328,16 @@ static void vm_print_explanation(const json_t *result)
     const char *here = output_text_of(result, "host"), *best = output_text_of(result, "best");
     const json_t *host;
     size_t i;
-    printf("%s is %s%s\n", output_text_of(result, "name"), here[0] ? "on " : "nowhere", here);
+    printf("%s is %s%s\n", output_text_of(result, "name"),
+           here[0] ? "on " : "not assigned to a host", here);
     if (best[0])
-        printf("it %s go to %s\n", here[0] ? "could" : "should", best);
+        printf("it %s %s\n", here[0] ? "could migrate to" : "would be placed on", best);
     else if (here[0] && output_text_of(result, "why_not")[0])
-        printf("no other host fits\n");
+        printf("no other host can run it\n");
     else if (!here[0])
         printf("%s\n", output_text_of(result, "why_not"));
     if (output_text_of(result, "waits")[0])
-        printf("it waits: %s\n", output_text_of(result, "waits"));
+        printf("waiting: %s\n", output_text_of(result, "waits"));
     if (output_text_of(result, "protection")[0])
         printf("it is %s\n", output_text_of(result, "protection"));
     if (json_array_size(json_object_get(result, "hosts")))
@@ -352,6 +356,8 @@ static const struct subcommand vm_explain = {
     .name = "vm explain",
     .arguments = "NAME",
     .summary = "Explain which hosts can run a machine, and why",
+    .examples = "# Find out which hosts can run web\n"
+                "ferry vm explain web\n",
     .calls = &(const struct method_command){"vm.explain", .print = vm_print_explanation},
 };
 

@@ -20,17 +20,15 @@ struct vm_options {
 
 // Commands wait by default. They accept --wait, which `ferry vm` needed in earlier versions.
 #define OPTIONS_NO_WAIT(type, waits, doesnt_wait)                                                  \
-    FLAG_OPTION("no-wait", type, doesnt_wait,                                                      \
-                "return as soon as the cluster has accepted the request",                          \
+    FLAG_OPTION("no-wait", type, doesnt_wait, "Return as soon as the cluster accepts the request", \
                 .scope = OPTION_IN_CLUSTER),                                                       \
         FLAG_OPTION("wait", type, waits, NULL, .letter = 'w', .excludes = "no-wait")
 #define VM_OPTIONS_NO_WAIT OPTIONS_NO_WAIT(struct vm_options, wait, no_wait)
 #define OPTION_USE_SPARE(type, member)                                                             \
-    FLAG_OPTION("use-room", type, member,                                                          \
-                "go on even if that uses up the room that the cluster keeps for a failure",        \
+    FLAG_OPTION("use-room", type, member, "Allow using capacity reserved for failover",            \
                 .scope = OPTION_IN_CLUSTER)
 #define VM_OPTION_TIMEOUT                                                                          \
-    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",        \
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "Time to wait (default: 60s)",   \
                    .excludes = "no-wait", .scope = OPTION_IN_CLUSTER)
 
 // Waits until the machine runs. A `timeout_ns` of 0 is a minute. With `shows`, it prints what the

@@ -21,7 +21,7 @@ static int vm_clone_create(const struct common_options *common, json_t *params, 
         if (r || json_object_get(*result, "clones"))
             return r;
         if (!json_object_get(params, "template"))
-            fprintf(stderr, "the machine's host is writing the template\n");
+            fprintf(stderr, "creating the template on the machine's host\n");
         json_object_set(params, "template", json_object_get(*result, "template"));
         json_decref(*result);
         *result = NULL;
@@ -46,17 +46,18 @@ static int vm_clone_undo(const struct common_options *common, const json_t *clon
                                   json_pack("{s:s}", "name", json_field_text(clone, "uuid")), NULL,
                                   &why) &&
             !error_is(&why, "not-found"))
-            return error_prefix(err, "the clones from '%s' on remain (%.200s)",
+            return error_prefix(err, "cannot clean up '%s' and later clones (%s)",
                                 output_text_of(clone, "name"), why.message);
     }
-    return error_prefix(err, "no clone was made");
+    return error_prefix(err, "no clones were created");
 }
 
 // On a single host, an interruption removes the clones. Here it only ends the wait.
 static void vm_clone_on_interrupt(int number)
 {
-    static const char text[] = "\nThe cluster goes on starting the clones: `ferry vm ls` shows "
-                               "them, and `ferry vm delete` removes them.\n";
+    static const char text[] = "\n"
+                               "The clones are still starting in the background. List them with "
+                               "`ferry vm ls`, or remove them with `ferry vm delete`.\n";
     (void)!write(STDERR_FILENO, text, sizeof(text) - 1);
     signal(number, SIG_DFL);
     raise(number);
@@ -85,7 +86,7 @@ int vm_clone(const struct common_options *common, json_t *params, struct error *
                                         "template", json_object_get(result, "template")),
                               NULL, &why))
         message_print(
-            "warning: the template stays until the machine is cloned again or deleted: %s\n",
+            "warning: the template will be kept until the machine is cloned again or deleted: %s\n",
             why.message);
     for (size_t i = 0; i < json_array_size(clones) && !r; i++)
         output_name(vm_clone_name(common, json_array_get(clones, i), name),

@@ -76,11 +76,13 @@ static int vm_create_check_name(const char *name, struct error *err)
 {
     const char *slash = strchr(name, '/');
     if (slash)
-        return error_set(err, EINVAL, "'%s': to create a tenant's machine, use `%s --tenant %.*s`",
-                         name, slash + 1, (int)(slash - name), name);
+        return error_set(
+            err, EINVAL,
+            "invalid name '%s'. To create a machine for a tenant, use `%s --tenant %.*s`", name,
+            slash + 1, (int)(slash - name), name);
     return name_is_free(name)
                ? 0
-               : error_set(err, EINVAL, "'%s' is not a machine name: a name has " NAME_RULE, name);
+               : error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE, name);
 }
 
 // Adds the keys of the user who runs ferry.
@@ -88,8 +90,8 @@ static void add_own_keys(struct login_options *login)
 {
     login_keys_add_own(&login->keys);
     if (!login->keys.count && !login->user_data)
-        fprintf(stderr, "note: you have no SSH key (~/.ssh/*.pub), so only `ferry vm "
-                        "console` lets you in: --ssh-key FILE names a key\n");
+        fprintf(stderr, "note: no SSH key found (~/.ssh/*.pub), so you can only log in with `ferry "
+                        "vm console`. To specify a key, use --ssh-key FILE\n");
 }
 
 static int request_image(struct cluster_machine *machine, json_t *params, struct error *err)
@@ -112,7 +114,7 @@ static int request_image(struct cluster_machine *machine, json_t *params, struct
         json_object_set_new(params, "disk_size",
                             json_integer((json_int_t)machine->options.disk_size));
     if (data && json_object_set_new(params, "user_data", json_stringn(data, length)))
-        r = error_set(err, EINVAL, "user data '%s': it isn't valid UTF-8", login->user_data);
+        r = error_set(err, EINVAL, "user data '%s' isn't valid UTF-8", login->user_data);
     return r;
 }
 
@@ -123,9 +125,9 @@ static int request_config(struct create_options *o, json_t *params, struct error
     struct machine_config *config = &o->machine.config;
     struct cluster_machine usual;
     if (!o->machine.image)
-        return error_set(err, EINVAL, "a tenant's machines must start from an image: say --image");
+        return error_set(err, EINVAL, "--image is required for tenant machines");
     if (o->machine.options.disk_cache)
-        return error_set(err, EINVAL, "only an operator can choose --disk-cache");
+        return error_set(err, EINVAL, "only operators can set --disk-cache");
     int r = new_machine_publish(&o->machine.options, config, err);
     if (!r)
         r = request_image(&o->machine, params, err);
@@ -147,48 +149,49 @@ static int vm_create_main(const struct subcommand *command, int argc, char **arg
 static const struct option_spec create_options[] = {
     TEXT_OPTION(
         "file", "FILE", struct create_options, file,
-        "the machine's description, as for `ferry run --config`, plus \"placement\" and \"ha\"",
+        "Configuration file, as for `ferry run --config`, plus \"placement\" and \"ha\" keys",
         .letter = 'f'),
     TEXT_OPTION("image", "IMAGE", struct create_options, machine.image,
-                "start from this image, such as debian:12: the machine gets a disk of its own, and "
-                "hosts download the image when they need it"),
+                "Create the machine's disk from an image such as debian:12, which hosts download "
+                "on demand"),
     TEXT_OPTION("pool", "POOL", struct create_options, machine.pool,
                 "Pool for the image's disk (default: the only shared or local pool)"),
     OPTIONS_MACHINE(struct create_options, machine.config),
     OPTIONS_NEW_MACHINE(struct create_options, machine.config, machine.options),
     OPTIONS_PLACEMENT(struct create_options, placement),
     TEXT_OPTION("restart", "always|on-failure|never", struct create_options, restart,
-                "whether the machine restarts after it ends by itself (on-failure)"),
-    FLAG_OPTION("no-ha", struct create_options, no_ha,
-                "the machine keeps running when its host doesn't answer, and never starts "
-                "elsewhere without `ferry vm declare-dead`"),
+                "Restart policy for when the machine stops on its own (default: on-failure)"),
+    FLAG_OPTION(
+        "no-ha", struct create_options, no_ha,
+        "Keep the machine running if its host is unreachable, and fail over only after `ferry vm "
+        "declare-dead`"),
     TEXT_OPTION("request", "ID", struct create_options, request,
-                "an ID of your choice: repeating a request with the same ID doesn't create a "
-                "second machine"),
+                "Idempotency key; retrying with the same ID won't create a second machine"),
     TEXT_OPTION("tenant", "TENANT", struct create_options, tenant,
-                "the tenant that owns the machine; outside the tenant, its name is TENANT/NAME"),
-    FLAG_OPTION("stopped", struct create_options, stopped, "don't start the machine"),
+                "Tenant that owns the machine; others refer to it as TENANT/NAME"),
+    FLAG_OPTION("stopped", struct create_options, stopped, "Don't start the machine"),
     OPTION_USE_SPARE(struct create_options, vm.use_spare_capacity),
     FLAG_OPTION("dry-run", struct create_options, dry_run,
-                "only print the request to the cluster, as JSON", .excludes = "wait"),
+                "Print the request as JSON without sending it", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
-    FLAG_OPTION("wait", struct vm_options, wait, "wait until the machine runs", .letter = 'w'),
-    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "how long to wait (60s)",
+    FLAG_OPTION("wait", struct vm_options, wait, "Wait until the machine is running",
+                .letter = 'w'),
+    TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "Time to wait (default: 60s)",
                    .implies = "wait", .scope = OPTION_IN_CLUSTER),
     OPTIONS_COMMON,
     {0},
 };
 // Features of `ferry run` that a cluster doesn't support.
 #define NO_SHARES                                                                                  \
-    "a cluster can't share folders, because they are on one host only: let the guest mount a "     \
-    "network file system, such as NFS"
+    "clusters don't support shared folders, which exist on only one host. Mount a network file "   \
+    "system such as NFS in the guest instead"
 static const struct option_hint hints[] = {
     {"--share", NO_SHARES},
     {"--volume", NO_SHARES},
     {"-v", NO_SHARES},
-    {"-d", "leave it out: the machine runs on a host of the cluster anyway"},
-    {"--detach", "leave it out: the machine runs on a host of the cluster anyway"},
-    {"--name", "the name is the argument: `ferry vm create NAME`"},
+    {"-d", "omit it, because cluster machines always run in the background"},
+    {"--detach", "omit it, because cluster machines always run in the background"},
+    {"--name", "pass the name as an argument, as in `ferry vm create NAME`"},
     {0},
 };
 
@@ -196,11 +199,13 @@ const struct subcommand vm_create = {
     .name = "vm create",
     .arguments = "NAME",
     .summary = "Create a machine and start it on a cluster host",
-    .details = "Specify files as POOL:FILE or by absolute path. The machine starts on a host that "
-               "has them.\n"
-               "Options override the file's settings, and replace its disks and networks.\n"
-               "With an image, --wait waits up to 15 minutes.",
-    .examples = "ferry vm create web --image debian --memory 2G --wait\n"
+    .details =
+        "Specify files as POOL:FILE or by absolute path, and the machine will start on a host that "
+        "has them. Command-line options override the settings in --file and replace its disks and "
+        "networks. For image-based machines, --wait allows up to 15 minutes." DEVICE_SYNTAX_HELP,
+    .examples = "# Create a machine and wait for it to start\n"
+                "ferry vm create web --image debian --memory 2G --wait\n"
+                "# Choose the pool and host\n"
                 "ferry vm create db --image debian --pool data --host host2\n",
     .options = create_options,
     .hints = hints,

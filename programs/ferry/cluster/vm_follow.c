@@ -18,7 +18,8 @@ static int vm_follow_here(const struct common_options *common, const json_t *mac
     if (r)
         return r;
     r = runtime_dir_is_alive(&dir, uuid) == -ENOENT
-            ? error_set(err, ESRCH, "'%s' hasn't started%s%s (`ferry vm explain %s`)", name,
+            ? error_set(err, ESRCH,
+                        "'%s' hasn't started%s%s. For details, run: ferry vm explain %s", name,
                         reason[0] ? ": " : "", reason, name)
             : here(&dir, uuid, opaque, err);
     runtime_dir_close(&dir);
@@ -50,8 +51,9 @@ static void vm_follow_note_new_host(const struct common_options *common, const c
     const char *host = output_text_of(now, "host");
     if (*host && strcmp(host, output_text_of(before, "host")) != 0)
         fprintf(stderr,
-                "\nferry: note: '%s' is on host '%s' now: repeat the command to follow it\n", name,
-                host);
+                "\n"
+                "ferry: note: '%s' moved to host '%s'. Run the command again to reconnect\n",
+                name, host);
 }
 
 int vm_follow(const struct common_options *common, const char *name, json_t *question,
@@ -67,7 +69,9 @@ int vm_follow(const struct common_options *common, const char *name, json_t *que
     bool is_here =
         json_is_true(json_object_get(machine, "here")) && !cluster_access_is_elsewhere(common);
     if (!r && !output_text_of(machine, "host")[0])
-        r = error_set(err, ESRCH, "'%s' is on no host (`ferry vm explain %s`)", name, name);
+        r = error_set(err, ESRCH,
+                      "'%s' isn't assigned to a host. For details, run: ferry vm explain %s", name,
+                      name);
     else if (!r)
         r = is_here ? vm_follow_here(common, machine, here, opaque, err)
                     : vm_follow_elsewhere(common, machine, question, elsewhere, opaque, err);

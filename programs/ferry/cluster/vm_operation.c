@@ -92,9 +92,8 @@ int vm_await_running(const struct common_options *common, const char *name, uint
                          vm_check_state, &awaited, err);
     status_line_keep(&awaited.line);
     if (r == -EIO)
-        return error_prefix(err, "'%s' doesn't start", name);
-    return r == -ETIMEDOUT ? error_prefix(err, "'%s' is still not running after the timeout", name)
-                           : r;
+        return error_prefix(err, "cannot start '%s'", name);
+    return r == -ETIMEDOUT ? error_prefix(err, "timed out waiting for '%s' to start", name) : r;
 }
 
 static int vm_check_placed(void *opaque, const json_t *machine, struct error *err)
@@ -113,7 +112,8 @@ static int vm_check_first_start(void *opaque, const json_t *machine, struct erro
         strcmp(output_text_of(machine, "desired"), "stopped") == 0)
         return json_is_true(json_object_get(machine, "has_run"))
                    ? 0
-                   : error_set(err, EIO, "it has stopped: %s", output_text_of(machine, "reason"));
+                   : error_set(err, EIO, "the machine stopped: %s",
+                               output_text_of(machine, "reason"));
     int r = vm_check_state(opaque, machine, err);
     return r ? r : !json_is_true(json_object_get(machine, "has_run"));
 }
@@ -124,11 +124,11 @@ int vm_await_first_start(const struct common_options *common, const char *name, 
     struct awaited awaited = {.shows = shows};
     if (daemon_await(common, 0, "vm.show", json_pack("{s:s}", "name", name), vm_check_placed, NULL,
                      err))
-        return error_prefix(err, "'%s' gets no host", name);
+        return error_prefix(err, "cannot find a host for '%s'", name);
     int r = daemon_await(common, 24 * 3600 * NSEC_PER_SEC, "vm.show",
                          json_pack("{s:s}", "name", name), vm_check_first_start, &awaited, err);
     status_line_keep(&awaited.line);
-    return r ? error_prefix(err, "'%s' doesn't start", name) : 0;
+    return r ? error_prefix(err, "cannot start '%s'", name) : 0;
 }
 
 // ---- operations ----
@@ -190,7 +190,7 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
     int r = daemon_call_for(&o->common, request->call_ms ?: DAEMON_CALL_MS, request->method, params,
                             &result, err);
     if (output_text_of(result, "untried")[0])
-        fprintf(stderr, "note: not tried for the next start of '%s': %s\n", name,
+        fprintf(stderr, "note: %s: not covered by the trial start: %s\n", name,
                 output_text_of(result, "untried"));
     if (r || o->no_wait)
         return r;
@@ -204,7 +204,7 @@ int vm_operate(const struct vm_options *o, const char *name, const struct vm_req
     const char *verb = request->method + strlen("vm.");
     if (r == -ETIMEDOUT)
         return error_prefix(err, "the cluster is still trying to %s '%s'", verb, name);
-    return r ? error_prefix(err, "'%s' doesn't %s", name, verb) : 0;
+    return r ? error_prefix(err, "cannot %s '%s'", verb, name) : 0;
 }
 
 // ---- checks ----
@@ -220,10 +220,10 @@ int vm_check_restart(const struct common_options *common, const char *name, stru
     const char *obstacle = output_text_of(result, "obstacle");
     const char *untried = output_text_of(result, "untried");
     if (untried[0] && !obstacle[0])
-        fprintf(stderr, "note: not tried for the next start of '%s': %s\n", name, untried);
+        fprintf(stderr, "note: %s: not covered by the trial start: %s\n", name, untried);
     if (!obstacle[0])
         return 0;
-    return error_set(err, EBUSY, "'%s' runs, and couldn't start again: %s", name, obstacle);
+    return error_set(err, EBUSY, "'%s' is running, but would fail to restart: %s", name, obstacle);
 }
 
 void vm_warn_if_no_host_fits(const struct common_options *common, const char *name)
@@ -302,8 +302,8 @@ int vm_refuse_deleted_disks(const struct common_options *common, const char *nam
     json_auto_t *texts = vm_list_deleted_disks(common, name);
     if (!texts)
         return 0;
-    return error_set(err, ESTALE,
-                     "'%s' runs on. %s Save the data with `ferry backup %s`, and then end the "
-                     "machine with `ferry kill %s`",
-                     name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
+    return error_set(
+        err, ESTALE,
+        "'%s' was left running. %s Save the data with `ferry backup %s`, then run: ferry kill %s",
+        name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
 }

@@ -275,8 +275,7 @@ static int vm_set_check_disks(const struct vm_change *change, struct error *err)
         const struct disk_config *disk = &o->added.disks[i];
         if (disk->path[0] == '/' && !disk->size && !disk->base && access(disk->path, F_OK) != 0 &&
             errno == ENOENT)
-            return error_set(err, ENOENT,
-                             "the disk '%s' doesn't exist: add ,size=SIZE to create it",
+            return error_set(err, ENOENT, "disk '%s' not found. To create it, append ',size=SIZE'",
                              disk->path);
     }
     return 0;
@@ -319,9 +318,9 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
 int vm_set(const char *name, void *options, struct error *err)
 {
     struct set_options *o = options;
-    int r = machine_config_check_no_shares(&o->added, "a cluster can't run the machine", err);
+    int r = machine_config_check_no_shares(&o->added, "the machine can't run in a cluster", err);
     if (!r && o->added.vsock.socket && o->added.vsock.socket[0] != '/')
-        r = error_set(err, EINVAL, "--vsock: the hosts of a cluster need an absolute path");
+        r = error_set(err, EINVAL, "--vsock requires an absolute path in a cluster");
     if (!r)
         r = cluster_machine_check_files(&o->added, err);
     if (r)

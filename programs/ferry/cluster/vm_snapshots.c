@@ -17,7 +17,7 @@ static json_t *vm_snapshots_read(const struct common_options *common, const char
     daemon_call(common, "vm.snapshot.list", json_pack("{s:s}", "name", machine), &result, err);
     json_t *list = json_incref(json_object_get(result, member));
     if (!list && !err->code)
-        error_set(err, EPROTO, "the cluster's answer has no list of snapshots");
+        error_set(err, EPROTO, "invalid cluster response: missing snapshot list");
     return list;
 }
 
@@ -71,8 +71,10 @@ int vm_snapshots_check(const struct common_options *common, const char *machine,
         return -err->code;
     if (json_list_find(list, "name", name))
         return 0;
-    return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine, name,
-                     machine);
+    return error_set(
+        err, ENOENT,
+        "'%s' has no snapshot named '%s'. To list snapshots, run: ferry snapshot ls %s", machine,
+        name, machine);
 }
 
 int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
@@ -110,7 +112,9 @@ int vm_snapshots_export_disk(const struct common_options *common, const char *ma
         return r;
     json_object_set(shown, "host", json_object_get(shown, "last_host")); // only if it has no host
     if (!output_text_of(shown, "host")[0])
-        return error_set(err, ENOENT, "'%s' hasn't run yet, so no host has its disks", machine);
+        return error_set(err, ENOENT,
+                         "'%s' has never been started, so its disks aren't on any host yet",
+                         machine);
     r = vm_stream_open(&stream, common, shown, json_pack("{s:s}", "what", "disk"), err);
     if (!r)
         r = control_client_adopt(&client, stream.fd, HELLO_MS, err);

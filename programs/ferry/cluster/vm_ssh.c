@@ -30,7 +30,7 @@ static int set_environment(const struct common_options *common, const char *uuid
                      {"FERRY_CLUSTER", common->cluster},
                      {"FERRY_CERTIFICATES", common->certificates}};
     if (readlink("/proc/self/exe", program, sizeof(program) - 1) < 0)
-        return error_set_errno(err, errno, "finding this program");
+        return error_set_errno(err, errno, "cannot locate the ferry executable");
     // --runtime-dir overrides FERRY_CLUSTER.
     if (!cluster_access_is_elsewhere(common))
         unsetenv("FERRY_CLUSTER");
@@ -50,7 +50,7 @@ static int add_host_key(struct ssh_args *args, const char *uuid, struct error *e
         return r;
     r = data_dir_create(directory);
     if (r)
-        return error_set_errno(err, -r, "making '%s'", directory);
+        return error_set_errno(err, -r, "cannot create '%s'", directory);
     r = ssh_args_add(args, err, "-oUserKnownHostsFile=\"%s/cluster_known_hosts\"", directory);
     if (!r)
         r = ssh_args_add(args, err, "-oStrictHostKeyChecking=accept-new");
@@ -74,10 +74,10 @@ int vm_ssh_find_args(const struct common_options *common, const char *name, cons
     if (uuid_parse(uuid, &parsed) || (user && !chosen && !seed_user_is_valid(user)))
         r = error_set(
             err, EPROTO,
-            "the host's answer has no valid UUID and user of '%s': the host may be compromised",
-            name);
+            "the host returned an invalid UUID or user name for '%s' and may be compromised", name);
     else if (!output_text_of(machine, "host")[0])
-        r = error_set(err, ESRCH, "'%s' isn't running (ferry vm start %s)", name, name);
+        r = error_set(err, ESRCH, "'%s' isn't running. To start it, run: ferry vm start %s", name,
+                      name);
     if (!r)
         r = set_environment(common, uuid, err);
     if (!r)
@@ -123,7 +123,7 @@ int vm_ssh_join(const struct common_options *common, const char *name, struct er
         fd = vm_ssh_connect_server(&link, err);
         if (fd == -EAGAIN && !waits)
             fprintf(stderr,
-                    "note: waiting for the machine's SSH server on port 22 (Ctrl-C cancels)\n");
+                    "note: waiting for the machine's SSH server on port 22 (Ctrl-C to cancel)\n");
         if (fd >= 0) {
             byte_pump_stdio(fd);
             close(fd);

@@ -37,14 +37,14 @@ static int open_elsewhere(struct vm_stream *stream, const struct common_options 
         return r;
     }
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair) != 0)
-        return error_set_errno(err, errno, "a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     stream->inner = pair[1];
     r = pthread_create(&stream->thread, NULL, vm_stream_pass_bytes, stream);
     if (r) {
         close(pair[0]);
         close(pair[1]);
         stream->inner = -1;
-        return error_set_errno(err, r, "a thread");
+        return error_set_errno(err, r, "cannot start a thread");
     }
     stream->fd = pair[0];
     return 0;

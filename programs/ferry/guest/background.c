@@ -29,7 +29,7 @@ static int background_await(pid_t child, int ready, struct error *err)
         return stop_signals_status();
     const int r = program_wait(child, &status);
     if (r)
-        return error_set_errno(err, -r, "waiting for the background process");
+        return error_set_errno(err, -r, "cannot wait for the background process");
     if (stop_signals_status())
         return stop_signals_status();
     return WIFEXITED(status) ? WEXITSTATUS(status) : STATUS_SIGNAL + WTERMSIG(status);
@@ -39,7 +39,7 @@ int background_detach(int *ready, struct error *err)
 {
     int ends[2];
     if (pipe2(ends, O_CLOEXEC) != 0)
-        return error_set_errno(err, errno, "creating a pipe");
+        return error_set_errno(err, errno, "cannot create a pipe");
     auto_close int input = ends[0];
     fflush(NULL);
     const pid_t child = fork();
@@ -49,7 +49,7 @@ int background_detach(int *ready, struct error *err)
         return OPTIONS_GO;
     }
     close(ends[1]);
-    return child < 0 ? error_set_errno(err, code, "starting a process")
+    return child < 0 ? error_set_errno(err, code, "cannot start a process")
                      : background_await(child, input, err);
 }
 

@@ -89,10 +89,10 @@ int command_report_run(struct command_report *report, struct guest_client *clien
     if (first)
         run_report_begin(&report->file, first);
     else if (!options->resumed)
-        return error_set(err, EIO, "--report: the machine doesn't send its counters");
+        return error_set(err, EIO, "--report: cannot read the machine's counters");
     report->client = client;
     int r = sleeping_thread_start(&report->sampler, command_report_sampler_main, report,
-                                  "the thread of --report", err);
+                                  "the --report thread", err);
     if (r)
         return r;
     struct command_options reporting = *options;

@@ -45,9 +45,9 @@ int command_option_add_variable(void *options, const char *text, struct error *e
     while (list[count])
         count++;
     if (!length)
-        return error_set(err, EINVAL, "'%s' has no name: write NAME=VALUE", text);
+        return error_set(err, EINVAL, "invalid variable '%s': expected NAME=VALUE", text);
     if (count == COMMAND_VARIABLES_LIMIT)
-        return error_set(err, EINVAL, "more than %d variables", COMMAND_VARIABLES_LIMIT);
+        return error_set(err, EINVAL, "too many variables (maximum: %d)", COMMAND_VARIABLES_LIMIT);
     list[count] = text[length] ? text : NULL;
     for (char **own = environ; *own && !list[count]; own++)
         if (strncmp(*own, text, length) == 0 && (*own)[length] == '=')
@@ -83,7 +83,7 @@ int command_option_add_variables(void *options, const char *path, struct error *
     if (fd < 0)
         return fd;
     if (o->variable_file_count == COMMAND_FILES_LIMIT)
-        return error_set(err, EINVAL, "more than %d files", COMMAND_FILES_LIMIT);
+        return error_set(err, EINVAL, "too many files (maximum: %d)", COMMAND_FILES_LIMIT);
     int r = fstat(fd, &st) != 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &contents, NULL);
     char *text = r ? NULL : options_keep(contents, "", ""); // `environment` will point into it
     if (!text)
@@ -110,8 +110,7 @@ int command_options_check(const struct command_options *options, struct error *e
     if (fstat(STDIN_FILENO, &input) != 0 || S_ISCHR(input.st_mode))
         return 0;
     return error_set(err, EINVAL,
-                     "the input is not a terminal, and the guest's terminal would damage it: leave "
-                     "out -t");
+                     "standard input is not a terminal, so -t would corrupt the data. Omit -t");
 }
 
 // ---- waiting ----
@@ -137,7 +136,7 @@ static int session_poll(struct command_session *s, struct pollfd *fds, nfds_t co
 {
     const uint64_t now = clock_monotonic_ns(), end = s->channel->deadline_ns;
     if (now >= end)
-        return error_set(err, EINTR, "the command doesn't end");
+        return error_set(err, EINTR, "the command didn't exit in time");
     fds[0] = (struct pollfd){.fd = stop_signals_fd(), .events = POLLIN};
     poll(fds, count, clock_poll_ms(end - now));
     return fds[0].revents ? session_stop(s, err) : 0;
@@ -158,7 +157,7 @@ static int session_write(struct command_session *s, int fd, const void *bytes, s
         const size_t part = MIN(length - done, PIPE_BUF);
         ssize_t n = fds[1].revents ? write(fd, (const char *)bytes + done, part) : 0;
         if (n < 0 && errno != EAGAIN)
-            return error_set_errno(err, errno, "writing the command's output");
+            return error_set_errno(err, errno, "cannot write the command's output");
         done += n > 0 ? (size_t)n : 0;
     }
     return 0;
@@ -223,7 +222,7 @@ static int session_send_input(struct command_session *s, struct error *err)
     uint8_t chunk[GUEST_CHUNK_SIZE];
     ssize_t n = read(STDIN_FILENO, chunk, sizeof(chunk));
     if (n < 0 && errno != EBADF) // nohup leaves a descriptor that can't be read
-        return errno == EAGAIN ? 0 : error_set_errno(err, errno, "reading standard input");
+        return errno == EAGAIN ? 0 : error_set_errno(err, errno, "cannot read standard input");
     s->has_input = s->awaits_taken = n > 0;
     guest_message_send(s->channel, GUEST_MESSAGE_INPUT, chunk, n > 0 ? (size_t)n : 0, NULL);
     return 0;
@@ -362,7 +361,7 @@ int command_session_fail(const struct subcommand *command, struct guest_client *
                          const struct error *err)
 {
     if (stop_signals_status() == STATUS_TIMEOUT)
-        fprintf(stderr, "ferry: %s: the timeout has expired\n", command->name);
+        fprintf(stderr, "ferry: %s: timed out\n", command->name);
     if (stop_signals_status())
         return stop_signals_status();
     if (err->code == EPIPE && client) // as in `ferry exec web yes | head`

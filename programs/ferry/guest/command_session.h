@@ -38,18 +38,19 @@ struct command_options {
 // `type` is the struct with the command's values, and `member` its struct command_options.
 #define OPTIONS_COMMAND(type, member)                                                              \
     OPTIONS_COMMAND_ENVIRONMENT(type, member),                                                     \
-        FLAG_OPTION("interactive", type, member.interactive, "pass standard input to the command", \
+        FLAG_OPTION("interactive", type, member.interactive, "Pass standard input to the command", \
                     .letter = 'i'),                                                                \
-        FLAG_OPTION("tty", type, member.terminal, "give the command a terminal", .letter = 't')
+        FLAG_OPTION("tty", type, member.terminal, "Allocate a terminal for the command",           \
+                    .letter = 't')
 #define OPTIONS_COMMAND_ENVIRONMENT(type, member)                                                  \
     MEMBER_CALL_OPTION("env", "NAME[=VALUE]", command_option_add_variable, type, member,           \
-                       "an environment variable for the command; without a value, that of this "   \
-                       "shell; can be repeated",                                                   \
+                       "Set an environment variable for the command; omit VALUE to inherit it "    \
+                       "from your shell (repeatable)",                                             \
                        .letter = 'e', .is_secret = true),                                          \
         MEMBER_CALL_OPTION("env-file", "FILE", command_option_add_variables, type, member,         \
-                           "the same for each line of this file"),                                 \
+                           "Read environment variables from FILE, one per line"),                  \
         TEXT_OPTION("workdir", "DIR", type, member.directory,                                      \
-                    "the command's working directory in the guest (/root)", .letter = 'w')
+                    "Working directory in the guest (default: /root)", .letter = 'w')
 int command_option_add_variable(void *options, const char *text, struct error *err);
 int command_option_add_variables(void *options, const char *path, struct error *err);
 // Returns 0, or -EINVAL with a message if the options don't fit this process's standard input.

@@ -111,8 +111,8 @@ int copy_helper_open_source(struct copy_helper *helper, const char *path,
     if (!job.place.is_shared && stat(path, &st) == 0 &&
         (S_ISFIFO(st.st_mode) || S_ISSOCK(st.st_mode)))
         return error_set(err, EINVAL,
-                         "'%s' is a pipe or a socket, and only files can be copied: send its data "
-                         "to `ferry exec -i NAME sh -c 'cat >FILE'`",
+                         "cannot copy '%s': it's a pipe or socket. Pipe the data into `ferry exec "
+                         "-i NAME sh -c 'cat >FILE'` instead",
                          path);
     auto_close int dir = host_path_open_parent(&job.place, false, name, err);
     if (dir < 0)
@@ -169,7 +169,7 @@ static int copy_helper_check_target(const struct copy_job *job, const char *path
     if (dir < 0)
         return error_set(err, why.code, "%s", why.message);
     if (makes_directory && mkdirat(dir, name, 0777) != 0 && errno != EEXIST)
-        return error_set_errno(err, errno, "creating '%s'", path);
+        return error_set_errno(err, errno, "cannot create '%s'", path);
     const bool is_directory =
         fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISDIR(st.st_mode);
     if (makes_directory && !is_directory)
@@ -207,7 +207,7 @@ int copy_helper_open_target(struct copy_helper *helper, const char *path, const 
     char whole[2 * PATH_MAX], trimmed[PATH_MAX];
     struct stat st;
     if (!*path)
-        return error_set(err, ENOENT, "the target's path is empty");
+        return error_set(err, ENOENT, "the target path is empty");
     if (!source || stat(path, &st) != 0 || !S_ISDIR(st.st_mode)) {
         job.needs_directory = source && has_slash;
         return copy_helper_open_exact(helper, &job, path, !source && has_slash, config, err);
@@ -238,7 +238,7 @@ static int copy_helper_carry(void *opaque, struct guest_channel *session, struct
     }
     const ssize_t n = recv(helper->socket, &result, sizeof(result), 0);
     if (n != sizeof(result)) // the text says why the helper couldn't start
-        return error_set(err, EIO, "ferry-copy has ended: %.*s", n > 0 ? (int)n : 0,
+        return error_set(err, EIO, "ferry-copy exited unexpectedly: %.*s", n > 0 ? (int)n : 0,
                          (const char *)&result);
     if (!result.code)
         return 0;

@@ -67,7 +67,7 @@ int guest_access_confine(const struct common_options *common, unsigned calls, st
     int r = refused_calls_enter(calls);
     if (r == -ENOSYS) // such a kernel runs machines only with --sandbox off
         return 0;
-    return r ? error_set_errno(err, -r, "filtering the command's system calls") : 0;
+    return r ? error_set_errno(err, -r, "cannot install the seccomp filter") : 0;
 }
 
 void guest_access_close(struct guest_access *access)

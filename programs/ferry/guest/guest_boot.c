@@ -43,18 +43,18 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
     const uint64_t now = clock_monotonic_ns();
     const bool has_cloud_init = phases->has_cloud_init;
     if (phases->panicked)
-        return error_set(err, EOWNERDEAD, "the guest has crashed: its kernel has panicked");
+        return error_set(err, EOWNERDEAD, "the guest kernel panicked");
     if (guest_client_state(boot->client).resets >= RESETS_LIMIT)
-        return error_set(err, EOWNERDEAD, "the guest reboots again and again");
+        return error_set(err, EOWNERDEAD, "the guest is stuck in a reboot loop");
     if (!phases->prompted || boot->session || boot->has_finished)
         boot->prompt_ns = now;
     if (now < boot->prompt_ns + (boot->prompt_ns - boot->begin_ns) / 4 +
                   (has_cloud_init ? AFTER_CLOUD_INIT_S : AFTER_PROMPT_S) * NSEC_PER_SEC)
         return 0;
-    return error_set(err, ENOTSUP, "ferry-guest, which runs commands, hasn't started: %s",
-                     has_cloud_init ? "the user data must not disable cloud-init's vendor data, "
-                                      "and the kernel needs virtio_console and iso9660"
-                                    : "the image has booted without cloud-init. Use a cloud image");
+    return error_set(err, ENOTSUP, "the guest agent (ferry-guest) didn't start: %s",
+                     has_cloud_init ? "check that the user data doesn't disable cloud-init vendor "
+                                      "data and that the kernel supports virtio_console and iso9660"
+                                    : "the image booted without cloud-init. Use a cloud image");
 }
 
 // Returns -EAGAIN if the guest is about to reboot.
@@ -145,13 +145,13 @@ int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir,
     if (status == SCRIPT_NOT_MOUNTED)
         return error_set(
             err, EREMOTEIO,
-            "the guest of '%s' can't mount a shared folder. Its kernel needs virtiofs, "
-            "and the mount point must be a directory, or possible to create",
+            "cannot mount a shared folder in '%s'. Check that the guest kernel supports virtiofs "
+            "and that the mount point is a directory or can be created",
             name);
     if (status == SCRIPT_FAILED)
         return error_set(err, EREMOTEIO,
-                         "cloud-init has failed in '%s', so the machine is only partly set up. The "
-                         "guest's /var/log/cloud-init.log has the details",
+                         "cloud-init failed in '%s', so setup is incomplete. For details, see "
+                         "/var/log/cloud-init.log in the guest",
                          name);
     return 0;
 }

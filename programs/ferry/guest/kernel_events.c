@@ -104,12 +104,12 @@ void kernel_events_print(const struct kernel_events *events)
     const json_t *event, *line;
     size_t i, j;
     json_array_foreach (events->list, i, event) {
-        fprintf(stderr, "warning: the guest's kernel has reported an event (%s):\n",
+        fprintf(stderr, "warning: the guest kernel reported a problem (%s):\n",
                 json_field_text(event, "kind"));
         json_array_foreach (json_object_get(event, "lines"), j, line)
             fprintf(stderr, "  | %s\n", json_string_value(line));
     }
     if (events->dropped)
-        fprintf(stderr, "warning: the guest's kernel has reported %" PRIu64 " more events\n",
+        fprintf(stderr, "warning: %" PRIu64 " more guest kernel events not shown\n",
                 events->dropped);
 }

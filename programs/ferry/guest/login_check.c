@@ -110,8 +110,9 @@ static int login_check_try(const struct login_check *check, const char *user, st
     if (!strstr(err->message, "Password change required"))
         return -EACCES;
     fprintf(stderr,
-            "note: %s's password has expired, so run `ferry ssh %s` and change it before you run "
-            "commands over SSH. To avoid this, add `chpasswd: {expire: false}` to the user data\n",
+            "note: the password for %s has expired. Log in with `ferry ssh %s` to change it before "
+            "running commands over SSH. To prevent this, add `chpasswd: {expire: false}` to the "
+            "user data\n",
             user, check->name);
     return 0;
 }
@@ -124,11 +125,11 @@ static int login_check_await_boot(const struct runtime_dir *dir, const char *nam
     struct guest_client *client = NULL;
     int r = guest_client_open(&client, dir, name, err);
     if (r || guest_client_await_program(client, PROGRAM_MS, err) != 0)
-        r = error_set(err, ENOTCONN, "cloud-init hasn't started ferry-guest, or is missing");
+        r = error_set(err, ENOTCONN, "cloud-init is missing or didn't start ferry-guest");
     else
         r = guest_boot_await(client, dir, name, START_CLOUD_INIT, err);
     if (r && client && strcmp(guest_client_state(client).reason, "power-off") == 0)
-        r = error_set(err, ESHUTDOWN, "the guest has powered off");
+        r = error_set(err, ESHUTDOWN, "the guest powered off");
     guest_client_close(client);
     return r;
 }
@@ -177,13 +178,13 @@ int login_check_in_guest(const struct login_check *check, enum start_phase first
     if (!r && has_ssh)
         r = login_check_read_host_key(check, true, &why) ?: login_check_try(check, user, &why);
     if (r == -ENOTCONN || r == -ESHUTDOWN || r == -ENOENT) {
-        message_print("note: the login wasn't checked: %s\n", why.message);
+        message_print("note: skipped the login check: %s\n", why.message);
         return 0;
     }
     if (r == -EACCES)
         return login_check_explain(check, user, why.message, err);
     if (r == -ECONNREFUSED || r == -EREMOTEIO)
-        return error_set(err, -r, "%s (`ferry exec -it %s sh` is a root shell there)", why.message,
+        return error_set(err, -r, "%s. For a root shell, run: ferry exec -it %s sh", why.message,
                          name);
     return r ? error_set(err, -r, "%s", why.message) : 0;
 }

@@ -35,7 +35,7 @@ int run_command_add_setup(void *opaque, const char *script, struct error *err)
             return 0;
         }
     }
-    return error_set(err, EINVAL, "more than %d scripts", RUN_SETUP_LIMIT);
+    return error_set(err, EINVAL, "too many scripts (maximum: %d)", RUN_SETUP_LIMIT);
 }
 
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err)
@@ -98,7 +98,7 @@ static bool run_flush_disks(struct guest_client *client)
     struct guest_channel *session;
     if (guest_freeze(client, FLUSH_MS, &session, &err) == 0)
         return true;
-    error_prefix(&err, "the guest's last writes may be lost");
+    error_prefix(&err, "recent guest writes may have been lost");
     command_fail(&command_run, &err);
     return false;
 }
@@ -123,8 +123,8 @@ static void run_end_machine(struct guest_client *client, int process, const stru
         has_stopped = guest_client_kill_machine(client, has_succeeded, END_CHECK_MS);
         if (!has_stopped && run_machine_keeps_disk(dir, name)) {
             fprintf(stderr,
-                    "warning: '%s' stays paused, because it has the only copy of a deleted disk: "
-                    "`ferry stop` saves that disk, and `ferry kill` gives it up\n",
+                    "warning: '%s' was left paused because it holds the only copy of a deleted "
+                    "disk. Use `ferry stop` to save the disk or `ferry kill` to discard it\n",
                     name);
             return;
         }
@@ -139,8 +139,8 @@ static void run_end_machine(struct guest_client *client, int process, const stru
         has_stopped = machine_client_await_end(dir, name, END_MS);
     }
     if (!has_stopped)
-        fprintf(stderr, "warning: '%s' may still run%s: `ferry kill` ends it\n", name,
-                has_migrated ? " on the host to which it has migrated" : "");
+        fprintf(stderr, "warning: '%s' may still be running%s. Use `ferry kill` to stop it\n", name,
+                has_migrated ? " on the host it migrated to" : "");
 }
 
 // ---- the whole run ----
@@ -198,8 +198,8 @@ static int run_set_up(struct guest_client *client, const struct run_command *com
         if (stop_signals_status())
             return error_set(err, EINTR, "interrupted");
         if (end.status)
-            return error_set(err, EREMOTEIO, "--setup '%.100s' has failed with the status %d",
-                             *script, end.status);
+            return error_set(err, EREMOTEIO, "--setup '%.100s' failed with exit status %d", *script,
+                             end.status);
     }
     return 0;
 }
@@ -212,14 +212,14 @@ static int run_await_guest(struct guest_client *client, const struct run_command
     if (cache->is_hit)
         return boot_cache_introduce(cache, client, config, err);
     if (*command->setup && !cache->key && !command->no_cache)
-        fprintf(stderr, "note: this boot can't be cached, so each run repeats --setup: `ferry "
-                        "commit` keeps a machine's disk as an image\n");
+        fprintf(stderr, "note: this boot can't be cached, so --setup will run every time. To save "
+                        "the result as an image, use `ferry commit`\n");
     int r = guest_boot_await(client, dir, config->name, command->first_phase, err);
     if (!r)
         r = run_set_up(client, command, err);
     if (!r && !guest_client_state(client).has_migrated &&
         boot_cache_fill(cache, config->name, &why) != 0)
-        message_print("warning: this boot isn't cached: %s\n", why.message);
+        message_print("warning: failed to cache this boot: %s\n", why.message);
     return r;
 }
 
@@ -350,8 +350,9 @@ static int run_take_over(struct guest_client *client, struct run_command *comman
                             status ? json_false() : json_string(dot + 1));
     command_record_start(record);
     if (reader.failed)
-        fprintf(stderr,
-                "warning: the previous host didn't hand over the command's earlier output\n");
+        fprintf(
+            stderr,
+            "warning: the command's earlier output wasn't transferred from the previous host\n");
     const bool has_stopped = reader.failed && guest_client_state(client).is_lost;
     if (!has_stopped && stop_signals_begin(timeout_ns, &err) == 0)
         command->options.resumed = guest_client_resume(client, &reader, &err);
@@ -426,8 +427,8 @@ static int run_again_load(struct run_again *again, const char *runtime_dir, cons
         return r;
     if (!saved->is_prepared)
         return error_set(err, ENOENT,
-                         "the first run of '%s' has ended before --setup and --in had finished: "
-                         "--no-command boots without its command",
+                         "the first run of '%s' stopped before --setup and --in finished. To boot "
+                         "without the command, use --no-command",
                          name);
     again->command =
         (struct run_command){.arguments = (char **)saved->arguments,

@@ -31,10 +31,10 @@ struct run_command {
     OPTIONS_COMMAND(type, member.options), OPTIONS_RUN_FILES(type, member.files),                  \
         MEMBER_CALL_OPTION(                                                                        \
             "setup", "SCRIPT", run_command_add_setup, type, member,                                \
-            "run this shell script as root before the command, to install packages; "              \
-            "later runs with the same script start from its result; can be repeated"),             \
+            "Run a shell script as root before the command, for example to install packages. The " \
+            "result is cached for runs with the same script (repeatable)"),                        \
         FLAG_OPTION("no-cache", type, member.no_cache,                                             \
-                    "boot the image for the command, and keep no template of that boot")
+                    "Boot the image from scratch for the command, and don't cache a template")
 int run_command_add_setup(void *command, const char *script, struct error *err);
 
 // A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it

@@ -22,9 +22,11 @@ int run_files_add(void *opaque, const char *text, struct error *err)
     struct run_file_list *list = opaque;
     const size_t length = strlen(text);
     if (!length || length >= PATH_MAX || *text == ':' || text[length - 1] == ':')
-        return error_set(err, EINVAL, "'%.100s' is not PATH or PATH:GUESTPATH", text);
+        return error_set(err, EINVAL, "invalid path '%.100s': expected PATH or PATH:GUESTPATH",
+                         text);
     if (list->count == RUN_FILES_LIMIT)
-        return error_set(err, EINVAL, "more than %d paths: name their directory", RUN_FILES_LIMIT);
+        return error_set(err, EINVAL, "too many paths (maximum: %d). Specify a directory instead",
+                         RUN_FILES_LIMIT);
     list->texts[list->count++] = text;
     return 0;
 }
@@ -123,10 +125,10 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
         struct run_file other;
         run_file_parse(&other, options, inputs->texts[i]);
         if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
-            return error_set(err, EINVAL,
-                             "'%s' would replace '%s' in the guest: give it another name there, "
-                             "with PATH:GUESTPATH",
-                             file->host, other.host);
+            return error_set(
+                err, EINVAL,
+                "'%s' would overwrite '%s' in the guest. Use PATH:GUESTPATH to rename it",
+                file->host, other.host);
     }
     return 0;
 }
@@ -143,16 +145,15 @@ static int run_files_check_variables(const struct command_options *options, unsi
         return r;
     if (options->variable_file_asks[index] &&
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
-        return error_set(
-            err, EPERM,
-            "'%s' has a name without a value, and is in a shared folder, where a guest "
-            "could have asked for any variable of this shell: use -e NAME",
-            path);
+        return error_set(err, EPERM,
+                         "'%s' is in a shared folder and lists a variable with no value, which "
+                         "could let a guest read your environment. Use -e NAME instead",
+                         path);
     if (!config->share_count)
         return 0;
     auto_close int fd = path_open(resolved, O_PATH | O_CLOEXEC, 0);
     if (fd < 0 || fstat(fd, &st) != 0 || st.st_ino != options->variable_inodes[index])
-        return error_set(err, ESTALE, "'%s' was replaced while it was read: try again", path);
+        return error_set(err, ESTALE, "'%s' was replaced while being read. Try again", path);
     return 0;
 }
 
@@ -242,13 +243,13 @@ void run_files_note_results(const char *runtime_dir, const char *name, int comma
     json_auto_t *record = command_record_read(command);
     const char *suffix = record ? json_string_value(json_object_get(record, "results")) : "??????";
     if (json_is_false(json_object_get(record, "results")))
-        fprintf(stderr, "note: the results of '%s' are on the previous host\n", name);
+        fprintf(stderr, "note: results for '%s' are on the previous host\n", name);
     if (record && suffix && strpbrk(suffix, "*?[")) // the machine can write to its record
         return;
     if (suffix && !saved_command_results(runtime_dir, name, suffix, pattern, &(struct error){0}))
         glob(pattern, 0, NULL, &found);
     for (size_t i = 0; i < found.gl_pathc; i++)
-        fprintf(stderr, "note: the results of '%s' are in %s\n", name, found.gl_pathv[i]);
+        fprintf(stderr, "note: results for '%s' are in %s\n", name, found.gl_pathv[i]);
     globfree(&found);
 }
 

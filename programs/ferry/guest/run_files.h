@@ -24,12 +24,12 @@ struct run_files { // initially zero
 
 // `type` is the struct with the command's values, and `member` its struct run_files.
 #define OPTIONS_RUN_FILES(type, member)                                                            \
-    MEMBER_CALL_OPTION("in", "PATH[:GUESTPATH]", run_files_add, type, member.inputs,               \
-                       "copy a file or directory into the guest before the command; can be "       \
-                       "repeated"),                                                                \
+    MEMBER_CALL_OPTION(                                                                            \
+        "in", "PATH[:GUESTPATH]", run_files_add, type, member.inputs,                              \
+        "Copy a file or directory into the guest before the command runs (repeatable)"),           \
         MEMBER_CALL_OPTION("out", "PATH[:GUESTPATH]", run_files_add, type, member.outputs,         \
-                           "copy a file or directory out of the guest after the command; PATH/ "   \
-                           "is created there first; can be repeated")
+                           "Copy a file or directory from the guest after the command exits; a "   \
+                           "trailing / creates the guest directory beforehand (repeatable)")
 int run_files_add(void *list, const char *text, struct error *err);
 // Adds the command's program to the inputs, if it is a file ./NAME of this host.
 void run_files_add_program(struct run_files *files, const struct command_options *options,

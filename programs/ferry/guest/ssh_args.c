@@ -24,7 +24,7 @@ void ssh_args_free(struct ssh_args *args)
 int ssh_args_add(struct ssh_args *args, struct error *err, const char *format, ...)
 {
     if (args->count == SSH_ARGS_LIMIT)
-        return error_set(err, E2BIG, "cannot pass more than %d options to ssh", SSH_ARGS_LIMIT);
+        return error_set(err, E2BIG, "too many ssh options (maximum: %d)", SSH_ARGS_LIMIT);
     va_list arguments;
     va_start(arguments, format);
     int n = vasprintf(&args->options[args->count], format, arguments);
@@ -49,8 +49,8 @@ static int ssh_args_add_path(struct ssh_args *args, const char *key, const char 
     char quoted[2 * PATH_MAX] = "";
     if (strpbrk(path, "\"\\$\n"))
         return error_set(err, EINVAL,
-                         "ssh can't use files in '%s': choose a data directory without quotes, "
-                         "backslashes and dollar signs",
+                         "ssh can't use files in '%s'. Use a data directory with no quotes, "
+                         "backslashes or dollar signs in its path",
                          path);
     for (size_t used = 0; *path && used + 3 < sizeof(quoted); path++) {
         if (*path == '%')
@@ -131,7 +131,7 @@ int ssh_args_find(struct ssh_args *args, const struct machine_config *config, co
                   const char *user, bool is_login_user, struct error *err)
 {
     if (!ssh_server_find(config, &(struct sockaddr_in){0}))
-        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested an address by DHCP",
+        return error_set(err, EADDRNOTAVAIL, "'%s' hasn't requested a DHCP lease yet",
                          config->name);
     if (ssh_args_add(args, err, "-F/dev/null") != 0 ||
         ssh_args_add_machine(args, config, directory, user, err) != 0)
@@ -164,7 +164,7 @@ int ssh_args_try(const struct ssh_args *args, struct error *err)
     auto_close int output = memfd_create("ssh", MFD_CLOEXEC);
     r = program_start(arguments, -1, output, output, &ssh);
     if (r)
-        return error_set_errno(err, -r, "starting ssh");
+        return error_set_errno(err, -r, "cannot run ssh");
     if (program_wait_within(ssh, LOGIN_MS, &status) != 0)
         return error_set(err, EACCES, "the SSH login timed out");
     if (status == 0)

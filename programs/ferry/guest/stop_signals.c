@@ -34,7 +34,7 @@ int stop_signals_begin(uint64_t timeout_ns, struct error *err)
 {
     stop_fd = eventfd(0, EFD_CLOEXEC | EFD_NONBLOCK);
     if (stop_fd < 0)
-        return error_set_errno(err, errno, "preparing for signals");
+        return error_set_errno(err, errno, "cannot set up signal handling");
     stop_signals_catch(stop_signals_handle);
     const uint64_t us = timeout_ns / NSEC_PER_USEC + (timeout_ns % NSEC_PER_USEC != 0);
     const struct itimerval timer = {.it_value = {(time_t)(us / 1000000), (long)(us % 1000000)}};

@@ -17,7 +17,7 @@ static int cpu_model_read_answer(const char *text, struct cpu_model *model, stru
 {
     int r = cpu_model_parse(text, model, err);
     if (!r && (!*model->vendor || !model->signature || !model->address_bits))
-        r = error_set(err, EINVAL, "'%.60s' is not valid output of `ferry cpu-model`", text);
+        r = error_set(err, EINVAL, "invalid output from `ferry cpu-model`: '%.60s'", text);
     return r;
 }
 
@@ -31,9 +31,9 @@ static int cpu_model_ask(const char *host, struct cpu_model *model, struct error
         text[strcspn(text, "\r\n")] = 0;
         r = cpu_model_read_answer(text, model, err);
     } else if (!r) {
-        r = error_set(err, EPROTO, "the answer has no model");
+        r = error_set(err, EPROTO, "no model in the response");
     }
-    return r ? error_prefix(err, "asking '%s' for its CPU model", host) : 0;
+    return r ? error_prefix(err, "cannot get the CPU model from '%s'", host) : 0;
 }
 
 static int cpu_model_find(char **others, struct cpu_model *common, struct error *err)
@@ -80,8 +80,11 @@ const struct subcommand command_cpu_model = {
     .name = "cpu-model",
     .arguments = "[HOST|MODEL]...",
     .summary = "Print the best CPU model that a set of hosts supports",
-    .details = "A machine with this model as its --cpu can migrate between these hosts.\n"
-               "A HOST is asked through SSH. A MODEL is what this command prints on another host.",
+    .details =
+        "Pass the result to --cpu so that a machine can migrate between the hosts. Each argument "
+        "is either a host to query over SSH or this command's output from another host.",
+    .examples = "# Find a CPU model for migration between hosts\n"
+                "ferry cpu-model host2 host3\n",
     .options = options,
     .act = cpu_model_act,
 };

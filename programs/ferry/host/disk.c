@@ -27,10 +27,10 @@ struct disk_options {
 // As in `ferry image`, --cluster has no value, so only the environment can name a remote cluster.
 #define DISK_OPTIONS                                                                               \
     FLAG_OPTION("cluster", struct disk_options, in_cluster,                                        \
-                "the disks of the cluster's machines, on all hosts (see FERRY_CLUSTER)",           \
+                "Operate on cluster disks across all hosts (see FERRY_CLUSTER)",                   \
                 .scope = OPTION_CHOOSES_CLUSTER),                                                  \
-        TEXT_OPTION("host", "HOST", struct disk_options, host,                                     \
-                    "like --cluster, but only on this host", .scope = OPTION_CHOOSES_CLUSTER),     \
+        TEXT_OPTION("host", "HOST", struct disk_options, host, "Like --cluster, but only on HOST", \
+                    .scope = OPTION_CHOOSES_CLUSTER),                                              \
         OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR
 
 static const struct option_spec disk_plain_options[] = {DISK_OPTIONS, {0}};
@@ -62,7 +62,7 @@ static int disk_refuse_template(const struct inventory *inventory, const char *r
     json_auto_t *disk = disk_find_in_templates(inventory, reference);
     return disk ? error_set(err, EPERM,
                             "cannot remove '%s': it belongs to a template. To delete unused "
-                            "templates: ferry prune templates",
+                            "templates, run: ferry prune templates",
                             reference)
                 : 0;
 }
@@ -158,14 +158,16 @@ static const struct subcommand disk_ls = {
     .arguments = "",
     .summary = "List disks, including old copies and detached disks",
     .details = "STATE is one of:\n"
-               "  current     the disk of its machine\n"
-               "  shared      the machine uses this same file on another host\n"
-               "  detached    its machine no longer has the disk\n"
-               "  old         a migration has copied it, and it hasn't changed since\n"
-               "  diverged    a migration has copied it, and it has changed since\n"
-               "  incomplete  a migration hasn't finished making it\n"
-               "  template    a disk or memory file that clones share\n"
-               "  unknown     ferry can't tell",
+               "  current     The machine's active disk\n"
+               "  shared      The machine uses the same file from another host\n"
+               "  detached    No longer attached to its machine\n"
+               "  old         Left behind by a migration and unchanged since\n"
+               "  diverged    Left behind by a migration and modified since\n"
+               "  incomplete  Partial copy from an unfinished migration\n"
+               "  template    Disk or memory file shared by clones\n"
+               "  unknown     The state can't be determined",
+    .examples = "# List the cluster's disks\n"
+                "ferry disk ls --cluster\n",
     .options = ls_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_ls_run,
@@ -198,8 +200,10 @@ static int disk_inspect_run(const struct subcommand *command, void *values, stru
 static const struct subcommand disk_inspect = {
     .name = "disk inspect",
     .arguments = "DISK",
-    .summary = "prints a disk's files, its base, its history and its users as JSON",
+    .summary = "Show a disk's files, base, history and users as JSON",
     .details = "DISK is a name such as web/disk0, a UUID or a path.",
+    .examples = "# Inspect a machine's first disk\n"
+                "ferry disk inspect web/disk0\n",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_inspect_run,
@@ -212,8 +216,9 @@ static void disk_print_converted(const json_t *converted)
     const json_t *disk;
     size_t i;
     json_array_foreach (converted, i, disk)
-        printf("%s is now '%s'; '%s' is unchanged and detached\n", output_text_of(disk, "id"),
-               output_text_of(disk, "path"), output_text_of(disk, "from"));
+        printf("%s now uses '%s'; '%s' was detached and left unchanged\n",
+               output_text_of(disk, "id"), output_text_of(disk, "path"),
+               output_text_of(disk, "from"));
 }
 
 static int disk_convert_run(const struct subcommand *command, void *values, struct error *err)
@@ -221,7 +226,9 @@ static int disk_convert_run(const struct subcommand *command, void *values, stru
     const struct common_options *common = values;
     json_auto_t *converted = json_array();
     if (!name_is_valid(common->arguments[0]))
-        return options_usage_error(command, "name a machine: all its qcow2 disks are converted");
+        return options_usage_error(
+            command,
+            "expected a machine name. This command converts all of a machine's qcow2 disks");
     int r = disk_convert(common->runtime_dir, common->arguments[0], converted, err);
     if (!r)
         output_answer(json_incref(converted), common->format, disk_print_converted);
@@ -233,10 +240,10 @@ static const struct option_spec convert_options[] = {OPTIONS_FORMAT, OPTIONS_RUN
 static const struct subcommand disk_convert_command = {
     .name = "disk convert",
     .arguments = "NAME",
-    .summary = "gives a stopped machine raw copies of its qcow2 disks",
-    .details = "Raw disks are faster, and clusters need them. The copy of web.qcow2 is "
-               "web.img, in the same directory. The qcow2 file stays as it is.",
-    .examples = "ferry disk convert web\n",
+    .summary = "Convert a stopped machine's qcow2 disks to raw",
+    .details = "Raw disks are faster and are required in a cluster. Each disk is copied within its "
+               "directory (web.qcow2 to web.img), leaving the original untouched.",
+    .examples = "# Switch a machine to raw disks\nferry disk convert web\n",
     .options = convert_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_convert_run,
@@ -250,12 +257,12 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
     char path[PATH_MAX];
     int r = disk_move(common->runtime_dir, common->arguments[0], common->arguments[1], path, err);
     if (r == -ENOENT && disk_is_in_cluster(common, common->arguments[0]))
-        return error_set(err, ENOTSUP,
-                         "a cluster's machines don't have `ferry disk move`: use `ferry migrate "
-                         "NAME HOST --offline` for another host. For another pool, stop the "
-                         "machine, back it up, and run "
-                         "`ferry rm NAME --keep-disks` (which deletes its snapshots) and `ferry vm "
-                         "backup restore NAME --pool POOL --accept-settings`");
+        return error_set(
+            err, ENOTSUP,
+            "cannot move a cluster machine's disks. To change hosts, use `ferry migrate NAME HOST "
+            "--offline`. To change pools, stop and back up the machine, then run `ferry rm NAME "
+            "--keep-disks` (which deletes its snapshots) and `ferry vm backup restore NAME --pool "
+            "POOL --accept-settings`");
     if (!r)
         output_name(path, "moved", common->format);
     return r;
@@ -264,12 +271,12 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
 static const struct subcommand disk_move_command = {
     .name = "disk move",
     .arguments = "DISK PATH",
-    .summary = "renames a stopped machine's disk, or moves it to another directory",
-    .details =
-        "DISK is a name such as web/disk0, a UUID or a path. The disk keeps its place in the "
-        "guest, its UUID and its snapshots.\n"
-        "If you have moved the file to PATH already, ferry only takes note of that.",
-    .examples = "ferry disk move web/disk0 /mnt/ssd/\n",
+    .summary = "Move or rename a stopped machine's disk",
+    .details = "DISK is a name such as web/disk0, a UUID or a path. The disk keeps its UUID, "
+               "snapshots and position in the guest. If you already moved the file to PATH, ferry "
+               "just records the new location.",
+    .examples = "# Move a disk to another directory\n"
+                "ferry disk move web/disk0 /mnt/ssd/\n",
     .options = convert_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_move_run,
@@ -296,7 +303,7 @@ static int disk_accept_run(const struct subcommand *command, void *values, struc
     if (!*backing)
         return error_set(err, EINVAL,
                          "cannot accept backing file changes for '%s': it has no backing file. "
-                         "Specify the disk that is based on it",
+                         "Specify the overlay instead",
                          path);
     // A running machine would keep its map of changes, so its next snapshot would miss this change.
     const struct disk_config reader = {.path = (char *)path, .is_qcow2 = true, .read_only = true};
@@ -308,7 +315,7 @@ static int disk_accept_run(const struct subcommand *command, void *values, struc
                          path);
     const int r = backing_record_delete(path);
     if (r)
-        return error_set_errno(err, -r, "cannot reset the backing record of '%s'", path);
+        return error_set_errno(err, -r, "cannot reset the backing file record for '%s'", path);
     if (is_known && backing_record_check_disk(&files, BACKING_CREATE, err) != 0)
         return -err->code;
     output_name(path, "accepted", common->format);
@@ -320,6 +327,8 @@ static const struct subcommand disk_accept = {
     .arguments = "DISK",
     .summary = "Accept changes to a qcow2 disk's backing files",
     .details = "DISK is a name such as web/disk0, a UUID or a path.",
+    .examples = "# Accept a backing file that you changed on purpose\n"
+                "ferry disk accept-backing web/disk0\n",
     .options = convert_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_accept_run,
@@ -335,8 +344,8 @@ static int disk_delete(const struct common_options *common, const struct invento
     bool stays = !disk->made_by_ferry;
     if (!stays && inventory_check_storage(disk, NULL) != 0)
         return error_set(err, ENODEV,
-                         "the storage '%s' isn't mounted: mount it. If it is gone for good: `mount "
-                         "--bind %s %s`",
+                         "storage '%s' isn't mounted. Mount it first, or if it's permanently lost, "
+                         "run: mount --bind %s %s",
                          disk->mount, disk->mount, disk->mount);
     int r = stays ? 0 : cluster_disks_check_unneeded(common, disk->path, err);
     if (!r)
@@ -346,7 +355,7 @@ static int disk_delete(const struct common_options *common, const struct invento
     output_name(inventory_name_disk(machine, disk, name), stays ? "forgotten" : "removed",
                 common->format);
     if (stays && !disk->is_missing && common->format == OUTPUT_TEXT)
-        fprintf(stderr, "note: the file stays, because ferry has not made it\n");
+        fprintf(stderr, "note: the file was kept because ferry didn't create it\n");
     return 0;
 }
 
@@ -373,10 +382,11 @@ static int disk_rm_run(const struct subcommand *command, void *values, struct er
 static const struct subcommand disk_rm = {
     .name = "disk rm",
     .arguments = "DISK...",
-    .summary = "deletes disks that no machine and no snapshot needs",
-    .details = "DISK is a name such as web/disk0, a UUID or a path. A file that you have named "
-               "with --disk is never deleted:\n"
-               "ferry only forgets which machine it belonged to.",
+    .summary = "Delete disks, unless a machine or snapshot needs them",
+    .details = "DISK is a name such as web/disk0, a UUID or a path. Files you attached with --disk "
+               "are never deleted; ferry only removes their association with the machine.",
+    .examples = "# Delete a detached disk\n"
+                "ferry disk rm web/disk1\n",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_rm_run,
@@ -407,8 +417,10 @@ static int disk_outdate_run(const struct subcommand *command, void *values, stru
 static const struct subcommand disk_outdate = {
     .name = "disk outdate",
     .arguments = "DISK",
-    .summary = "declares that a diverged copy is old, so that its machine may overwrite it",
-    .details = "The changes in this copy are lost when the machine comes back to this host.",
+    .summary = "Mark a diverged copy as old so it can be overwritten",
+    .details = "Any changes in the copy will be lost when its machine returns to this host.",
+    .examples = "# Allow a diverged copy to be overwritten\n"
+                "ferry disk outdate db/disk0\n",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_outdate_run,
@@ -446,8 +458,11 @@ static int disk_check_run(const struct subcommand *command, void *values, struct
 static const struct subcommand disk_check = {
     .name = "disk check",
     .arguments = "",
-    .summary = "finds missing, diverged and incomplete disks, changed bases and damaged records",
-    .details = "Changes nothing. The exit status is 1 if there is a problem.",
+    .summary = "Check disks for problems",
+    .details = "Reports missing, diverged or incomplete disks, modified base images and corrupt "
+               "records without changing anything. Exits with status 1 if it finds a problem.",
+    .examples = "# Check the cluster's disks\n"
+                "ferry disk check --cluster\n",
     .options = disk_plain_options,
     OPTION_VALUES(struct disk_options),
     .act = disk_check_run,
@@ -464,7 +479,9 @@ const struct subcommand command_disk = {
     .name = "disk",
     .arguments = "COMMAND ...",
     .summary = "Manage disks and their old copies",
-    .examples = "ferry disk ls\n"
+    .examples = "# List disks\n"
+                "ferry disk ls\n"
+                "# Export a disk as qcow2\n"
                 "ferry disk export web/disk0 web.qcow2\n",
     .group = subcommands,
 };

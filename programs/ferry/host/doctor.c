@@ -25,9 +25,9 @@ struct doctor_options {
 static const struct option_spec options[] = {
     FLAG_OPTION(
         "self-test", struct doctor_options, self_test,
-        "run test machines for less than a minute, and print a report without personal data"),
+        "Run test machines and print a report with no personal data (takes under a minute)"),
     FLAG_OPTION("record-kvm", struct doctor_options, record_kvm,
-                "print what KVM answers, so that ferry's tests can play this host",
+                "Print KVM's responses so that ferry's tests can simulate this host",
                 .excludes = "self-test"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -86,7 +86,7 @@ static void doctor_examine_networks(json_t *findings)
             strcpy(finding.consequence, action);
         else
             snprintf(finding.consequence, sizeof(finding.consequence),
-                     "`ferry net ls` prints what to do");
+                     "run `ferry net ls` to see how to fix this");
         (findings ? collect_finding : print_finding)(&finding, findings);
     }
 }
@@ -101,7 +101,7 @@ static void doctor_find_helper(void *findings, const char *step, enum self_test_
     snprintf(finding.fact, sizeof(finding.fact), "%.*s", (int)sizeof(finding.fact) - 1, text);
     if (outcome == SELF_TEST_FAILED)
         snprintf(finding.consequence, sizeof(finding.consequence),
-                 "a test machine that needs this has failed");
+                 "a test machine using this feature failed");
     (findings ? collect_finding : print_finding)(&finding, findings);
 }
 
@@ -136,10 +136,10 @@ static int doctor_examine_machine(const char *name, bool alive, void *opaque)
         return 0;
     const char *in_cluster = output_text_of(json_object_get(summary, "lease"), "name");
     snprintf(finding.fact, sizeof(finding.fact),
-             "'%.64s' still runs the old program, of version %.20s",
+             "'%.64s' is still running an old binary (version %.20s)",
              *in_cluster ? in_cluster : name, output_text_of(summary, "version"));
     snprintf(finding.consequence, sizeof(finding.consequence),
-             "the machine gets the installed program when it is restarted or migrated");
+             "restart or migrate the machine to pick up the installed version");
     (machines->findings ? collect_finding : print_finding)(&finding, machines->findings);
     return 0;
 }
@@ -196,7 +196,7 @@ static void doctor_report_fact(void *findings, const char *key, const char *titl
 static void doctor_report_system(json_t *findings)
 {
     doctor_report(findings, DOCTOR_NOTE, "ferry",
-                  geteuid() ? FERRY_VERSION ", as an ordinary user" : FERRY_VERSION ", as root");
+                  geteuid() ? FERRY_VERSION ", as a non-root user" : FERRY_VERSION ", as root");
     host_facts_list(doctor_report_fact, findings);
 }
 
@@ -261,8 +261,8 @@ const struct subcommand command_doctor = {
     .name = "doctor",
     .arguments = "",
     .summary = "Check whether this host is ready to run machines",
-    .details = "Exit status: 1 when no machine can run here, or the self-test fails.",
-    .examples = "ferry doctor --self-test\n",
+    .details = "Exits with status 1 if this host can't run machines or the self-test fails.",
+    .examples = "# Check the host by running test machines\nferry doctor --self-test\n",
     .options = options,
     OPTION_VALUES(struct doctor_options),
     .act = doctor,

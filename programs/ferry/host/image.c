@@ -71,15 +71,15 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
         return cluster_image_list(&o->common, err);
     // In other commands, the word after --cluster names another cluster.
     if (o->common.arguments[1])
-        return options_usage_error(command, "--cluster takes one image, and takes no value here: "
-                                            "FERRY_CLUSTER selects a remote cluster");
+        return options_usage_error(command, "expected a single image (--cluster takes no value "
+                                            "here). To use a remote cluster, set FERRY_CLUSTER");
     return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 
 // ---- ls ----
 
 static const struct option_spec ls_options[] = {
-    IMAGE_OPTION_CLUSTER("the images of all hosts of the cluster (see FERRY_CLUSTER)"),
+    IMAGE_OPTION_CLUSTER("List images on all cluster hosts (see FERRY_CLUSTER)"),
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
@@ -145,10 +145,12 @@ static int image_list_all(const struct image_options *o, struct image_store *sto
 static const struct subcommand image_ls = {
     .name = "image ls",
     .arguments = "",
-    .summary = "lists the images of this host",
+    .summary = "List images on this host",
     .details =
-        "STORED is the space that an image takes. MACHINES is the number of machines whose "
-        "disks are based on it.\nAn image has one line for each of its names, but is stored once.",
+        "STORED is an image's size on disk, and MACHINES counts the machines whose disks are based "
+        "on it. An image with several names is listed under each but stored only once.",
+    .examples = "# List the cluster's images\n"
+                "ferry image ls --cluster\n",
     .options = ls_options,
     OPTION_VALUES(struct image_options, .each = image_list_all),
     .act = image_run_anywhere,
@@ -175,10 +177,11 @@ static int image_inspect_one(const struct image_options *o, struct image_store *
 static const struct subcommand image_inspect = {
     .name = "image inspect",
     .arguments = "IMAGE",
-    .summary = "prints the details of an image as JSON",
-    .details =
-        "IMAGE is a name, or at least 8 digits of a digest. `path` is the raw disk, which must "
-        "not be changed.",
+    .summary = "Show image details as JSON",
+    .details = "IMAGE is a name or at least 8 digits of a digest. The `path` field points to the "
+               "raw disk, which you must not modify.",
+    .examples = "# Show an image's details\n"
+                "ferry image inspect debian:12\n",
     .options = plain_options,
     OPTION_VALUES(struct image_options, .each = image_inspect_one),
     .act = image_run,
@@ -226,12 +229,12 @@ static int cli_image_search(const struct subcommand *command, void *values, stru
 static const struct subcommand image_search = {
     .name = "image search",
     .arguments = "[TEXT]",
-    .summary = "lists the images that can be downloaded",
-    .details =
-        "NEEDS is the oldest kind of processor that the system boots on. TRIED says whether "
-        "ferry's authors\n"
-        "have booted the image: \"a rebuild\" is an image that they made from the same packages.\n"
-        "`ferry image check --boot` tries images on this host.",
+    .summary = "List images available for download",
+    .details = "NEEDS is the oldest CPU type the image can boot on. TRIED shows whether ferry's "
+               "authors have booted it; \"a rebuild\" means they booted their own build of the "
+               "same packages. To test images on this host, run `ferry image check --boot`.",
+    .examples = "# Find Debian images\n"
+                "ferry image search debian\n",
     .options = search_options,
     .act = cli_image_search,
 };
@@ -251,8 +254,8 @@ static int image_remove_one(const struct image_options *o, struct image_store *s
 }
 
 static const struct option_spec rm_options[] = {
-    IMAGE_OPTION_CLUSTER("remove one image from all hosts of the cluster (see FERRY_CLUSTER)"),
-    TEXT_OPTION("host", "HOST", struct image_options, host, "only from this host",
+    IMAGE_OPTION_CLUSTER("Remove a single image from all cluster hosts (see FERRY_CLUSTER)"),
+    TEXT_OPTION("host", "HOST", struct image_options, host, "Remove only from HOST",
                 .needs = "cluster", .scope = OPTION_IN_CLUSTER),
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -263,7 +266,9 @@ static const struct option_spec rm_options[] = {
 static const struct subcommand image_rm = {
     .name = "image rm",
     .arguments = "IMAGE...",
-    .summary = "removes images that no machine uses",
+    .summary = "Remove the specified images, unless they're in use",
+    .examples = "# Remove an unused image\n"
+                "ferry image rm ubuntu:24.04\n",
     .options = rm_options,
     OPTION_VALUES(struct image_options, .each = image_remove_one),
     .act = image_run_anywhere,
@@ -280,8 +285,11 @@ const struct subcommand command_image = {
     .name = "image",
     .arguments = "COMMAND ...",
     .summary = "Download, import and manage images",
-    .examples = "ferry image search ubuntu\n"
+    .examples = "# Find Ubuntu images\n"
+                "ferry image search ubuntu\n"
+                "# Download an image\n"
                 "ferry image pull debian:12\n"
+                "# Import an appliance\n"
                 "ferry image import appliance.ova --name appliance\n",
     .group = subcommands,
 };

@@ -22,7 +22,7 @@ struct image_options {
 
 #define IMAGE_OPTIONS_DIRECTORY                                                                    \
     TEXT_OPTION("image-dir", "DIR", struct image_options, directory,                               \
-                "the directory of this host's images (or FERRY_IMAGE_DIR)")
+                "Local image directory (env: FERRY_IMAGE_DIR)")
 
 // Opens the store, and calls o->each() for each argument, or once without any.
 int image_run(const struct subcommand *command, void *values, struct error *err);

@@ -10,14 +10,16 @@
 #include "programs/ferry/text/image_progress.h"
 
 #define OPTIONS_TRANSFER                                                                           \
-    SIZE_OPTION("max-size", "SIZE", struct image_options, limit, "refuse larger disks (256G)"),    \
-        FLAG_OPTION("quiet", struct image_options, quiet, "show no progress", .letter = 'q')
+    SIZE_OPTION("max-size", "SIZE", struct image_options, limit,                                   \
+                "Maximum disk size (default: 256G)"),                                              \
+        FLAG_OPTION("quiet", struct image_options, quiet, "Suppress progress output",              \
+                    .letter = 'q')
 
 // Lists the files that a description names, and asks on a terminal whether they may be read.
 static bool image_ask_for_files(const char *const *paths, unsigned count)
 {
     char path[PATH_MAX];
-    fprintf(stderr, "The machine would get copies of these files of this host:\n");
+    fprintf(stderr, "The following host files would be copied into the machine:\n");
     for (unsigned i = 0; i < count; i++) {
         snprintf(path, sizeof(path), "%s", paths[i]);
         printable_make(path, strlen(path), false);
@@ -35,7 +37,7 @@ static int image_allow_file(void *options, const char *path, struct error *err)
             return 0;
         }
     }
-    return error_set(err, EINVAL, "more than %d files", ALLOWED_FILES_LIMIT);
+    return error_set(err, EINVAL, "too many files (maximum: %d)", ALLOWED_FILES_LIMIT);
 }
 
 // Downloads an image, or reads it from a file.
@@ -59,15 +61,15 @@ static int image_transfer(const struct image_options *o, struct image_store *sto
     if (r)
         return r;
     if (*image.machine && !o->name)
-        fprintf(stderr, "note: only the disks were stored. With --name, ferry "
-                        "also keeps the machine's hardware settings and its list of disks\n");
+        fprintf(stderr, "note: only the disks were stored. To also keep the machine's hardware "
+                        "settings and disk list, use --name\n");
     image_print(&image, o->download ? "pulled" : "imported", o->common.format);
     image_release(&image);
     return 0;
 }
 
 static const struct option_spec pull_options[] = {
-    FLAG_OPTION("allow-http", struct image_options, http, "allow downloads over unencrypted HTTP"),
+    FLAG_OPTION("allow-http", struct image_options, http, "Allow downloads over unencrypted HTTP"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -77,10 +79,10 @@ static const struct option_spec pull_options[] = {
 const struct subcommand image_pull = {
     .name = "image pull",
     .arguments = "NAME...",
-    .summary = "downloads the latest images of distributions",
-    .details = "An interrupted download continues with the next pull. Proxies are taken from "
+    .summary = "Download the latest distribution images",
+    .details = "Interrupted downloads resume on the next pull. To configure a proxy, set "
                "https_proxy, http_proxy and no_proxy.",
-    .examples = "ferry image pull debian:12 ubuntu:24.04\n",
+    .examples = "# Download two images\nferry image pull debian:12 ubuntu:24.04\n",
     .options = pull_options,
     OPTION_VALUES(struct image_options, .each = image_transfer, .download = true),
     .act = image_run,
@@ -88,9 +90,9 @@ const struct subcommand image_pull = {
 
 static const struct option_spec import_options[] = {
     TEXT_OPTION("name", "NAME", struct image_options, name,
-                "the name of the image (machines can also use its digest)"),
+                "Image name (you can also refer to it by digest)"),
     CALL_OPTION("allow-file", "FILE", image_allow_file,
-                "let a description use this file, or the files in this directory; can be repeated"),
+                "Allow an imported definition to use this file or directory (repeatable)"),
     OPTIONS_TRANSFER,
     IMAGE_OPTIONS_DIRECTORY,
     OPTIONS_FORMAT,
@@ -100,13 +102,14 @@ static const struct option_spec import_options[] = {
 const struct subcommand image_import = {
     .name = "image import",
     .arguments = "FILE",
-    .summary =
-        "copies a disk image into the store (raw, qcow2, vmdk, vhd, vhdx or vdi, also compressed)",
+    .summary = "Copy a disk image into the image store",
     .details =
-        "FILE can also be an archive (OVA, Vagrant box, tar, ZIP, 7z), a torrent, or a description "
-        "in OVF or\nof libvirt (virsh dumpxml). `ferry run NAME` then gives the new machine the "
-        "same size, disks and\nnetwork cards. A note names each thing that was not imported.",
-    .examples = "ferry image import server.qcow2 --name server\n",
+        "FILE is a raw, qcow2, vmdk, vhd, vhdx or vdi image, optionally compressed. You can also "
+        "import an archive (OVA, Vagrant box, tar, ZIP, 7z), a torrent, or an OVF or libvirt "
+        "definition (from virsh dumpxml). `ferry run NAME` then creates a machine with the same "
+        "size, disks and NICs as the original. Anything that isn't imported is reported.",
+    .examples = "# Import a qcow2 image\n"
+                "ferry image import server.qcow2 --name server\n",
     .options = import_options,
     OPTION_VALUES(struct image_options, .each = image_transfer),
     .act = image_run,

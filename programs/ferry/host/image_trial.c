@@ -115,7 +115,7 @@ static bool trial_execute(struct trial *trial, const struct subcommand *command,
     if (child == 0)
         trial_become_command(command, words, output);
     if (child < 0 || waitpid(child, &status, 0) < 0) {
-        snprintf(problem, PROBLEM_LIMIT, "starting a process: %s", strerror(errno));
+        snprintf(problem, PROBLEM_LIMIT, "cannot start a process: %s", strerror(errno));
         return false;
     }
     const off_t size = lseek(output, 0, SEEK_END), most = PROBLEM_LIMIT - 1;
@@ -125,7 +125,7 @@ static bool trial_execute(struct trial *trial, const struct subcommand *command,
     if (length > 0)
         problem[length] = 0;
     else
-        snprintf(problem, PROBLEM_LIMIT, "`ferry %s` has failed without a message", command->name);
+        snprintf(problem, PROBLEM_LIMIT, "`ferry %s` failed with no error message", command->name);
     return status == 0;
 }
 
@@ -296,17 +296,17 @@ static int trial_main(const struct subcommand *command, int argc, char **argv)
     if (status != OPTIONS_GO)
         return status;
     if (*o.run_options && !o.boot)
-        return options_usage_error(command, "the options after -- are for --boot");
+        return options_usage_error(command, "options after -- require --boot");
     if (argc - own > WORDS_LIMIT - 10)
-        return options_usage_error(command, "there are too many options after --");
+        return options_usage_error(command, "too many options after --");
     return trial_run(&o, names, &err);
 }
 
 static const struct option_spec trial_options[] = {
     FLAG_OPTION("boot", struct trial_options, boot,
-                "also download each image, start a machine, log in, and run a command"),
+                "Also download and boot each image, then log in and run a command"),
     TEXT_OPTION("image-dir", "DIR", struct trial_options, directory,
-                "the directory of this host's images (or FERRY_IMAGE_DIR)"),
+                "Local image directory (env: FERRY_IMAGE_DIR)"),
     OPTIONS_FORMAT,
     {0},
 };
@@ -314,13 +314,16 @@ static const struct option_spec trial_options[] = {
 const struct subcommand image_trial = {
     .name = "image check",
     .arguments = "[NAME...] [-- RUN-OPTION...]",
-    .summary = "tries whether the catalogue's images can be downloaded, and whether they boot",
-    .details = "Without a name, all images are tried. ferry verifies the signatures of their "
-               "checksums, and reads\nonly the beginning of each image. With --boot, the images "
-               "stay in the store, and the machines are\nremoved. Options after -- are those of "
-               "`ferry run`. The exit status is 1 if a step has failed.",
-    .examples = "ferry image check\n"
+    .summary = "Test whether catalog images download and boot",
+    .details = "Checks the named images, or all of them by default, by verifying their checksum "
+               "signatures and reading just the start of each. With --boot, the test machines are "
+               "removed afterward but the images are kept. Options after -- are passed to `ferry "
+               "run`. Exits with status 1 if any step fails.",
+    .examples = "# Check that all images are available\n"
+                "ferry image check\n"
+                "# Download and boot an image\n"
                 "ferry image check alpine --boot\n"
+                "# Boot with custom options\n"
                 "ferry image check debian --boot -- --firmware bios --user admin\n",
     .options = trial_options,
     .run = trial_main,

@@ -19,9 +19,10 @@ struct libvirt_options {
 
 static const struct option_spec options[] = {
     TEXT_OPTION("socket", "PATH", struct libvirt_options, socket,
-                "the socket to listen at (/run/ferry-libvirt.sock for root, or else in the runtime "
-                "directory)"),
-    FLAG_OPTION("verbose", struct libvirt_options, verbose, "log each call, and why it has failed"),
+                "Socket to listen on (default: /run/ferry-libvirt.sock for root, otherwise in the "
+                "runtime directory)"),
+    FLAG_OPTION("verbose", struct libvirt_options, verbose,
+                "Log every call and the reason for any failure"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -54,12 +55,15 @@ static int libvirt_serve(const struct subcommand *command, void *values, struct 
 static const struct subcommand serve_command = {
     .name = "libvirt serve",
     .arguments = "",
-    .summary = "lets virsh, virt-install, virt-manager and Ansible manage this host's machines",
-    .details = "The command prints the address for LIBVIRT_DEFAULT_URI, and runs until a signal "
-               "ends it. Machines keep running then.\n"
-               "Whoever can open the socket has all rights of the user who runs this command. A "
-               "second socket, whose path ends with -ro, only lets clients read.",
-    .examples = "ferry libvirt serve\n"
+    .summary = "Let libvirt clients manage this host's machines",
+    .details =
+        "Prints the LIBVIRT_DEFAULT_URI to use with virsh, virt-install, virt-manager or Ansible, "
+        "then runs until stopped by a signal. Machines keep running after it exits.\n\n"
+        "Anyone who can open the socket has the full privileges of the user running this command. "
+        "A second socket, ending in -ro, provides read-only access.",
+    .examples = "# Listen on the default socket\n"
+                "ferry libvirt serve\n"
+                "# Listen on libvirtd's socket\n"
                 "ferry libvirt serve --socket /run/libvirt/libvirt-sock\n",
     .options = options,
     OPTION_VALUES(struct libvirt_options),
@@ -80,9 +84,9 @@ static void libvirt_print_report(const json_t *report, bool verbose)
 {
     const char *verdict = "works";
     if (json_array_size(json_object_get(report, "changed")))
-        verdict = "works, with changes";
+        verdict = "works with changes";
     if (json_array_size(json_object_get(report, "refused")))
-        verdict = "doesn't work yet";
+        verdict = "not supported yet";
     printf("%s ", output_text_of(report, "kind"));
     printf("%s: %s\n", output_text_of(report, "name"), verdict);
     libvirt_print_lines(report, "refused");
@@ -101,7 +105,7 @@ static int libvirt_run_check(const struct subcommand *command, void *values, str
     if (!reports)
         return -err->code;
     if (!json_array_size(reports))
-        return error_set(err, ENOENT, "found no XML files of domains or networks");
+        return error_set(err, ENOENT, "no domain or network XML files found");
     json_array_foreach (reports, i, report) {
         if (json_array_size(json_object_get(report, "refused")))
             status = STATUS_FAILED;
@@ -115,7 +119,7 @@ static int libvirt_run_check(const struct subcommand *command, void *values, str
 
 static const struct option_spec check_options[] = {
     FLAG_OPTION("verbose", struct libvirt_options, verbose,
-                "also list the harmless settings that ferry drops"),
+                "Also list settings that ferry can safely ignore"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -124,13 +128,13 @@ static const struct option_spec check_options[] = {
 static const struct subcommand check_command = {
     .name = "libvirt check",
     .arguments = "[FILE...]",
-    .summary =
-        "says whether ferry can take libvirt's domains and networks over, and changes nothing",
-    .details = "A FILE has the XML of a domain or a network, or is a directory with such files. "
-               "Without one, the command reads\n"
-               "libvirtd's definitions, in /etc/libvirt/qemu for root. The status is 1 if "
-               "something is refused.",
-    .examples = "ferry libvirt check\n"
+    .summary = "Check libvirt domains and networks for compatibility",
+    .details = "FILE is a domain or network XML file, or a directory of them, and defaults to "
+               "libvirtd's definitions (/etc/libvirt/qemu for root). The check is read-only and "
+               "exits with status 1 if ferry would reject anything.",
+    .examples = "# Check all of libvirtd's definitions\n"
+                "ferry libvirt check\n"
+                "# Check one domain\n"
                 "ferry libvirt check web.xml\n",
     .options = check_options,
     OPTION_VALUES(struct libvirt_options),

@@ -108,7 +108,7 @@ static int set_bridge(void *values, const char *text, struct error *err)
 {
     struct network *network = &((struct net_options *)values)->network;
     if (!*text || strlen(text) >= sizeof(network->bridge) || strpbrk(text, "/ \t\n\""))
-        return error_set(err, EINVAL, "'%s' is not the name of a network interface", text);
+        return error_set(err, EINVAL, "invalid network interface name '%s'", text);
     snprintf(network->bridge, sizeof(network->bridge), "%s", text);
     return 0;
 }
@@ -119,10 +119,10 @@ static int add_peers(void *values, const char *text, struct error *err)
     while (*text) {
         size_t length = strcspn(text, ",");
         if (!length || length >= NETWORK_PEER_SIZE || *text == '-')
-            return error_set(err, EINVAL,
-                             "'%s': each peer must be the name or the address of a host", text);
+            return error_set(err, EINVAL, "invalid peer '%s': expected a hostname or address",
+                             text);
         if (network->peer_count == NETWORK_PEERS_LIMIT)
-            return error_set(err, EINVAL, "more than %d peers", NETWORK_PEERS_LIMIT);
+            return error_set(err, EINVAL, "too many peers (maximum: %d)", NETWORK_PEERS_LIMIT);
         snprintf(network->peers[network->peer_count++], NETWORK_PEER_SIZE, "%.*s", (int)length,
                  text);
         text += length + (text[length] == ',');
@@ -131,33 +131,34 @@ static int add_peers(void *values, const char *text, struct error *err)
 }
 
 static const struct option_spec create_options[] = {
-    CALL_OPTION("subnet", "A.B.C.D/N", set_subnet, "the addresses of the network (a free one)"),
+    CALL_OPTION("subnet", "A.B.C.D/N", set_subnet, "Address range (default: an unused subnet)"),
     CALL_OPTION("bridge", "NAME", set_bridge,
-                "connect machines to this existing bridge, which stays as it is; with --subnet, "
-                "also serve DHCP there (a new bridge)"),
+                "Use an existing bridge without modifying it, and serve DHCP on it if --subnet is "
+                "set (default: create a bridge)"),
     FLAG_OPTION("nat", struct net_options, network.nat,
-                "use NAT, so that machines can reach whatever this host can reach"),
-    FLAG_OPTION("no-dhcp", struct net_options, no_dhcp, "no DHCP and no DNS"),
-    NUMBER_OPTION("vxlan", "ID", struct net_options, vxlan,
-                  "without a cluster: connect the network with those of other hosts that have the "
-                  "same ID, 1 to 16777215",
-                  .min = 1, .max = VXLAN_LIMIT),
+                "Enable NAT so that machines can reach anything this host can"),
+    FLAG_OPTION("no-dhcp", struct net_options, no_dhcp, "Disable DHCP and DNS"),
+    NUMBER_OPTION(
+        "vxlan", "ID", struct net_options, vxlan,
+        "Link to networks with the same ID (1 to 16777215) on other hosts, without a cluster",
+        .min = 1, .max = VXLAN_LIMIT),
     CALL_OPTION("peers", "HOST[,HOST]...", add_peers,
-                "with --vxlan: the other hosts; can be repeated"),
+                "Other hosts to link to with --vxlan (repeatable)"),
     FLAG_OPTION("cluster", struct net_options, in_cluster,
-                "make the network for all hosts of this host's cluster"),
+                "Create the network on every host in the cluster"),
     TEXT_OPTION("tenant", "TENANT", struct net_options, tenant,
-                "with --cluster: only for this tenant's machines, which don't reach the hosts"),
+                "Restrict the network to this tenant's machines and isolate them from the hosts "
+                "(requires --cluster)"),
     FLAG_OPTION("no-encryption", struct net_options, no_encryption,
-                "with --cluster: send frames between hosts without WireGuard"),
-    TEXT_OPTION(
-        "uplink", "INTERFACE", struct net_options, uplink,
-        "with --cluster: connect machines to your own network at this interface of each host"),
-    NUMBER_OPTION("vlan", "ID", struct net_options, vlan, "with --uplink: use this VLAN there",
+                "Don't use WireGuard for traffic between hosts (requires --cluster)"),
+    TEXT_OPTION("uplink", "INTERFACE", struct net_options, uplink,
+                "Connect machines to your own network through this interface on each host "
+                "(requires --cluster)"),
+    NUMBER_OPTION("vlan", "ID", struct net_options, vlan, "VLAN to use on the --uplink interface",
                   .min = 1, .max = 4094),
     NUMBER_OPTION("mtu", "BYTES", struct net_options, mtu,
-                  "with --cluster: the MTU of the guests (what fits, up to 1500)", .min = 576,
-                  .max = 9000),
+                  "Guest MTU; requires --cluster (default: the largest that fits, up to 1500)",
+                  .min = 576, .max = 9000),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -171,8 +172,8 @@ static int net_create_in_cluster(const struct subcommand *command, struct net_op
     char subnet[SUBNET_TEXT_SIZE];
     if (o->vxlan || network->peer_count || network->bridge[0])
         return options_usage_error(command,
-                                   "--vxlan, --peers and --bridge are for a network of one host: "
-                                   "with --cluster, the hosts find each other, or use an --uplink");
+                                   "--vxlan, --peers and --bridge cannot be used with --cluster. "
+                                   "Cluster hosts connect automatically or through --uplink");
     o->common.cluster = getenv("FERRY_CLUSTER");
     o->common.certificates = getenv("FERRY_CERTIFICATES");
     json_t *params =
@@ -196,10 +197,10 @@ static int net_check_beside_cluster(const struct net_options *o, struct error *e
     const char *name = o->common.arguments[0];
     json_auto_t *answer = daemon_call_briefly(&o->common, "network.list");
     if (json_list_find(json_object_get(answer, "networks"), "name", name))
-        return error_set(err, EEXIST, "this host's cluster has a network '%s' already", name);
+        return error_set(err, EEXIST, "network '%s' already exists in the cluster", name);
     if (answer && o->vxlan)
-        fprintf(stderr, "note: in a cluster, --cluster replaces --vxlan and "
-                        "--peers: it encrypts, and needs no special host\n");
+        fprintf(stderr, "note: consider --cluster instead of --vxlan and --peers. Cluster networks "
+                        "are encrypted and don't depend on a single host\n");
     return 0;
 }
 
@@ -210,14 +211,14 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
     const char *name = o->common.arguments[0];
     if (!network_name_is_valid(name))
         return options_usage_error(command,
-                                   "'%s' can't be the name of a network: use up to %d lower-case "
-                                   "letters, digits and hyphens, and avoid the keywords of --net",
+                                   "invalid network name '%s': expected up to %d lowercase "
+                                   "letters, digits and hyphens (--net keywords are reserved)",
                                    name, NETWORK_NAME_LIMIT);
     if (o->in_cluster)
         return net_create_in_cluster(command, o, err);
     if (o->tenant || o->uplink || o->vlan || o->mtu || o->no_encryption)
         return options_usage_error(
-            command, "--tenant, --uplink, --vlan, --mtu and --no-encryption need --cluster");
+            command, "--tenant, --uplink, --vlan, --mtu and --no-encryption require --cluster");
     if (!o->vxlan != !network->peer_count)
         return options_usage_error(command, "--vxlan and --peers must be used together");
     snprintf(network->name, sizeof(network->name), "%s", name);
@@ -233,10 +234,13 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
 static const struct subcommand net_create = {
     .name = "net create",
     .arguments = "NAME",
-    .summary = "creates a network in which machines reach each other by name",
-    .details =
-        "Machines join the network with --net NAME, in `ferry run` or `ferry vm create`.\n"
-        "Only one of the hosts that --vxlan connects serves DHCP: use --no-dhcp on the others.",
+    .summary = "Create a network where machines reach each other by name",
+    .details = "To connect a machine, pass --net NAME to `ferry run` or `ferry vm create`. With "
+               "--vxlan, only one host should serve DHCP, so use --no-dhcp on the others.",
+    .examples = "# Create a network with internet access\n"
+                "ferry net create lan --nat\n"
+                "# Create a network that spans the cluster\n"
+                "ferry net create shop --cluster --nat\n",
     .options = create_options,
     OPTION_VALUES(struct net_options),
     .act = cli_net_create,
@@ -326,7 +330,7 @@ static int ls(const struct subcommand *command, void *values, struct error *err)
 static const struct subcommand net_ls = {
     .name = "net ls",
     .arguments = "",
-    .summary = "lists the networks of this host and of its cluster",
+    .summary = "List local and cluster networks",
     .options = options_common,
     .act = ls,
 };
@@ -351,7 +355,9 @@ static int cli_net_inspect(const struct subcommand *command, void *values, struc
 static const struct subcommand net_inspect = {
     .name = "net inspect",
     .arguments = "NAME",
-    .summary = "shows a network and its machines",
+    .summary = "Show a network and its machines",
+    .examples = "# Show a network and its machines\n"
+                "ferry net inspect lan\n",
     .options = options_common,
     .act = cli_net_inspect,
 };
@@ -363,7 +369,7 @@ static void net_print_check(const json_t *result)
     const json_t *differences = json_object_get(result, "differences");
     net_print_differences(stdout, output_text_of(result, "name"), differences);
     if (!network_check_find_fault(differences))
-        printf("the network is as it should be, and the host lets its guests' packets pass\n");
+        printf("the network is configured correctly and the host allows guest traffic\n");
 }
 
 static int cli_net_check(const struct subcommand *command, void *values, struct error *err)
@@ -386,8 +392,11 @@ static int cli_net_check(const struct subcommand *command, void *values, struct 
 static const struct subcommand net_check = {
     .name = "net check",
     .arguments = "NAME",
-    .summary = "sends packets the way of a guest's, and says what is wrong with a network",
-    .details = "In a cluster, each host does that, and sends the largest frame to each other host.",
+    .summary = "Diagnose a network by simulating guest traffic",
+    .details = "In a cluster, every host runs the check and sends a maximum-size frame to every "
+               "other host.",
+    .examples = "# Diagnose connection problems\n"
+                "ferry net check lan\n",
     .options = options_common,
     .act = cli_net_check,
 };
@@ -399,7 +408,7 @@ static int cli_net_firewall(const struct subcommand *command, void *values, stru
     const struct common_options *common = values;
     const char *wanted = common->arguments[0];
     if (wanted && strcmp(wanted, "auto") != 0 && strcmp(wanted, "off") != 0)
-        return options_usage_error(command, "'%s' is neither auto nor off", wanted);
+        return options_usage_error(command, "invalid mode '%s': expected auto or off", wanted);
     if (wanted && network_allow_firewall_changes(strcmp(wanted, "auto") == 0, err))
         return net_fail(command, err);
     const char *setting = network_may_change_firewall() ? "auto" : "off";
@@ -413,10 +422,12 @@ static int cli_net_firewall(const struct subcommand *command, void *values, stru
 static const struct subcommand net_firewall = {
     .name = "net firewall",
     .arguments = "[auto|off]",
-    .summary = "shows or sets whether ferry opens this host's firewall for its networks",
+    .summary = "Show or set whether ferry opens the host firewall",
     .details =
-        "With auto, ferry lets its bridges' packets pass Docker's rules, ufw and firewalld.\n"
-        "With off, it takes that back, and only prints what is needed.",
+        "In auto mode, ferry allows traffic on its bridges through ufw, firewalld and Docker's "
+        "rules. Setting it to off reverts those changes, and ferry only prints the rules you need.",
+    .examples = "# Manage the firewall rules yourself\n"
+                "ferry net firewall off\n",
     .options = plain_options,
     .act = cli_net_firewall,
 };
@@ -478,8 +489,10 @@ static int net_run_each(const struct subcommand *command, void *values, struct e
 static const struct subcommand net_up = {
     .name = "net up",
     .arguments = "NAME...",
-    .summary = "repairs a network, and connects its machines again",
-    .details = "`ferry run` and `ferry start` do this by themselves, and so does ferryd.",
+    .summary = "Repair networks and reconnect their machines",
+    .details = "`ferry run`, `ferry start` and ferryd do this automatically.",
+    .examples = "# Repair a network\n"
+                "ferry net up lan\n",
     .options = plain_options,
     OPTION_VALUES(struct net_options, .each = net_bring_up, .state = "up"),
     .act = net_run_each,
@@ -488,7 +501,9 @@ static const struct subcommand net_up = {
 static const struct subcommand net_rm = {
     .name = "net rm",
     .arguments = "NAME...",
-    .summary = "removes networks that no machine uses",
+    .summary = "Remove the specified networks, unless they're in use",
+    .examples = "# Remove an unused network\n"
+                "ferry net rm lan\n",
     .options = options_common,
     OPTION_VALUES(struct net_options, .each = net_remove, .state = "removed"),
     .act = net_run_each,
@@ -504,7 +519,9 @@ const struct subcommand command_net = {
     .name = "net",
     .arguments = "COMMAND ...",
     .summary = "Manage the networks that connect machines",
-    .examples = "ferry net create lan --nat\n"
+    .examples = "# Create a NAT network\n"
+                "ferry net create lan --nat\n"
+                "# Start a machine on it\n"
                 "ferry run debian --net lan -d\n",
     .group = subcommands,
 };

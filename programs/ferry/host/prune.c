@@ -127,7 +127,7 @@ static int prune_delete(const struct prune_options *o, struct prune_list *list, 
 {
     const bool is_text = o->common.format == OUTPUT_TEXT;
     if (!o->yes && !(is_text && isatty(STDIN_FILENO) && terminal_confirm()))
-        return error_set(err, ECANCELED, "nothing was deleted: pass --yes to delete these items");
+        return error_set(err, ECANCELED, "nothing was deleted. Pass --yes to delete these items");
     list->is_confirmed = true;
     int status = prune_pass(o, list, err);
     for (size_t i = 0; i < json_array_size(list->items) && status >= 0; i++) {
@@ -154,12 +154,13 @@ static int prune_run(const struct subcommand *command, void *values, struct erro
     struct prune_options *o = values;
     if (!prune_includes(o, "images") && !prune_includes(o, "disks") &&
         !prune_includes(o, "templates"))
-        return options_usage_error(command, "cannot prune '%s': specify images, disks or templates",
+        return options_usage_error(command,
+                                   "cannot prune '%s': expected images, disks or templates",
                                    o->common.arguments[0]);
     if (!prune_includes(o, "disks") && (o->old || o->in_cluster || o->host))
         return options_usage_error(command, "--old, --cluster and --host only apply to disks");
     if (o->image_dir && (!prune_includes(o, "images") || o->in_cluster || o->host))
-        return options_usage_error(command, "--image-dir only applies to this host's images");
+        return options_usage_error(command, "--image-dir only applies to local images");
     o->common.cluster = getenv("FERRY_CLUSTER");
     o->common.certificates = getenv("FERRY_CERTIFICATES");
 
@@ -170,7 +171,7 @@ static int prune_run(const struct subcommand *command, void *values, struct erro
         return status;
     if (o->common.format == OUTPUT_TEXT && json_array_size(items)) {
         output_list(items, &o->common, columns, prune_add_row);
-        prune_print_total(items, "unused", "Deleting these items frees");
+        prune_print_total(items, "unused", "Deleting these items will free");
     } else if (o->common.format == OUTPUT_TEXT && status == STATUS_OK) {
         puts("Nothing to prune");
     }
@@ -203,8 +204,9 @@ const struct subcommand command_prune = {
     .name = "prune",
     .arguments = "[images|disks|templates]",
     .summary = "Delete unused downloads, disk copies and templates",
-    .details = "Lists what it would delete, then asks. Machines, snapshots, backups, imported or "
-               "committed images, and detached or diverged disks are always kept.",
+    .details =
+        "Lists what will be deleted and asks for confirmation. Machines, snapshots, backups, "
+        "imported or committed images, and detached or diverged disks are always kept.",
     .examples = "# See how much space you can free\n"
                 "ferry prune --dry-run\n"
                 "# Delete unused downloads without asking\n"

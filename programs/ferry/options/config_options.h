@@ -12,34 +12,29 @@
     OPTIONS_MACHINE_WITH(type, config, add_disk, add_net), OPTIONS_LASTING(type, config, options), \
         CPU_OPTIONS(type, cpu_time),                                                               \
         MEMBER_CALL_OPTION("io-affinity", "CPUS", host_tuning_set_io_affinity, type,               \
-                           config.tuning,                                                          \
-                           "host CPUs for the I/O threads of the devices, such as 2-3"),           \
+                           config.tuning, "Host CPUs for device I/O threads, such as 2-3"),        \
         MEMBER_CALL_OPTION(                                                                        \
             "numa-node", "N", host_tuning_set_numa_node, type, config.tuning,                      \
-            "use only the memory of this NUMA node, and without --cpu-... options only its CPUs"), \
+            "Bind memory to this NUMA node, along with the vCPUs unless a --cpu-* option is set"), \
         FLAG_OPTION("prealloc", type, config.tuning.prealloc,                                      \
-                    "allocate all RAM at the start, and keep it"),                                 \
+                    "Allocate all RAM at startup and never release it"),                           \
         FLAG_OPTION("hugepages", type, config.tuning.hugepages,                                    \
-                    "take the RAM from the host's reserved huge pages of 2 MiB",                   \
-                    .implies = "prealloc"),                                                        \
-        FLAG_OPTION(                                                                               \
-            "balloon", type, config.balloon,                                                       \
-            "add a balloon: `ferry balloon` can take memory back, and the host gets free pages "   \
-            "(with an image: always, except with --prealloc)"),                                    \
+                    "Back RAM with the host's reserved 2 MiB huge pages", .implies = "prealloc"),  \
+        FLAG_OPTION("balloon", type, config.balloon,                                               \
+                    "Add a balloon device, which returns free pages to the host and enables "      \
+                    "`ferry balloon` (always on for images, except with --prealloc)"),             \
         FLAG_OPTION("no-screen", type, options.no_screen,                                          \
-                    "no screen, not even the one that a machine gets for an ISO image",            \
-                    .excludes = "screen"),                                                         \
-        MEMBER_CALL_OPTION(                                                                        \
-            "vsock", "cid=N,socket=PATH", machine_config_set_vsock, type, config,                  \
-            "connections between guest and host: clients on the host connect to PATH "             \
-            "and send \"CONNECT PORT\"; port P of the host is the socket PATH_P"),                 \
+                    "Don't add a screen, even for an ISO image", .excludes = "screen"),            \
+        MEMBER_CALL_OPTION("vsock", "cid=N,socket=PATH", machine_config_set_vsock, type, config,   \
+                           "Add a vsock device. Host clients connect to PATH and send \"CONNECT "  \
+                           "PORT\"; guest connections to port P go to the socket PATH_P"),         \
         MEMBER_CALL_OPTION("share", "DIR[:/PATH][,ro]", machine_config_add_share, type, config,    \
-                           "share a folder of this host with the guest, which mounts it at PATH "  \
-                           "(/mnt/share0); ro: the guest can't write; can be repeated"),           \
+                           "Mount a host directory in the guest at PATH (default: /mnt/share0); "  \
+                           "add ro for read-only access (repeatable)"),                            \
         CHOICE_OPTION("on-reboot", "restart|exit", machine_on_reboot_names, type,                  \
-                      config.on_reboot, "what happens when the guest reboots (restart)"),          \
+                      config.on_reboot, "Action when the guest reboots (default: restart)"),       \
         CHOICE_OPTION("on-triple-fault", "crash|reset", machine_on_triple_fault_names, type,       \
-                      config.on_triple_fault, "what happens at a triple fault (crash)"),           \
+                      config.on_triple_fault, "Action on a triple fault (default: crash)"),        \
         CHOICE_OPTION(                                                                             \
             "on-panic", "crash|reset|pause|ignore", machine_on_panic_names, type, config.on_panic, \
-            "what happens when the guest's kernel panics, if it has a pvpanic driver (crash)")
+            "Action on a guest kernel panic; requires a pvpanic driver (default: crash)")

@@ -23,7 +23,7 @@ static int parse_field(struct machine_lease_params *p, const char *key, const ch
     }
     if (strcmp(key, "new-disks") == 0 && units_parse_number(value, UINT32_MAX, &mask) == 0) {
         p->new_disks = (unsigned)mask;
-        return mask ? 0 : error_set(err, EINVAL, "the lease's %s can't be '%s'", key, value);
+        return mask ? 0 : error_set(err, EINVAL, "invalid lease %s '%s'", key, value);
     }
     if (strcmp(key, "uuid") == 0)
         r = uuid_parse(value, &p->uuid);
@@ -44,8 +44,8 @@ static int parse_field(struct machine_lease_params *p, const char *key, const ch
                 ? 0
                 : -EINVAL;
     else
-        return error_set(err, EINVAL, "a lease has no field '%s'", key);
-    return r < 0 ? error_set(err, EINVAL, "the lease's %s can't be '%s'", key, value) : 0;
+        return error_set(err, EINVAL, "unknown lease field '%s'", key);
+    return r < 0 ? error_set(err, EINVAL, "invalid lease %s '%s'", key, value) : 0;
 }
 
 int lease_option_parse(void *lease, const char *text, struct error *err)
@@ -64,8 +64,8 @@ int lease_option_parse(void *lease, const char *text, struct error *err)
     if (r < 0)
         return r;
     if (uuid_equal(&p->uuid, &none) || p->epoch == 0 || p->deadline_ns == 0)
-        return error_set(err, EINVAL, "a lease needs uuid=, epoch= and deadline=");
+        return error_set(err, EINVAL, "a lease requires uuid=, epoch= and deadline=");
     if (!p->boot_id[0])
         r = machine_lease_boot_id(p->boot_id, sizeof(p->boot_id));
-    return r < 0 ? error_set_errno(err, -r, "reading the boot ID") : 0;
+    return r < 0 ? error_set_errno(err, -r, "cannot read the boot ID") : 0;
 }

@@ -33,7 +33,9 @@ static bool param_option_describe(struct param_option *option, struct option_spe
         option->name[i] = (char)(param->name[i] == '_' ? '-' : param->name[i]);
         option->argument[i] = (char)toupper((unsigned char)option->name[i]);
     }
-    *row = (struct option_spec){.name = option->name, .help = param->help};
+    snprintf(option->help, sizeof(option->help), "%s", param->help);
+    option->help[0] = (char)toupper((unsigned char)option->help[0]);
+    *row = (struct option_spec){.name = option->name, .help = option->help};
     if (param->type == API_BOOLEAN && param->optional && !param->is_setting) {
         row->kind = OPTION_FLAG;
     } else if (param->type == API_BOOLEAN) {
@@ -108,7 +110,7 @@ int method_options_read(const struct method_options *made, struct common_options
         const struct option_spec *row = &made->rows[i];
         param = made->params[i].param;
         if (!common->given[i] && !param->optional)
-            return options_usage_error(command, "--%s %s is missing", row->name, row->argument);
+            return options_usage_error(command, "--%s %s is required", row->name, row->argument);
         if (common->given[i] &&
             json_object_set_new(common->params, param->name,
                                 param_option_value(param, row, common->values[i])))

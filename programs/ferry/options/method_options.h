@@ -22,7 +22,7 @@ struct method_options {
     // What the first rows point to.
     struct param_option {
         const struct api_field *param;
-        char name[40], argument[40], words[120];
+        char name[40], argument[40], words[120], help[256];
         const char *choices[16];
     } params[PARAM_OPTIONS_LIMIT];
     unsigned param_count;

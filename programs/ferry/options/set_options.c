@@ -70,15 +70,14 @@ static int set_options_add_edit(struct set_options *o, int (*parse_id)(const cha
     const bool is_disk = parse_id == disk_id_parse;
     if (!text[length])
         return error_set(
-            err, EINVAL, "specify what to change, as in %s,%s. To attach a %s%s instead", id,
+            err, EINVAL, "specify what to change, for example %s,%s. To attach a %s%s instead", id,
             is_disk ? "size=+5G" : "link=down",
-            is_disk ? "file with that name, write ./" : "network with that name, write network=",
-            id);
+            is_disk ? "file with that name, use ./" : "network with that name, use network=", id);
     unsigned i = 0;
     while (i < o->edit_count && strcmp(o->edits[i].id, id) != 0)
         i++;
     if (i == SET_REMOVALS_LIMIT)
-        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
+        return error_set(err, EINVAL, "too many devices (maximum: %d)", SET_REMOVALS_LIMIT);
     if (i == o->edit_count)
         strcpy(o->edits[o->edit_count++].id, id);
     return device_edit_parse(&o->edits[i], text + length + 1, err);
@@ -94,8 +93,8 @@ int set_options_add_disk(void *added, const char *text, struct error *err)
     const int length = (int)strcspn(text, ",");
     if ((length == 3 && strncmp(text, "vd", 2) == 0) || strncmp(text, "root,", 5) == 0)
         return error_set(err, EINVAL,
-                         "'%.*s' isn't a disk ID. Use the ID that `ferry info` shows, such as "
-                         "disk0, or write ./%.*s for a file",
+                         "invalid disk ID '%.*s'. Use an ID from `ferry info`, such as disk0, or "
+                         "./%.*s for a file",
                          length, text, length, text);
     const int r = set_options_add_edit(set_options_of(added), disk_id_parse, text, err);
     return r == 1 ? machine_option_add_disk(added, text, err) : r;
@@ -141,7 +140,7 @@ int set_options_add_removal(void *values, const char *text, struct error *err)
     if (set_options_remove(o, text))
         return 0;
     if (o->removal_count + o->cleared_count == SET_REMOVALS_LIMIT)
-        return error_set(err, EINVAL, "more than %d devices", SET_REMOVALS_LIMIT);
+        return error_set(err, EINVAL, "too many devices (maximum: %d)", SET_REMOVALS_LIMIT);
     if (disk_id_parse(text) >= 0 || net_id_parse(text) >= 0)
         o->removals[o->removal_count++] = text;
     else
@@ -153,7 +152,7 @@ int set_options_close_port(void *values, const char *text, struct error *err)
 {
     struct set_options *o = values;
     if (o->closed_count == PORT_FORWARDS_LIMIT)
-        return error_set(err, EINVAL, "more than %d ports", PORT_FORWARDS_LIMIT);
+        return error_set(err, EINVAL, "too many ports (maximum: %d)", PORT_FORWARDS_LIMIT);
     o->closed_ports[o->closed_count++] = text;
     return 0;
 }
@@ -272,8 +271,8 @@ static int set_options_require_saved(const struct machine_config *config,
     if (r || *saved_id)
         return r;
     return error_set(err, EINVAL,
-                     "this change needs a restart, but %s isn't in the saved configuration and "
-                     "will be gone by then",
+                     "this change requires a restart, but %s isn't in the saved configuration and "
+                     "won't survive one",
                      id);
 }
 
@@ -287,14 +286,14 @@ static int set_options_edit_nic(struct machine_config *config, const struct mach
         return r;
     struct net_config *nic = machine_config_find_net_id(config, id);
     if (given->kind == NET_NONE)
-        return error_set(err, EINVAL, "use --remove net%u to remove the card", given->number);
+        return error_set(err, EINVAL, "to remove the NIC, use --remove net%u", given->number);
     struct net_config wanted = *given;
     char ports[NET_FORWARDS_SIZE];
     net_forwards_without_login(nic->forwards, ports);
     if (*ports && given->kind != NET_USER && given->kind != NET_NAMED)
         return error_set(err, EINVAL,
-                         "net%u publishes ports (%s), which this kind of card can't do: remove "
-                         "them first with --unpublish",
+                         "net%u has published ports (%s), which this NIC type doesn't support. "
+                         "Remove them first with --unpublish",
                          given->number, ports);
     if (*ports && !given->forwards)
         wanted.forwards = ports;
@@ -335,11 +334,11 @@ static int set_options_edit_device(const struct set_options *o, const struct dev
 {
     char id[DEVICE_ID_SIZE];
     if (set_options_remove(o, edit->id))
-        return error_set(err, EINVAL, "%s can't be both changed and removed", edit->id);
+        return error_set(err, EINVAL, "%s can't be changed and removed at the same time", edit->id);
     if (edit->resize == RESIZE_REREAD && !machine_config_has_device(running, edit->id))
         return error_set(err, EINVAL,
-                         "size=auto only applies to a running machine's disk, because every start "
-                         "reads the size anyway");
+                         "size=auto only applies to a running machine's disks. Sizes are detected "
+                         "automatically at startup");
     const int r = *edit->deferred ? set_options_require_saved(config, running, edit->id, id, err)
                                   : device_id_find_saved(config, running, edit->id, id, err);
     return r || !*id ? r : device_edit_apply(edit, config, id, err);
@@ -363,8 +362,8 @@ static int set_options_refuse_attached(const struct disk_config *added,
         return 0;
     disk = machine_config_find_path(running, added->path) ?: disk;
     return error_set(err, EEXIST,
-                     "'%s' is already attached as disk%u. To change it, use its ID, as in --disk "
-                     "disk%u,size=+5G",
+                     "'%s' is already attached as disk%u. To change it, use its ID, for example "
+                     "--disk disk%u,size=+5G",
                      added->path, disk->number, disk->number);
 }
 
@@ -406,9 +405,10 @@ static void set_options_report_setting(const struct set_options *o, json_t *repo
     if (setting->member == CONFIG_CPUS)
         set_report_add(report, SET_AT_NEXT_START, NULL, "%u CPU%s", cpus, cpus == 1 ? "" : "s");
     else if (setting->member == CONFIG_CPU_MODEL)
-        set_report_add(report, SET_AT_NEXT_START, NULL, "the CPU model");
+        set_report_add(report, SET_AT_NEXT_START, NULL, "CPU model");
     else if (setting->member == CONFIG_SCREEN)
-        set_report_add(report, SET_AT_NEXT_START, NULL, o->added.screen ? "a screen" : "no screen");
+        set_report_add(report, SET_AT_NEXT_START, NULL,
+                       o->added.screen ? "screen on" : "screen off");
     else if (setting->member != CONFIG_MEMORY)
         set_report_add(report, SET_AT_NEXT_START, NULL, "%s", setting->option);
 }
@@ -439,8 +439,8 @@ void set_options_report_deferred(const struct set_options *o, json_t *report)
 void set_options_note_nics(const struct set_options *o, const struct machine_config *config)
 {
     if (machine_config_nic_count(&o->added) && set_options_has_seed(config))
-        fprintf(stderr, "note: cloud-init only configures the NICs that exist at the first boot, "
-                        "so you may need to set up the new NIC in the guest\n");
+        fprintf(stderr, "note: cloud-init only configures NICs on first boot, so you may need to "
+                        "set up the new NIC in the guest\n");
 }
 
 void set_options_warn_of_removals(const struct set_options *o, const struct machine_config *config)

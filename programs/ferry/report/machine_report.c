@@ -116,14 +116,14 @@ int machine_report_start_observer(const char *path, const char *runtime_dir,
         return r;
     // Without SOCK_CLOEXEC, because ferry-machine inherits its end.
     if (socketpair(AF_UNIX, SOCK_SEQPACKET, 0, ends) != 0)
-        return error_set_errno(err, errno, "--report: creating a socket");
+        return error_set_errno(err, errno, "--report: cannot create a socket");
     pid_t child = program_fork_detached();
     if (child == 0) {
         machine_report_observe(&report, runtime_dir, ends[0]);
         _exit(0);
     }
     if (child < 0) {
-        r = error_set_errno(err, errno, "--report: starting a process");
+        r = error_set_errno(err, errno, "--report: cannot start a process");
         close(ends[1]);
     }
     close(ends[0]);

@@ -177,7 +177,8 @@ int run_report_check_path(const char *path, struct error *err)
     struct stat st;
     if (lstat(path, &st) == 0 &&
         S_ISLNK(st.st_mode)) // such as /dev/stdout, which would be replaced
-        return error_set(err, EINVAL, "--report: '%s' is a symbolic link: name a file", path);
+        return error_set(err, EINVAL, "--report: '%s' is a symbolic link. Specify a regular file",
+                         path);
     auto_free char *resolved = strncmp(path, "/proc/", 6) == 0 ? NULL : realpath(path, NULL);
     if (whole_file_check_kind(resolved ? resolved : path, "{", "report", err) ||
         whole_file_open(&file, path, err))
@@ -268,7 +269,7 @@ int run_report_write(struct run_report *report, bool is_complete, struct error *
     if (json_dumpf(report->document, file.stream,
                    JSON_INDENT(1) | JSON_ENSURE_ASCII | JSON_SHORT_NUMBERS) != 0 ||
         fputc('\n', file.stream) == EOF)
-        r = error_set_errno(err, errno, "writing '%s'", report->path);
+        r = error_set_errno(err, errno, "cannot write '%s'", report->path);
     return whole_file_end(&file, r, err) ? error_prefix(err, "--report") : 0;
 }
 

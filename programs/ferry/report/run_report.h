@@ -19,7 +19,7 @@ struct run_report {
 
 #define OPTION_REPORT(type, member, ...)                                                           \
     TEXT_OPTION("report", "FILE", type, member,                                                    \
-                "write versions, settings, times and counters to this JSON file at the end",       \
+                "On exit, write versions, settings, timings and counters to FILE as JSON",         \
                 __VA_ARGS__)
 
 // Functions that can fail return 0 or -errno with a message.

@@ -92,7 +92,7 @@ static void set_report_print_entry(const json_t *entry, const char *name)
         fprintf(stderr,
                 "note: to use the new space, grow the partition and file system in the guest%s\n",
                 disk_id_parse(id) == 0
-                    ? ". Image-based machines do that automatically at their next boot"
+                    ? ". Image-based machines do this automatically on the next boot"
                     : "");
 }
 

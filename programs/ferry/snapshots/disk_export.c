@@ -39,10 +39,10 @@ static int disk_export_listed(const char *runtime_dir, const char *reference, co
     if (disk->state == DISK_STATE_INCOMPLETE)
         return error_set(
             err, EINVAL,
-            "'%s' is an incomplete copy: export the disk on the host that has its machine",
+            "'%s' is an incomplete copy. Export the disk from the machine's current host",
             reference);
     if (disk->state != DISK_STATE_CURRENT)
-        fprintf(stderr, "note: the state of '%s' is '%s'\n", reference,
+        fprintf(stderr, "note: disk '%s' is in state '%s'\n", reference,
                 disk_state_names[disk->state]);
     const struct disk_config files = inventory_files_of(disk);
     if (salvage)
@@ -85,7 +85,7 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
         return -err->code;
     bool in_cluster = is_name && o->common.in_cluster;
     if (o->snapshot && !in_cluster && !(is_name && name_is_valid(machine)))
-        return options_usage_error(command, "with --snapshot, name the disk like web/disk0");
+        return options_usage_error(command, "--snapshot requires MACHINE/DISK, such as web/disk0");
     // The file at the path of a deleted disk isn't that disk.
     if (in_cluster && !o->snapshot && vm_refuse_deleted_disks(&o->common, machine, err))
         return -err->code;
@@ -111,7 +111,7 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
 
 static const struct option_spec options[] = {
     TEXT_OPTION("snapshot", "NAME", struct export_options, snapshot,
-                "export the disk from this snapshot; the machine may keep running"),
+                "Export from this snapshot, even while the machine is running"),
     FLAG_OPTION("salvage", struct export_options, salvage,
                 "Export what remains of a truncated overlay on this host"),
     OPTIONS_COMMON,
@@ -121,13 +121,16 @@ static const struct option_spec options[] = {
 const struct subcommand disk_export_command = {
     .name = "disk export",
     .arguments = "DISK FILE",
-    .summary = "writes a whole disk to a new file that other programs can read",
-    .details = "DISK is a name such as web/disk0. FILE contains the whole disk as the guest sees "
-               "it, including the base image.\n"
-               "It is a raw image, unless its name ends with .qcow2, .vmdk, .vdi or .vhdx. These "
-               "formats need\n"
-               "qemu-img, and temporary space for a raw copy beside FILE.\n"
-               "The machine must be stopped, unless the disk's file was deleted while it runs.",
+    .summary = "Export a disk to a new standalone image file",
+    .details = "DISK is a name such as web/disk0. The export contains the entire disk as the guest "
+               "sees it, including the base image. Stop the machine first, unless you're "
+               "recovering a disk whose file was deleted while in use.\n\n"
+               "The output is raw unless FILE ends in .qcow2, .vmdk, .vdi or .vhdx. Those formats "
+               "require qemu-img and enough space next to FILE for a temporary raw copy.",
+    .examples = "# Export a stopped machine's disk as qcow2\n"
+                "ferry disk export db/disk0 db.qcow2\n"
+                "# Export a disk from a snapshot\n"
+                "ferry disk export db/disk0 db.raw --snapshot before-upgrade\n",
     .options = options,
     OPTION_VALUES(struct export_options),
     .act = disk_export_act,

@@ -29,28 +29,26 @@ struct restore_options {
 
 static const struct option_spec options[] = {
     TEXT_OPTION("file", "FILE", struct restore_options, file,
-                "start a machine from a file that `ferry snapshot --file` has written"),
+                "Start a machine from a file saved by `ferry snapshot --file`"),
     FLAG_OPTION("detach", struct restore_options, detach,
-                "run in the background: return when the machine runs", .letter = 'd'),
+                "Run in the background and return once the machine is running", .letter = 'd'),
     FLAG_OPTION("preload", struct restore_options, preload,
-                "read the whole file first. Otherwise, it is read while the machine runs"),
+                "Load the entire file up front instead of while the machine runs"),
     FLAG_OPTION("keep-clock", struct restore_options, keep_clock,
-                "continue the guest's clock from the time of the snapshot, not from now"),
+                "Resume the guest clock from the snapshot time instead of the current time"),
     FLAG_OPTION("yes", struct restore_options, yes,
-                "with MACHINE SNAPSHOT: don't ask before later changes are lost", .letter = 'y'),
+                "Discard changes made since SNAPSHOT without asking", .letter = 'y'),
     FLAG_OPTION("disks-only", struct restore_options, disks_only,
-                "with MACHINE SNAPSHOT: restore only the disks, and leave the machine stopped"),
-    TEXT_OPTION(
-        "name", "NAME", struct restore_options, name,
-        "make a second machine with this name. From SNAPSHOT, it boots from copies of the disks"),
-    FLAG_OPTION(
-        "force", struct restore_options, force,
-        "restore even if a disk has changed since the snapshot, or if the machine or a disk "
-        "belongs to a cluster. With SNAPSHOT: even if another file has taken a disk's place, or in "
-        "a cluster, if some disks are gone"),
+                "Restore only the disks from SNAPSHOT and leave the machine stopped"),
+    TEXT_OPTION("name", "NAME", struct restore_options, name,
+                "Restore as a new machine with this name (with SNAPSHOT, it boots from copies of "
+                "the disks)"),
+    FLAG_OPTION("force", struct restore_options, force,
+                "Restore even if disks have changed or belong to a cluster (see below)"),
     OPTIONS_NO_WAIT(struct restore_options, wait, no_wait),
-    TIMEOUT_OPTION("timeout", "TIME", struct restore_options, timeout, "how long to wait (a day)",
-                   .excludes = "no-wait", .scope = OPTION_IN_CLUSTER),
+    TIMEOUT_OPTION("timeout", "TIME", struct restore_options, timeout,
+                   "Time to wait (default: 24h)", .excludes = "no-wait",
+                   .scope = OPTION_IN_CLUSTER),
     OPTION_USE_SPARE(struct restore_options, use_spare_capacity),
     OPTION_LEASE(struct restore_options, lease),
     OPTIONS_GRANTS,
@@ -87,8 +85,8 @@ static int restore_in_cluster(const struct restore_options *o, const char *machi
     json_auto_t *shown = NULL;
     if (o->name)
         return error_set(err, ENOTSUP,
-                         "a cluster's machines don't have `ferry restore --name`: use `ferry clone "
-                         "%s %s --name %s`",
+                         "--name isn't supported for cluster machines. Instead, run: ferry clone "
+                         "%s %s --name %s",
                          machine, snapshot ?: "", o->name);
     if (!o->file && (vm_snapshots_check(common, machine, snapshot, err) ||
                      snapshots_make_sure(machine, snapshot, o->yes, err)))
@@ -121,20 +119,21 @@ static int restore_machine(const struct subcommand *command, struct restore_opti
         return command_fail(command, &err);
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0])) {
         error_set(&err, ENOENT,
-                  "there is no machine named '%s': use `ferry restore MACHINE SNAPSHOT`, or `ferry "
-                  "restore --file FILE`",
+                  "machine '%s' not found. Use `ferry restore MACHINE SNAPSHOT` or `ferry restore "
+                  "--file FILE`",
                   arguments[0]);
         return command_fail(command, &err);
     }
     if (snapshots_read_name_or_file(command, arguments[1], &o->file) != OPTIONS_GO)
         return STATUS_USAGE;
     if (o->file && !common->in_cluster)
-        return options_usage_error(
-            command, "a file makes a new machine: use `ferry restore --file %s [--name NAME]`",
-            o->file);
+        return options_usage_error(command,
+                                   "a snapshot file can only be restored as a new machine. Run: "
+                                   "ferry restore --file %s [--name NAME]",
+                                   o->file);
     int status =
         common->in_cluster
-            ? options_check_form(command, common->given, "on a machine of a cluster",
+            ? options_check_form(command, common->given, "on a cluster machine",
                                  "file force no-wait timeout use-room " RESTORE_MACHINE_OPTIONS)
             : options_check_form(command, common->given, "without --file",
                                  "force ram-margin " RESTORE_MACHINE_OPTIONS);
@@ -155,14 +154,14 @@ static int restore_file(const struct subcommand *command, struct restore_options
     struct common_options *common = &o->granted.common;
     struct error err = {0};
     if (o->disks_only)
-        return options_usage_error(command,
-                                   "--disks-only needs a named snapshot: a file has no disks");
+        return options_usage_error(
+            command, "--disks-only requires a named snapshot: snapshot files don't include disks");
     if (command->cluster_only || cluster_access_is_chosen(common) || o->no_wait || o->timeout ||
         o->use_spare_capacity)
         return options_usage_error(
-            command, "name the cluster's machine: `ferry restore MACHINE --file FILE`");
+            command, "a machine name is required in a cluster: ferry restore MACHINE --file FILE");
     if (o->name && !(o->lease.epoch ? name_is_valid : name_is_free)(o->name))
-        return options_usage_error(command, "'%s' is not a name for a machine", o->name);
+        return options_usage_error(command, "invalid machine name '%s'", o->name);
     struct start_request request = {.runtime_dir = common->runtime_dir,
                                     .command = o->detach ? NULL : command->name,
                                     .foreground = !o->detach,
@@ -189,12 +188,13 @@ static int restore_choose_form(const struct subcommand *command, struct restore_
                                char **arguments)
 {
     if (!arguments[0])
-        return o->file ? restore_file(command, o)
-                       : options_usage_error(command, "give MACHINE SNAPSHOT, or --file FILE");
+        return o->file
+                   ? restore_file(command, o)
+                   : options_usage_error(command, "specify either MACHINE SNAPSHOT or --file FILE");
     if (!snapshots_is_path(arguments[0]))
         return restore_machine(command, o, arguments);
     if (o->file || (o->name && arguments[1]))
-        return options_usage_error(command, "give only one file and one name");
+        return options_usage_error(command, "specify only one file and one name");
     o->file = arguments[0];
     o->name = o->name ? o->name : arguments[1];
     return restore_file(command, o);
@@ -219,21 +219,22 @@ const struct subcommand command_restore = {
     .name = "restore",
     .arguments = "MACHINE SNAPSHOT | --file=FILE",
     .summary = "Restore a machine from a snapshot",
-    .details =
-        "MACHINE returns to the snapshot's disks and memory, and continues in the background.\n"
-        "If the snapshot has no memory, a running machine reboots and a stopped one remains "
-        "stopped.\n"
-        "\n"
-        "A machine from FILE keeps its name, unless you give --name. If it was paused at "
-        "the snapshot, "
-        "it is paused now.\n"
-        "It can use only the files and networks of this host that an option names or "
-        "allows, because a\n"
-        "snapshot can come from anywhere. If some are missing, the error message lists the "
-        "options to add.\n"
-        "Without --detach, the terminal is the machine's console, as with `ferry run`.",
-    .examples = "ferry restore web before-upgrade\n"
+    .details = "Reverts MACHINE's disks and memory to the snapshot and resumes it in the "
+               "background. If the snapshot doesn't include memory, a running machine reboots and "
+               "a stopped one remains stopped.\n\n"
+               "A machine restored from FILE keeps its name unless you pass --name, and remains "
+               "paused if it was saved that way. Because the file could come from anywhere, the "
+               "machine can only use host files and networks that you specify or allow; if it "
+               "needs more, the error lists the options to add. As with `ferry run`, your terminal "
+               "attaches to the console unless you pass --detach.\n\n"
+               "Use --force to restore even if a disk has changed since the snapshot, or the "
+               "machine or a disk belongs to a cluster. With SNAPSHOT, it also accepts replaced "
+               "disk files and, in a cluster, missing disks.",
+    .examples = "# Roll back to a snapshot\n"
+                "ferry restore web before-upgrade\n"
+                "# Restore it as a new machine\n"
                 "ferry restore web before-upgrade --name web-copy\n"
+                "# Restore from a file in the background\n"
                 "ferry restore --file web.snap --disk disk0=web.img -d\n",
     .options = options,
     .run = cli_restore,

@@ -60,7 +60,7 @@ static void snapshot_note_pending(const struct machine_link *link, const char *r
     if (pending)
         fprintf(
             stderr,
-            "note: unlike a named snapshot, the file lacks these changes for the next start: %s\n",
+            "note: unlike a named snapshot, the file doesn't include these pending changes: %s\n",
             config_members_format(pending, list, sizeof(list)));
 }
 
@@ -69,11 +69,11 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     const struct subcommand *other = argc > 1 ? snapshots_command(argv[1]) : NULL;
     if (argc > 3 && argv[2][0] != '-' && argv[3][0] != '-' &&
         (strcmp(argv[1], "create") == 0 || strcmp(argv[1], "restore") == 0))
-        return options_usage_error(command, "use `ferry %s %s %s`",
+        return options_usage_error(command, "did you mean `ferry %s %s %s`?",
                                    argv[1][0] == 'c' ? "snapshot" : "restore", argv[2], argv[3]);
     if (other == &snapshot_import && command->cluster_only)
-        return options_usage_error(command, "a cluster can't import a machine: `ferry snapshot "
-                                            "import FILE` starts the machine on this host");
+        return options_usage_error(command, "cannot import a machine into a cluster. To start it "
+                                            "on this host, run: ferry snapshot import FILE");
     if (other) {
         struct subcommand member = *other;
         member.cluster_only = command->cluster_only;
@@ -94,8 +94,8 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only,
                               o.freeze);
     if (r == 0 && o.disks_only)
-        return options_usage_error(command,
-                                   "--disks-only needs a named snapshot: a file has no disks");
+        return options_usage_error(
+            command, "--disks-only requires a named snapshot: snapshot files don't include disks");
     if (r == 0)
         r = host_path_resolve_output(o.file, o.common.runtime_dir, arguments[0], file, &err);
     if (r == 0)
@@ -120,19 +120,19 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
     if (o.common.format == OUTPUT_JSON)
         output_json_line(result);
     else
-        printf("%s: a file without the disks, %s written\n", o.file,
+        printf("%s: %s written (disks not included)\n", o.file,
                units_format_size(bytes, size, sizeof(size)));
     return STATUS_OK;
 }
 
 static const struct option_spec options[] = {
     FLAG_OPTION("disks-only", struct snapshot_options, disks_only,
-                "don't save the memory: after a restore, the machine boots from its disks"),
+                "Don't save memory, so the machine boots from disk when restored"),
     TEXT_OPTION("file", "FILE", struct snapshot_options, file,
-                "write the memory and the devices to this file, without the disks"),
+                "Save memory and device state, but not disks, to FILE"),
     CHOICE_OPTION("freeze", "auto|on|off", freeze_choice_names, struct snapshot_options, freeze,
-                  "briefly freeze the guest's file systems through the guest agent, so that the "
-                  "disks are consistent (auto: if the guest has an agent)"),
+                  "Briefly freeze the guest's file systems so that the disks are consistent; auto "
+                  "does so if a guest agent is available (default: auto)"),
     OPTIONS_FORMAT,
     OPTIONS_RUNTIME_DIR,
     OPTIONS_CLUSTER,
@@ -142,24 +142,22 @@ const struct subcommand command_snapshot = {
     .name = "snapshot",
     .arguments = "MACHINE SNAPSHOT | MACHINE --file=FILE",
     .summary = "Take and manage snapshots of a machine",
-    .details = "A snapshot contains the memory, the devices and the disks. For disks, it stores "
-               "only the changes\n"
-               "since the previous snapshot.\n"
-               "The machine keeps running, and pauses only for the last changes. A stopped machine "
-               "has no memory to\n"
-               "save. `ferry snapshot ls MACHINE` lists its snapshots, and `ferry snapshot rm "
-               "MACHINE SNAPSHOT`\n"
-               "removes one. `ferry snapshot export` and `import` transfer a snapshot's disks to "
-               "another host.\n"
-               "`ferry snapshot verify MACHINE` compares the snapshots with their checksums.\n\n"
-               "A file gets the memory and the devices of the machine, but not its disks, so\n"
-               "copy them while the machine is paused, or `ferry restore` refuses them once they "
-               "have changed.\n"
-               "If the machine is on another host, a file needs as much free space in /var/tmp "
-               "there (or TMPDIR of\n"
-               "ferryd) as the machine uses memory.",
-    .examples = "ferry snapshot web before-upgrade\n"
+    .details =
+        "A snapshot captures memory, device state and any disk changes since the previous "
+        "snapshot. A running machine pauses only while the final changes are saved, and a stopped "
+        "machine has no memory to save.\n\n"
+        "List snapshots with `ferry snapshot ls MACHINE`, remove one with `ferry snapshot rm "
+        "MACHINE SNAPSHOT`, and verify their checksums with `ferry snapshot verify MACHINE`. To "
+        "transfer a snapshot's disks to another host, use `ferry snapshot export` and `import`.\n\n"
+        "--file saves only memory and device state. Copy the disks yourself while the machine is "
+        "paused, because `ferry restore` rejects disks that have changed. If the machine is on "
+        "another host, that host needs enough space in /var/tmp (or ferryd's TMPDIR) for the "
+        "memory the machine is using.",
+    .examples = "# Take a snapshot\n"
+                "ferry snapshot web before-upgrade\n"
+                "# List snapshots\n"
                 "ferry snapshot ls web\n"
+                "# Save memory and device state to a file\n"
                 "ferry snapshot web --file web.snap\n",
     .options = options,
     .hints = (const struct option_hint[]){{"--name", "use `ferry snapshot MACHINE SNAPSHOT`"}, {0}},

@@ -69,12 +69,12 @@ int snapshots_make_sure(const char *machine, const char *name, bool yes, struct 
     if (yes)
         return 0;
     if (!isatty(STDIN_FILENO))
-        return error_set(err, EPERM,
-                         "this throws away all that '%s' has done since the snapshot '%s': say "
-                         "--yes if you are sure, or save the present state first (ferry snapshot "
-                         "%s NAME)",
-                         machine, name, machine);
-    fprintf(stderr, "All that '%s' has done since the snapshot '%s' will be lost. ", machine, name);
+        return error_set(
+            err, EPERM,
+            "cannot restore '%s' without confirmation: all changes since snapshot '%s' would be "
+            "lost. Pass --yes to continue, or save the current state first: ferry snapshot %s NAME",
+            machine, name, machine);
+    fprintf(stderr, "All changes to '%s' since snapshot '%s' will be lost. ", machine, name);
     if (!terminal_confirm())
         return error_set(err, ECANCELED, "nothing was changed");
     return 0;
@@ -99,8 +99,10 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
                                        .force = choices->force};
     json_auto_t *notes = json_array();
     if (!snapshot_is_saved(SNAPSHOTS_OF(common->runtime_dir, machine), name))
-        return error_set(err, ENOENT, "'%s' has no snapshot '%s' (ferry snapshot ls %s)", machine,
-                         name, machine);
+        return error_set(
+            err, ENOENT,
+            "'%s' has no snapshot named '%s'. To list snapshots, run: ferry snapshot ls %s",
+            machine, name, machine);
     int r = snapshots_make_sure(machine, name, choices->yes, err);
     if (r)
         return r;
@@ -117,7 +119,7 @@ static int cli_snapshots_restore(const struct common_options *common, const stru
         fprintf(stderr, "note: %s\n", json_string_value(json_array_get(notes, i)));
     if (r == 0 && request.will_boot)
         return start_machine(common, machine, no_command, err)
-                   ? error_prefix(err, "'%s' was restored, but didn't start", machine)
+                   ? error_prefix(err, "'%s' was restored but failed to start", machine)
                    : 0;
     if (r >= 0)
         snapshots_report_restore(common, machine, r > 0);
@@ -148,7 +150,7 @@ static void snapshots_undo_clone(const struct subcommand *command, const char *r
         runtime_dir_close(&dir);
     }
     if (r)
-        error_prefix(&err, "the copy '%s' remains", name);
+        error_prefix(&err, "cannot remove clone '%s'", name);
     else
         error_set(&err, ECANCELED,
                   "'%s' was not created. To change its settings before it starts, add --disks-only",
@@ -204,8 +206,8 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
     if (common->format != OUTPUT_JSON && !common->in_cluster &&
         snapshot_count_unmerged(SNAPSHOTS_OF(common->runtime_dir, arguments[0])))
         fprintf(stderr,
-                "note: removed snapshots take space until they are merged. `ferry "
-                "snapshot rm %s --wait` completes the merge\n",
+                "note: removed snapshots use disk space until they're merged. To finish merging, "
+                "run: ferry snapshot rm %s --wait\n",
                 arguments[0]);
     return STATUS_OK;
 }
@@ -213,10 +215,11 @@ static int list_snapshots(const struct subcommand *command, void *values, struct
 static const struct subcommand snapshot_ls = {
     .name = "snapshot ls",
     .arguments = "MACHINE",
-    .summary = "lists a machine's snapshots",
-    .details =
-        "AFTER is the parent snapshot. The current disks are based on the snapshot marked with *.\n"
-        "SIZE counts the memory, and the changes to the disks since the parent.",
+    .summary = "List a machine's snapshots",
+    .details = "AFTER shows the parent snapshot, and * marks the one that the current disks are "
+               "based on. SIZE includes memory plus disk changes since the parent.",
+    .examples = "# List a machine's snapshots\n"
+                "ferry snapshot ls db\n",
     .options = options_common,
     .act = list_snapshots,
 };
@@ -246,11 +249,11 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
     const struct common_options *common = &o->common;
     char **arguments = common->arguments;
     if (!arguments[1] && !o->wait)
-        return options_usage_error(command, "name a snapshot, or say --wait");
+        return options_usage_error(command, "specify a snapshot name or --wait");
     if (machine_access_find(command, values, arguments[0], NEED_NO_MIGRATION, err))
         return -err->code;
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0]))
-        return error_set(err, ENOENT, "there is no machine named '%s' (see `ferry ps -a`)",
+        return error_set(err, ENOENT, "machine '%s' not found. To list machines, run: ferry ps -a",
                          arguments[0]);
     int status = STATUS_OK;
     bool merges = !arguments[1];
@@ -270,7 +273,7 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
 
 static const struct option_spec remove_options[] = {
     FLAG_OPTION("wait", struct remove_options, wait,
-                "return when all removed snapshots are merged, and their space is free"),
+                "Wait until all removed snapshots are merged and their space is freed"),
     OPTIONS_COMMON,
     {0},
 };
@@ -278,8 +281,10 @@ static const struct option_spec remove_options[] = {
 static const struct subcommand snapshot_rm = {
     .name = "snapshot rm",
     .arguments = "MACHINE [SNAPSHOT]...",
-    .summary = "removes snapshots of a running or stopped machine",
+    .summary = "Remove snapshots of a running or stopped machine",
     .details = "Data that later snapshots still need is merged into them in the background.",
+    .examples = "# Remove a snapshot and wait for its space to be freed\n"
+                "ferry snapshot rm db before-upgrade --wait\n",
     .options = remove_options,
     OPTION_VALUES(struct remove_options),
     .act = remove_snapshots,
@@ -331,11 +336,12 @@ static int snapshots_verify(const struct subcommand *command, void *values, stru
 static const struct subcommand snapshot_verify_command = {
     .name = "snapshot verify",
     .arguments = "MACHINE [SNAPSHOT]...",
-    .summary = "compares snapshots with their checksums",
-    .details = "The command reads the disks and the memory of each SNAPSHOT, or of all snapshots, "
-               "and checks the bases of overlays.\n"
-               "The exit status is 1 if a snapshot is damaged. Remove such a snapshot before you "
-               "take the next one.",
+    .summary = "Verify snapshots against their checksums",
+    .details = "Reads the disks and memory of the specified snapshots (all by default) and checks "
+               "overlay base images. Exits with status 1 if a snapshot is corrupt, in which case "
+               "you should remove it before taking another.",
+    .examples = "# Verify all of a machine's snapshots\n"
+                "ferry snapshot verify db\n",
     .options = options_common,
     .act = snapshots_verify,
 };
@@ -348,8 +354,8 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
         return -err->code;
     if (common->in_cluster)
         return error_set(err, ENOTSUP,
-                         "snapshots of a cluster's machine can't be exported: use `ferry disk "
-                         "export` for each disk, or `ferry backup`");
+                         "cannot export snapshots of cluster machines. Use `ferry backup`, or "
+                         "`ferry disk export` for each disk");
     char omitted[SNAPSHOT_OMITTED_SIZE], file[PATH_MAX];
     int r = host_path_resolve_output(arguments[2], common->runtime_dir, arguments[0], file, err);
     if (!r)
@@ -365,11 +371,12 @@ static int export_snapshot(const struct subcommand *command, void *values, struc
 static const struct subcommand snapshot_export_command = {
     .name = "snapshot export",
     .arguments = "MACHINE SNAPSHOT FILE",
-    .summary = "writes a snapshot's disks and hardware to an archive for other hosts",
-    .details = "FILE is an OVA archive. `ferry snapshot import FILE --name NAME` creates a machine "
-               "from it and starts it,\n"
-               "as `ferry run` does. Other systems can import the archive, too. The memory isn't "
-               "exported.",
+    .summary = "Export a snapshot as an OVA archive",
+    .details = "The archive includes the disks and hardware configuration, but not memory. On "
+               "another host, `ferry snapshot import FILE --name NAME` creates and starts a "
+               "machine from it, like `ferry run`. Other hypervisors can import it too.",
+    .examples = "# Export a snapshot as an OVA archive\n"
+                "ferry snapshot export db before-upgrade db.ova\n",
     .options = options_here,
     .act = export_snapshot,
 };
@@ -402,13 +409,13 @@ int snapshots_read_name_or_file(const struct subcommand *command, const char *sn
                                 const char **file)
 {
     if (!snapshot == !*file)
-        return options_usage_error(command, "give either the name of a snapshot or --file FILE");
+        return options_usage_error(command, "specify either a snapshot name or --file FILE");
     if (snapshot && snapshots_is_path(snapshot))
         *file = snapshot;
     if (*file || snapshot_name_is_valid(snapshot))
         return OPTIONS_GO;
     return options_usage_error(command,
-                               "'%s' is not a name for a snapshot: use up to %d lowercase letters, "
-                               "digits, '-' and '_'. For a file without the disks, use --file",
+                               "invalid snapshot name '%s': expected up to %d lowercase letters, "
+                               "digits, '-' and '_'. For a snapshot file (no disks), use --file",
                                snapshot, NAME_LIMIT);
 }

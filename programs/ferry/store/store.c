@@ -47,7 +47,7 @@ int store_use(const struct subcommand *command, void *values, struct error *err)
     struct store_client *client = NULL;
     if (!o->addresses || !o->addresses[0])
         return options_usage_error(command,
-                                   "which store? Give --store HOST:PORT or set FERRY_STORE");
+                                   "no store specified. Pass --store HOST:PORT or set FERRY_STORE");
     int r = store_connect(o, &client, err);
     if (!r)
         r = o->use(command, o, client, err);

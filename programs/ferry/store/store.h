@@ -25,24 +25,26 @@ struct store_options {
 
 #define STORE_OPTIONS                                                                              \
     TEXT_OPTION("store", "ADDRESS,...", struct store_options, addresses,                           \
-                "members: HOST:PORT or unix:PATH (or FERRY_STORE)", .environment = "FERRY_STORE"), \
-        TIMEOUT_OPTION("timeout", "TIME", struct store_options, timeout, "how long to try (5s)"),  \
+                "Member addresses, as HOST:PORT or unix:PATH (env: FERRY_STORE)",                  \
+                .environment = "FERRY_STORE"),                                                     \
+        TIMEOUT_OPTION("timeout", "TIME", struct store_options, timeout,                           \
+                       "How long to retry (default: 5s)"),                                         \
         TEXT_OPTION("tls-cert", "FILE", struct store_options, certificate,                         \
-                    "certificate, with --tls-key and --tls-ca"),                                   \
-        TEXT_OPTION("tls-key", "FILE", struct store_options, key,                                  \
-                    "the certificate's private key"),                                              \
+                    "Client certificate; use with --tls-key and --tls-ca"),                        \
+        TEXT_OPTION("tls-key", "FILE", struct store_options, key, "Private key for --tls-cert"),   \
         TEXT_OPTION("tls-ca", "FILE", struct store_options, ca,                                    \
-                    "the CA that must have signed the member's certificate"),                      \
+                    "CA certificate for verifying the member"),                                    \
         TEXT_OPTION("tls-name", "NAME", struct store_options, tls_name,                            \
-                    "the name that the member's certificate must have (any)", .needs = "tls-ca"),  \
+                    "Name required in the member's certificate (default: any)",                    \
+                    .needs = "tls-ca"),                                                            \
         OPTIONS_FORMAT, {0}
 
 #define STORE_OPTION_PREFIX                                                                        \
-    FLAG_OPTION("prefix", struct store_options, prefix, "all keys that begin with KEY",            \
+    FLAG_OPTION("prefix", struct store_options, prefix, "Select all keys starting with KEY",       \
                 .letter = 'p', .excludes = "end")
 #define STORE_OPTION_END                                                                           \
     TEXT_OPTION("end", "KEY", struct store_options, end,                                           \
-                "all keys from KEY up to, but not including, this key")
+                "Select all keys from the KEY argument up to, but not including, this one")
 
 extern const struct option_spec store_plain_options[];
 extern const struct subcommand store_get, store_put, store_del, store_txn_command, store_compact,

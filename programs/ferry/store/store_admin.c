@@ -29,7 +29,9 @@ static int status_main(const struct subcommand *command, struct store_options *o
 const struct subcommand store_status = {
     .name = "cluster store status",
     .arguments = "",
-    .summary = "shows the status of one member",
+    .summary = "Show a member's status",
+    .examples = "# Show a member's status\n"
+                "ferry cluster store status --store 127.0.0.1:7001\n",
     .options = store_plain_options,
     STORE_COMMAND(status_main),
 };
@@ -107,9 +109,9 @@ static int find_members(struct store_client *client, char **names, unsigned coun
     for (unsigned i = 0; i < count; i++) {
         ids[i] = find_member(&list, names[i]);
         if (!ids[i])
-            return error_set(
-                err, ENOENT,
-                "'%s': no such member, or several members have this name (give its id)", names[i]);
+            return error_set(err, ENOENT,
+                             "unknown or ambiguous member name '%s'. Specify the member ID instead",
+                             names[i]);
     }
     return STATUS_OK;
 }
@@ -123,7 +125,8 @@ static int remove_members(struct store_client *client, char **names, struct erro
     int r = find_members(client, names, count, ids, err);
     if (r || store_admin_remove(client, ids, count, err) == STORE_OK)
         return r;
-    return error_prefix(err, "removing '%s'%s", names[0], count > 1 ? " and the others" : "");
+    return error_prefix(err, "cannot remove '%s'%s", names[0],
+                        count > 1 ? " and the other specified members" : "");
 }
 
 static int members_main(const struct subcommand *command, struct store_options *o,
@@ -132,7 +135,7 @@ static int members_main(const struct subcommand *command, struct store_options *
     char **arguments = o->common.arguments;
     if (options_is_given(command, o->common.given, "ttl") &&
         (!arguments[0] || strcmp(arguments[0], "token") != 0))
-        return options_usage_error(command, "--ttl has an effect only with 'token'");
+        return options_usage_error(command, "--ttl can only be used with 'token'");
     if (!arguments[0] || strcmp(arguments[0], "list") == 0)
         return list_members(o, client, err);
     if (strcmp(arguments[0], "token") == 0)
@@ -144,18 +147,18 @@ static int members_main(const struct subcommand *command, struct store_options *
 }
 
 static const struct option_spec members_options[] = {
-    DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
-                    "token: how long the token is valid (1h)"),
+    DURATION_OPTION("ttl", "TIME", struct store_options, ttl, "Token lifetime (default: 1h)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_members = {
     .name = "cluster store members",
     .arguments = "[list | token | remove MEMBER...]",
-    .summary = "lists members, creates join tokens, removes members",
-    .details = "A token admits one member: ferryd --join TOKEN@HOST:PORT. The member becomes a "
-               "voter when it has caught up.\n"
-               "Several members are removed in one step.",
+    .summary = "List or remove members, or create a join token",
+    .details = "Each token lets one member join with `ferryd --join TOKEN@HOST:PORT` and become a "
+               "voter once it catches up. Removing multiple members is atomic.",
+    .examples = "# List the members\n"
+                "ferry cluster store members list\n",
     .options = members_options,
     STORE_COMMAND(members_main, .ttl = 3600 * NSEC_PER_SEC),
 };
@@ -171,7 +174,9 @@ static int move_leader(const struct subcommand *command, struct store_options *o
 const struct subcommand store_move_leader = {
     .name = "cluster store move-leader",
     .arguments = "MEMBER",
-    .summary = "makes a member the leader",
+    .summary = "Transfer leadership to a member",
+    .examples = "# Make host2 the leader\n"
+                "ferry cluster store move-leader host2\n",
     .options = store_plain_options,
     STORE_COMMAND(move_leader),
 };
@@ -194,7 +199,7 @@ static int snapshot_main(const struct subcommand *command, struct store_options 
     if (!r) {
         r = store_admin_snapshot(client, store_admin_write_piece, file.stream, err);
         if (r && !err->code)
-            error_set_errno(err, -r, "'%s' can't be written", file.partial);
+            error_set_errno(err, -r, "cannot write '%s'", file.partial);
         r = whole_file_end(&file, r, err);
     }
     return r;
@@ -203,7 +208,9 @@ static int snapshot_main(const struct subcommand *command, struct store_options 
 const struct subcommand store_snapshot = {
     .name = "cluster store snapshot",
     .arguments = "FILE",
-    .summary = "saves all keys of one member to a file",
+    .summary = "Save all of a member's keys to a file",
+    .examples = "# Save all keys\n"
+                "ferry cluster store snapshot store.snap\n",
     .options = store_plain_options,
     STORE_COMMAND(snapshot_main),
 };
@@ -230,22 +237,24 @@ static int restore_main(const struct subcommand *command, void *values, struct e
 }
 
 static const struct option_spec restore_options[] = {
-    TEXT_OPTION("data", "DIR", struct store_options, data, "the new member's directory"),
-    TEXT_OPTION("name", "NAME", struct store_options, name, "the new member's name"),
-    TEXT_OPTION("peer", "HOST:PORT", struct store_options, peer,
-                "the new member's address for other members"),
+    TEXT_OPTION("data", "DIR", struct store_options, data, "Data directory for the new member"),
+    TEXT_OPTION("name", "NAME", struct store_options, name, "Name of the new member"),
+    TEXT_OPTION("peer", "HOST:PORT", struct store_options, peer, "Peer address of the new member"),
     TEXT_OPTION("client", "ADDRESS", struct store_options, client,
-                "the new member's address for clients"),
+                "Client address of the new member"),
     {0},
 };
 
 const struct subcommand store_restore_command = {
     .name = "cluster store restore",
     .arguments = "FILE",
-    .summary = "creates a new one-member cluster from a snapshot",
-    .details = "The keys are restored, but not the membership: other members must join the new "
-               "member. New revisions are larger than all earlier ones,\n"
-               "which count as compacted, so clients that watch the store read its keys again.",
+    .summary = "Create a single-member cluster from a snapshot",
+    .details = "Restores keys but not membership, so other members must join the new one. Revision "
+               "numbers continue above all earlier ones, which are treated as compacted so that "
+               "watching clients reload their keys.",
+    .examples = "# Restore into a new directory, as member 'a'\n"
+                "ferry cluster store restore store.snap --data ./store --name a \\\n"
+                "  --peer 10.0.0.1:7000 --client 10.0.0.1:7001\n",
     .options = restore_options,
     OPTION_VALUES(struct store_options),
     .act = restore_main,
@@ -275,7 +284,7 @@ static int check_log(const struct files *files, struct error *err, json_t **repo
         if (r)
             error_set_errno(err, -r,
                             "snapshot 'snap-%016" PRIx64 "-%016" PRIx64
-                            "': damaged near byte %" PRIu64 " of its contents",
+                            "' is corrupt near data offset %" PRIu64 "",
                             stored.snapshot.last.index, stored.snapshot.last.term, at);
     }
     if (!r) {
@@ -302,8 +311,8 @@ static int check_main(const struct subcommand *command, void *values, struct err
     json_t *report = NULL;
     int r = files_posix_open(&files, directory);
     if (r)
-        return error_set_errno(err, -r, "'%s' can't be opened%s", directory,
-                               r == -EWOULDBLOCK ? " (a member uses it)" : "");
+        return error_set_errno(err, -r, "cannot open '%s'%s", directory,
+                               r == -EWOULDBLOCK ? " (in use by a store member)" : "");
     r = check_log(&files, err, &report);
     files_posix_close(&files);
     if (!r)
@@ -316,7 +325,9 @@ static const struct option_spec check_options[] = {OPTIONS_FORMAT, {0}};
 const struct subcommand store_check = {
     .name = "cluster store check",
     .arguments = "DIR",
-    .summary = "checks the directory of a member that isn't running",
+    .summary = "Check a stopped member's data directory",
+    .examples = "# Check a stopped member's directory\n"
+                "ferry cluster store check ./store\n",
     .options = check_options,
     OPTION_VALUES(struct store_options),
     .act = check_main,

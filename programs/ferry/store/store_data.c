@@ -47,8 +47,8 @@ static void print_keys(const struct store_options *o, const struct store_op_resu
     if (o->count_only)
         printf("%lu\n", op->count);
     if (op->more && !o->limit)
-        fprintf(stderr, "note: there are more keys: repeat the command with --end, "
-                        "from the last key on\n");
+        fprintf(stderr, "note: output truncated. To see more, rerun with --end, starting from the "
+                        "last key shown\n");
 }
 
 // Returns 0 and a result that the caller frees, or -errno with a message.
@@ -98,21 +98,22 @@ static int get(const struct subcommand *command, struct store_options *o,
 static const struct option_spec get_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
-    NUMBER_OPTION("limit", "N", struct store_options, limit, "maximum number of keys"),
-    NUMBER_OPTION("revision", "N", struct store_options, revision,
-                  "read the keys as of this revision"),
+    NUMBER_OPTION("limit", "N", struct store_options, limit, "Maximum number of keys"),
+    NUMBER_OPTION("revision", "N", struct store_options, revision, "Read keys as of this revision"),
     FLAG_OPTION("stale", struct store_options, stale,
-                "read this member's local copy, without asking the other members"),
-    FLAG_OPTION("keys-only", struct store_options, keys_only, "print only the keys"),
-    FLAG_OPTION("count", struct store_options, count_only, "print only the number of keys"),
+                "Read the member's local copy without contacting other members"),
+    FLAG_OPTION("keys-only", struct store_options, keys_only, "Print only the keys"),
+    FLAG_OPTION("count", struct store_options, count_only, "Print only the number of keys"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_get = {
     .name = "cluster store get",
     .arguments = "KEY",
-    .summary = "prints a key's value, or a range",
-    .details = "Fails silently (status 1) if KEY isn't there.",
+    .summary = "Read a key or a range of keys",
+    .details = "Exits silently with status 1 if KEY doesn't exist.",
+    .examples = "# Read a key\n"
+                "ferry cluster store get greeting\n",
     .options = get_options,
     STORE_COMMAND(get),
 };
@@ -141,15 +142,17 @@ static int store_data_put(const struct subcommand *command, struct store_options
 
 static const struct option_spec put_options[] = {
     NUMBER_OPTION("lease", "ID", struct store_options, lease,
-                  "delete the key when this lease ends (decimal ID)"),
+                  "Delete the key when this lease expires or is revoked (decimal ID)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_put = {
     .name = "cluster store put",
     .arguments = "KEY [VALUE]",
-    .summary = "writes a key",
-    .details = "Without VALUE, or with -, the value is read from the standard input.",
+    .summary = "Write a key",
+    .details = "If VALUE is - or omitted, it's read from standard input.",
+    .examples = "# Write a key\n"
+                "ferry cluster store put greeting hello\n",
     .options = put_options,
     STORE_COMMAND(store_data_put),
 };
@@ -171,7 +174,9 @@ static const struct option_spec del_options[] = {
 const struct subcommand store_del = {
     .name = "cluster store del",
     .arguments = "KEY",
-    .summary = "deletes a key or a range, and prints the number of deleted keys",
+    .summary = "Delete a key or range and print the number deleted",
+    .examples = "# Delete a key\n"
+                "ferry cluster store del greeting\n",
     .options = del_options,
     STORE_COMMAND(del),
 };
@@ -302,10 +307,9 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
     struct store_result result;
     auto_free struct store_txn_decoded *parsed = calloc(1, sizeof(*parsed));
     json_auto_t *object = json_loadf(stdin, JSON_ALLOW_NUL, NULL);
-    int status =
-        parsed && object && parse_txn(object, parsed)
-            ? store_data_run(client, o, &parsed->txn, &result, err)
-            : error_set(err, EINVAL, "the standard input is not a transaction (see --help)");
+    int status = parsed && object && parse_txn(object, parsed)
+                     ? store_data_run(client, o, &parsed->txn, &result, err)
+                     : error_set(err, EINVAL, "invalid transaction on standard input (see --help)");
     if (status == STATUS_OK) {
         output_answer(json_result(&result), OUTPUT_JSON, NULL);
         store_result_free(&result);
@@ -316,13 +320,16 @@ static int txn_main(const struct subcommand *command, struct store_options *o,
 const struct subcommand store_txn_command = {
     .name = "cluster store txn",
     .arguments = "",
-    .summary = "runs a transaction that it reads as JSON",
-    .details = "{\"if\": [{\"key\": \"a\", \"target\": \"version|create|mod|value|lease\",\n"
-               "         \"is\": \"=|!=|>|<\", \"to\": 1}],\n"
-               " \"then\": [{\"put\": \"a\", \"value\": \"1\", \"lease\": 0},\n"
-               "          {\"get\": \"a\", \"end\": \"b\", \"limit\": 10}, {\"del\": \"c\"}],\n"
-               " \"else\": []}\n"
-               "Prints JSON; \"succeeded\" is true if the first branch was done.",
+    .summary = "Run a transaction from JSON input",
+    .details = "Input format:\n"
+               "  {\"if\": [{\"key\": \"a\", \"target\": \"version|create|mod|value|lease\",\n"
+               "           \"is\": \"=|!=|>|<\", \"to\": 1}],\n"
+               "   \"then\": [{\"put\": \"a\", \"value\": \"1\", \"lease\": 0},\n"
+               "            {\"get\": \"a\", \"end\": \"b\", \"limit\": 10}, {\"del\": \"c\"}],\n"
+               "   \"else\": []}\n\n"
+               "In the JSON output, \"succeeded\" is true if the \"then\" branch ran.",
+    .examples = "# Run a transaction from a file\n"
+                "ferry cluster store txn <txn.json\n",
     .options = store_plain_options,
     STORE_COMMAND(txn_main),
 };
@@ -335,7 +342,7 @@ static int compact(const struct subcommand *command, struct store_options *o,
     uint8_t body[8];
     uint64_t revision;
     if (units_parse_number(text, UINT64_MAX, &revision) != 0)
-        return options_usage_error(command, "'%s' is not a revision", text);
+        return options_usage_error(command, "invalid revision '%s'", text);
     bytes_put_u64(body, revision);
     return store_admin_error(
         store_client_request(client, REQUEST_COMPACT, body, sizeof(body), &answer, err), err);
@@ -344,7 +351,9 @@ static int compact(const struct subcommand *command, struct store_options *o,
 const struct subcommand store_compact = {
     .name = "cluster store compact",
     .arguments = "REVISION",
-    .summary = "discards the history before a revision",
+    .summary = "Discard history older than a revision",
+    .examples = "# Discard the history before revision 1000\n"
+                "ferry cluster store compact 1000\n",
     .options = store_plain_options,
     STORE_COMMAND(compact),
 };

@@ -96,16 +96,18 @@ static const struct option_spec watch_options[] = {
     STORE_OPTION_PREFIX,
     STORE_OPTION_END,
     NUMBER_OPTION("revision", "N", struct store_options, revision,
-                  "start at this revision, which may be in the past (from now on)"),
+                  "Revision to start from, which can be in the past (default: now)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_watch = {
     .name = "cluster store watch",
     .arguments = "KEY",
-    .summary = "prints changes of a key or a range as they happen",
-    .details = "Prints one line per event: revision, put or del, key, value. Each change appears "
-               "once, in order.",
+    .summary = "Watch a key or range for changes",
+    .details = "Prints each change once and in order, as a line with the revision, operation (put "
+               "or del), key and value.",
+    .examples = "# Watch all keys that start with app/\n"
+                "ferry cluster store watch app/ --prefix\n",
     .options = watch_options,
     STORE_COMMAND(store_watch_run),
 };
@@ -169,9 +171,9 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
     const char *verb = o->common.arguments[0], *number = o->common.arguments[1];
     uint64_t id = 0;
     if (number && units_parse_number(number, UINT64_MAX, &id) != 0)
-        return options_usage_error(command, "'%s' is not the number of a lease", number);
+        return options_usage_error(command, "invalid lease ID '%s'", number);
     if (options_is_given(command, o->common.given, "ttl") && strcmp(verb, "grant") != 0)
-        return options_usage_error(command, "--ttl has an effect only with 'grant'");
+        return options_usage_error(command, "--ttl can only be used with 'grant'");
     if (strcmp(verb, "list") == 0)
         return lease_list(o, client, err);
     for (size_t i = 0; i < sizeof(verbs) / sizeof(verbs[0]); i++)
@@ -183,14 +185,16 @@ static int store_watch_lease_main(const struct subcommand *command, struct store
 
 static const struct option_spec lease_options[] = {
     DURATION_OPTION("ttl", "TIME", struct store_options, ttl,
-                    "grant: how long the lease lasts without renewal (60s; whole seconds)"),
+                    "Time to live for a new lease, in whole seconds (default: 60s)"),
     STORE_OPTIONS,
 };
 
 const struct subcommand store_lease = {
     .name = "cluster store lease",
     .arguments = "grant|revoke|renew|list [ID]",
-    .summary = "manages key leases: keys are deleted when their lease isn't renewed",
+    .summary = "Manage leases, which delete their keys unless renewed",
+    .examples = "# Create a 30-second lease\n"
+                "ferry cluster store lease grant --ttl 30s\n",
     .options = lease_options,
     STORE_COMMAND(store_watch_lease_main, .ttl = 60 * NSEC_PER_SEC),
 };

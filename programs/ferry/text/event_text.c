@@ -38,23 +38,23 @@ void event_text_set_name(struct event_text *text, const char *uuid, const char *
 static bool write_host(const json_t *event, char *out)
 {
     static const struct phrase phrases[] = {
-        {"host-joined", "has joined the cluster"},
+        {"host-joined", "joined the cluster"},
         {"host-removed", "was removed from the cluster"},
         {"host-alive", "is alive"},
-        {"host-dead", "is lost: it has stopped renewing its lease"},
+        {"host-dead", "was lost: it stopped renewing its lease"},
         {"declared-dead", "was declared dead by an operator"},
         {NULL, NULL}};
     const char *kind = output_text_of(event, "event");
     const char *text = find_phrase(phrases, kind);
     if (strcmp(kind, "host-changed") == 0)
-        text = json_is_true(json_object_get(event, "draining")) ? "is drained: machines leave it"
-                                                                : "accepts machines";
+        text = json_is_true(json_object_get(event, "draining")) ? "is draining"
+                                                                : "is accepting machines";
     if (output_text_of(event, "reason")[0])
-        snprintf(out, EVENT_TEXT_SIZE, "host %s isn't healthy: %s", output_text_of(event, "host"),
+        snprintf(out, EVENT_TEXT_SIZE, "host %s is unhealthy: %s", output_text_of(event, "host"),
                  output_text_of(event, "reason"));
     else if (strcmp(kind, "host-copied") == 0)
         snprintf(out, EVENT_TEXT_SIZE,
-                 "host %s exists twice: %s has a copy of its disk and was refused",
+                 "rejected a duplicate of host %s: %s is running from a copy of its disk",
                  output_text_of(event, "host"), output_text_of(event, "address"));
     else
         snprintf(out, EVENT_TEXT_SIZE, "host %s %s", output_text_of(event, "host"),
@@ -78,16 +78,15 @@ static bool write_verdict(const char *machine, const json_t *event, char *out)
 
 static bool write_state(const char *name, const json_t *event, const char *desired, char *out)
 {
-    static const struct phrase phrases[] = {
-        {"starting", "is starting"},
-        {"running", "runs"},
-        {"paused", "is paused"},
-        {"stopped", "has stopped"},
-        {"failed", "has failed"},
-        {"hung", "hangs"},
-        {"pending", "waits for a host"},
-        {"lease-lost", "has stopped, because its host is cut off"},
-        {NULL, NULL}};
+    static const struct phrase phrases[] = {{"starting", "is starting"},
+                                            {"running", "is running"},
+                                            {"paused", "is paused"},
+                                            {"stopped", "stopped"},
+                                            {"failed", "failed"},
+                                            {"hung", "is hung"},
+                                            {"pending", "is waiting for a host"},
+                                            {"lease-lost", "stopped after a lost lease"},
+                                            {NULL, NULL}};
     const char *state = output_text_of(event, "state"), *host = output_text_of(event, "host"),
                *reason = output_text_of(event, "reason"), *text = find_phrase(phrases, state);
     // The process of a machine that is stopped has ended, and its host hasn't recorded that yet.
@@ -104,10 +103,10 @@ static bool write_desired(const char *name, const json_t *event, const char *bef
                *target = output_text_of(event, "migrate_to");
     const char *reason = output_text_of(event, "reason");
     if (target[0])
-        snprintf(out, EVENT_TEXT_SIZE, "%s should migrate to %s%s%s", name, target,
-                 reason[0] ? ", because " : "", reason);
+        snprintf(out, EVENT_TEXT_SIZE, "%s is scheduled to migrate to %s%s%s", name, target,
+                 reason[0] ? " because " : "", reason);
     else
-        snprintf(out, EVENT_TEXT_SIZE, "%s should %s", name,
+        snprintf(out, EVENT_TEXT_SIZE, "%s is scheduled to %s", name,
                  strcmp(desired, "running") == 0 ? "run" : "stop");
     return target[0] || strcmp(desired, before) != 0;
 }
@@ -116,8 +115,8 @@ static bool write_desired(const char *name, const json_t *event, const char *bef
 static bool write_migration(const char *name, const json_t *event, char *out)
 {
     static const struct phrase phrases[] = {{"reserved", "is migrating to"},
-                                            {"done", "has migrated to"},
-                                            {"aborted", "could not migrate to"},
+                                            {"done", "migrated to"},
+                                            {"aborted", "failed to migrate to"},
                                             {NULL, NULL}};
     const char *text = find_phrase(phrases, output_text_of(event, "migration"));
     snprintf(out, EVENT_TEXT_SIZE, "%s %s %s", name, text ? text : "",
@@ -130,7 +129,7 @@ static bool write_cleanup(const char *name, const json_t *event, char *out)
     const char *reason = output_text_of(event, "reason");
     const json_t *hosts = json_object_get(event, "hosts"), *host;
     size_t i, used;
-    used = (size_t)snprintf(out, EVENT_TEXT_SIZE, "%s is deleted%s", name,
+    used = (size_t)snprintf(out, EVENT_TEXT_SIZE, "%s was deleted%s", name,
                             json_array_size(hosts) ? "; cleanup is pending on " : "");
     json_array_foreach (hosts, i, host) {
         if (used < EVENT_TEXT_SIZE)
@@ -148,8 +147,8 @@ static bool write_end(const char *name, const json_t *event, uint64_t deleted, c
     const char *kind = output_text_of(event, "event");
     snprintf(out, EVENT_TEXT_SIZE, "%s %s", name,
              strcmp(kind, "delete") == 0       ? "is being deleted"
-             : strcmp(kind, "gone") == 0       ? "is deleted"
-             : strcmp(kind, "cleaned-up") == 0 ? "is cleaned up on all hosts"
+             : strcmp(kind, "gone") == 0       ? "was deleted"
+             : strcmp(kind, "cleaned-up") == 0 ? "was cleaned up on all hosts"
                                                : kind);
     return strcmp(kind, "cleaned-up") != 0 || deleted != output_number_of(event, "revision");
 }

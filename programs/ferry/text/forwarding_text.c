@@ -27,7 +27,7 @@ const char *forwarding_text_format(const json_t *nics, char out[FORWARDING_TEXT_
     }
     *out = 0;
     if (former_hosts)
-        forwarding_text_add(out, "the traffic of ", former_hosts, "former host");
+        forwarding_text_add(out, "traffic from ", former_hosts, "former host");
     if (connections || (nics && !former_hosts && !udp_flows))
         forwarding_text_add(out, "", connections, "connection");
     if (udp_flows)
@@ -42,9 +42,9 @@ static void forwarding_text_note(const char *name, unsigned lost)
 {
     if (lost)
         fprintf(stderr,
-                "note: %s: %u former host%s longer forward%s to the machine: its published ports "
-                "are closed there\n",
-                name, lost, lost == 1 ? " no" : "s no", lost == 1 ? "s" : "");
+                "note: %s: %u former host%s stopped forwarding traffic and closed the machine's "
+                "published ports\n",
+                name, lost, lost == 1 ? "" : "s");
 }
 
 void forwarding_text_note_loss(const char *directory, const char *name, unsigned before)

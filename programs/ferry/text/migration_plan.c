@@ -14,11 +14,11 @@ static void plan_print_disk(const json_t *disk)
     units_format_size(output_number_of(disk, "data_bytes"), size, sizeof(size));
     printf("  %-11s ", output_text_of(disk, "id"));
     if (strcmp(action, "use") == 0)
-        printf("needs no copy: the target uses %s\n", path);
+        printf("won't be copied: the destination will use %s\n", path);
     else if (strcmp(action, "replace") == 0)
-        printf("replaces its old copy %s (about %s of data)\n", path, size);
+        printf("will replace the old copy at %s (about %s of data)\n", path, size);
     else
-        printf("is copied to %s (about %s of data)\n", path, size);
+        printf("will be copied to %s (about %s of data)\n", path, size);
 }
 
 // Uses the notation of --net.
@@ -27,7 +27,7 @@ static void plan_print_nic(const json_t *nic)
     const char *kind = output_text_of(nic, "kind");
     const json_t *item;
     size_t i;
-    printf("  %-11s is connected to ", output_text_of(nic, "id"));
+    printf("  %-11s will connect to ", output_text_of(nic, "id"));
     if (strcmp(kind, "named") == 0)
         printf("%s", output_text_of(nic, "network"));
     else if (strcmp(kind, "user") == 0)
@@ -49,25 +49,25 @@ static void plan_print(const json_t *plan)
     const json_t *device;
     char size[32];
     size_t i;
-    printf("%s can migrate to %s, %s:\n", name, output_text_of(plan, "target"),
-           json_is_true(json_object_get(plan, "through_ssh")) ? "through the SSH login"
+    printf("%s can be migrated to %s %s:\n", name, output_text_of(plan, "target"),
+           json_is_true(json_object_get(plan, "through_ssh")) ? "through an SSH tunnel"
                                                               : "over a direct TLS connection");
     if (strcmp(name, output_text_of(plan, "new_name")) != 0)
-        printf("  name        becomes %s\n", output_text_of(plan, "new_name"));
+        printf("  name        will change to %s\n", output_text_of(plan, "new_name"));
     if (output_number_of(plan, "memory"))
-        printf("  memory      is copied (%s)\n",
+        printf("  memory      will be copied (%s)\n",
                units_format_size(output_number_of(plan, "memory"), size, sizeof(size)));
     json_array_foreach (json_object_get(plan, "disks"), i, device)
         plan_print_disk(device);
     if (output_number_of(plan, "snapshots"))
-        printf("  snapshots   are copied (%" PRIu64 ")\n", output_number_of(plan, "snapshots"));
+        printf("  snapshots   will be copied (%" PRIu64 ")\n", output_number_of(plan, "snapshots"));
     json_array_foreach (json_object_get(plan, "nets"), i, device)
         if (json_object_get(device, "id"))
             plan_print_nic(device);
     if (*vsock)
-        printf("  vsock       listens at %s\n", vsock);
+        printf("  vsock       will listen on %s\n", vsock);
     if (*pending)
-        printf("  next start  changes %s\n", pending);
+        printf("  next start  will change %s\n", pending);
     units_format_size(output_number_of(plan, "total_bytes"), size, sizeof(size));
     printf("  total       about %s to copy\n", size);
     fflush(stdout);
@@ -95,8 +95,8 @@ bool migration_plan_report(const json_t *plan, bool dry_run, int format)
     else if (dry_run && !is_refused)
         plan_print(plan);
     if (is_refused) {
-        fprintf(stderr, "ferry: migrate: '%s' can't migrate to %s. Nothing has been changed.\n",
-                name, target);
+        fprintf(stderr, "ferry: migrate: cannot migrate '%s' to %s. No changes were made.\n", name,
+                target);
         plan_print_obstacles(here, "This host");
         plan_print_obstacles(there, target);
         return false;

@@ -65,16 +65,16 @@ static const char *progress_time(const json_t *status, char text[TEXT_SIZE])
 static const char *progress_describe_phase(const char *phase)
 {
     static const char *const texts[][2] = {
-        {"connecting", "connecting to the target"},
-        {"preparing", "the target is preparing the machine"},
-        {"rounds", "starting to copy the machine"},
-        {"frozen", "the guest is paused while the rest is copied"},
+        {"connecting", "connecting to the destination"},
+        {"preparing", "preparing the destination"},
+        {"rounds", "starting the transfer"},
+        {"frozen", "guest paused, copying the remaining data"},
         {"asking", "waiting for the cluster to confirm the new host"},
-        {"committing", "the target is starting the machine"},
+        {"committing", "starting the machine on the destination"},
         {"handover", "handing over the command and its log: keep this host running"},
-        {"completed", "the migration is complete"},
-        {"failed", "the migration has failed"},
-        {"in-doubt", "the target may or may not have started the machine"},
+        {"completed", "migration complete"},
+        {"failed", "migration failed"},
+        {"in-doubt", "outcome unknown: the machine may be running on the destination"},
     };
     for (size_t i = 0; i < sizeof(texts) / sizeof(texts[0]); i++)
         if (strcmp(phase, texts[i][0]) == 0)
@@ -103,36 +103,36 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
         snprintf(out, size, "copying snapshots or read-only files: %s sent",
                  progress_size(status, "snapshot_bytes", text));
     if (json_object_get(status, "uncompared_bytes"))
-        snprintf(out, size, "comparing disks with the target's: %s left",
+        snprintf(out, size, "comparing disks with the destination: %s left",
                  progress_size(status, "uncompared_bytes", text));
     if (!round || strcmp(phase, "rounds") != 0)
         return;
     if (progress_waits_for_storage(status)) {
-        snprintf(out, size, "waiting for the storage to take what the guest has written");
+        snprintf(out, size, "waiting for guest writes to be flushed to storage");
         return;
     }
     if (output_number_of(status, "stalled_ms")) {
         snprintf(out, size, "round %" PRIu64 ", nothing sent for %" PRIu64 " s", round,
                  output_number_of(status, "stalled_ms") / 1000);
-        progress_add(&line, ": waiting for the link, the target or a disk");
+        progress_add(&line, ": waiting on network, destination or disk");
         return;
     }
     if (progress_is_stuck(status)) {
-        snprintf(out, size, "round %" PRIu64 ", not catching up", round);
-        progress_add(&line, ": guest writes %s/s, copying %s/s",
+        snprintf(out, size, "round %" PRIu64 ", not converging", round);
+        progress_add(&line, ": guest writing %s/s, copying %s/s",
                      progress_size(status, "dirty_bytes_per_second", text),
                      progress_size(status, "bytes_per_second", more));
         progress_add_tail(&line, status);
         return;
     }
-    snprintf(out, size, "copying in round %" PRIu64, round);
+    snprintf(out, size, "copying, round %" PRIu64, round);
     // Later rounds would all show 99%, however much they have left.
     if (round == 1)
         progress_add(&line, ", %" PRIu64 "%%", output_number_of(status, "percent"));
     uint64_t disks = output_number_of(status, "remaining_disk_bytes");
     units_format_size(output_number_of(status, "remaining_bytes") - disks, text, sizeof(text));
     if (json_object_get(status, "remaining_disk_bytes"))
-        progress_add(&line, ": disks %s and memory %s left",
+        progress_add(&line, ": %s disk and %s memory left",
                      units_format_size(disks, more, sizeof(more)), text);
     else
         progress_add(&line, ": %s left", text);
@@ -140,7 +140,7 @@ void migration_progress_format(const json_t *status, unsigned columns, char *out
         progress_add(&line, " (%s)", text);
     progress_add(&line, ", %s/s", progress_size(status, "bytes_per_second", text));
     if (round > 1) // the first round measures it
-        progress_add(&line, ", guest writes %s/s",
+        progress_add(&line, ", guest writing %s/s",
                      progress_size(status, "dirty_bytes_per_second", text));
     progress_add_tail(&line, status);
 }
@@ -153,9 +153,9 @@ static void progress_print_disks(struct migration_progress_display *display, con
     json_array_foreach (disks, i, disk) {
         fprintf(stderr, "%s (%s) ", output_text_of(disk, "id"), progress_size(disk, "size", text));
         if (json_is_true(json_object_get(disk, "copied")))
-            fprintf(stderr, "is copied: %s to send\n", progress_size(disk, "to_send", text));
+            fprintf(stderr, "will be copied: %s to send\n", progress_size(disk, "to_send", text));
         else
-            fprintf(stderr, "is used by both hosts\n");
+            fprintf(stderr, "is shared by both hosts\n");
         display->has_disks = true;
     }
 }
@@ -170,7 +170,7 @@ static void progress_print_estimate(struct migration_progress_display *display,
     if (!display->has_disks || display->has_estimate || !progress_time(status, time) ||
         sent < output_number_of(status, "bytes_per_second"))
         return;
-    fprintf(stderr, "at %s/s, disks and memory need about %s more\n",
+    fprintf(stderr, "copying disks and memory at %s/s, about %s remaining\n",
             progress_size(status, "bytes_per_second", rate), time);
     display->has_estimate = true;
 }
@@ -191,16 +191,16 @@ void migration_progress_print_steps(struct migration_progress_display *display,
     char text[TEXT_SIZE];
     if (progress_has_step(status, "allowed_downtime_us", &display->allowed_downtime_us))
         fprintf(stderr,
-                "the rounds don't shrink: allowing a pause of up to %" PRIu64
-                " ms (--downtime sets the limit)\n",
+                "not converging: allowing up to %" PRIu64
+                " ms of downtime (set the limit with --downtime)\n",
                 (display->allowed_downtime_us + 999) / 1000);
     if (progress_has_step(status, "disk_bytes_per_second_limit", &display->disk_limit))
-        fprintf(stderr, "that pause isn't enough: slowing the guest's writes to disks to %s/s\n",
+        fprintf(stderr, "still not converging: throttling guest disk writes to %s/s\n",
                 units_format_size(display->disk_limit, text, sizeof(text)));
     if (progress_has_step(status, "throttle", &display->throttle))
         fprintf(stderr,
-                "that pause isn't enough: slowing the vCPUs that write by %g%% (--throttle sets "
-                "the limit)\n",
+                "still not converging: throttling write-heavy vCPUs by %g%% (set the limit with "
+                "--throttle)\n",
                 (double)display->throttle / 10);
 }
 

@@ -292,10 +292,10 @@ static int start_phases_check_stuck(struct view *v, struct error *err)
         v->heard = clock_monotonic_ns();
     if (v->phases.repair)
         return start_phases_fail(
-            v, EIO, "can't start its system, and waits for repairs at its console", err);
+            v, EIO, "failed to boot and dropped to an emergency shell on the console", err);
     if (clock_monotonic_ns() - v->heard > SILENCE_LIMIT_S * NSEC_PER_SEC)
-        return start_phases_fail(v, ETIMEDOUT, "runs, but has printed nothing for ten minutes",
-                                 err);
+        return start_phases_fail(
+            v, ETIMEDOUT, "is running, but has produced no console output for 10 minutes", err);
     return 0;
 }
 
@@ -310,7 +310,7 @@ static int start_phases_follow(struct view *v, struct error *err)
         if (ready || has_only_console(v))
             return 0;
         if (!runtime_dir_may_run(v->dir, v->name))
-            return start_phases_fail(v, ECANCELED, "has ended before login was possible", err);
+            return start_phases_fail(v, ECANCELED, "stopped before it was ready for login", err);
         int r = start_phases_check_stuck(v, err);
         if (!r && v->step)
             r = v->step(v->opaque, &v->phases, err);
@@ -365,7 +365,8 @@ int start_phases_await(const struct runtime_dir *dir, const char *name, enum sta
         if (r <= 0 && console >= 0)
             read_console(&v);
         if (!r && start_phases_check_stuck(&v, err) != 0)
-            return error_prefix(err, "waiting for cloud-init, which the image must have");
+            return error_prefix(err,
+                                "gave up waiting for cloud-init (make sure the image includes it)");
         if (!r && v.terminal)
             text_start_phases_show(&v);
     } while (!r);

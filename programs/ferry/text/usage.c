@@ -18,10 +18,11 @@ struct usage_options {
 
 static const struct option_spec usage_options[] = {
     TEXT_OPTION("month", "YYYY-MM", struct usage_options, month,
-                "the month, in UTC (the current month, up to now)"),
-    TEXT_OPTION("tenant", "TENANT", struct usage_options, tenant, "only this tenant's machines"),
+                "Month to report, in UTC (default: month to date)"),
+    TEXT_OPTION("tenant", "TENANT", struct usage_options, tenant,
+                "Show only this tenant's machines"),
     CHOICE_OPTION("format", "text|json|csv", formats, struct usage_options, common.format,
-                  "output format (text)"),
+                  "Output format (default: text)"),
     OPTIONS_CLUSTER,
     OPTIONS_RUNTIME_DIR,
     {0},
@@ -127,10 +128,11 @@ const struct subcommand command_usage = {
     .name = "cluster usage",
     .arguments = "",
     .summary = "Show the monthly resource usage of cluster machines",
-    .details = "HOURS counts the time in which a machine ran. The next two columns multiply it by "
-               "the machine's vCPUs\nand by its memory. DISK GIB HOURS is the size of its disks, "
-               "multiplied by the time from its first\nstart until it is deleted. Deleted "
-               "machines are included.",
+    .details = "HOURS is a machine's running time, which the next two columns multiply by its vCPU "
+               "count and memory size. DISK GIB HOURS is its total disk size multiplied by the "
+               "time from first start to deletion. The report includes deleted machines.",
+    .examples = "# Export a month's usage as CSV\n"
+                "ferry cluster usage --month 2026-11 --format csv\n",
     .options = usage_options,
     OPTION_VALUES(struct usage_options),
     .act = usage,

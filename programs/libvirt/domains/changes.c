@@ -177,7 +177,7 @@ static int change_plug(struct libvirt_call *call, const struct domain *domain,
     if (change_find(domain->running, device, former) &&
         device_call_remove(domain->client, former, call->flags & FORCE, DEVICE_REMOVE_NS,
                            call->err))
-        return error_prefix(call->err, "ejecting the medium");
+        return error_prefix(call->err, "cannot eject the media");
     return device->disk ? device_call_add_disk(domain->client, config, 0, false, call->err) : 0;
 }
 
@@ -190,8 +190,8 @@ static int change_attach(struct libvirt_call *call, struct domain *domain, bool 
         return -EINVAL;
     if (is_update && !change_get_device(call, domain, &xml, &xml.described).replaces)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "ferry only updates the medium of a CD-ROM drive that the domain has: "
-                            "detach and attach other devices");
+                            "only the media in an existing CD-ROM drive can be updated. To change "
+                            "another device, detach and reattach it");
     if (definition_complete_device(call, domain, &xml, &added))
         return -EINVAL;
     const struct change_device device = change_get_device(call, domain, &xml, &added);
@@ -245,7 +245,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
     const bool unplugs = is_live && change_find(domain->running, &device, plugged);
     const bool removes = is_saved && change_find(domain->saved, &device, saved);
     if (!device.replaces && (is_live != unplugs || is_saved != removes))
-        return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device has the %s '%s'", device.key,
+        return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device with matching %s '%s'", device.key,
                             device.name);
     // The other disks keep their targets, also if no client has chosen them.
     if (is_live)
@@ -253,7 +253,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
     if (is_live && domain->saved && domain_save_labels(call, domain, domain->saved))
         return -EIO;
     if (unplugs && device_call_remove(domain->client, plugged, false, DEVICE_REMOVE_NS, call->err))
-        return error_prefix(call->err, "ferry set --remove");
+        return error_prefix(call->err, "cannot detach the device (see `ferry set --remove`)");
     if (!is_saved)
         return 0;
     if (is_live) {
@@ -268,7 +268,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
         r = definition_save(call, domain, &next);
     return r && unplugs
                ? error_prefix(call->err,
-                              "the device is unplugged, but will be back at the next start")
+                              "the device was detached, but will reappear at the next start")
                : r;
 }
 
@@ -300,7 +300,8 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
     if (!r && call->flags & DOMAIN_LIVE)
         r = call->flags & MAXIMUM
                 ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                               "the maximum memory only changes at the next start: use --config")
+                               "cannot change the maximum memory of a running domain. Use --config "
+                               "and restart the domain")
                 : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", size), NULL);
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r
@@ -314,7 +315,7 @@ static int change_cpus(struct libvirt_call *call, struct domain *domain)
     int r = change_choose(call, domain);
     if (!r && call->flags & DOMAIN_LIVE && count != domain->running->config.cpus)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "ferry has no hot plug of CPUs: use --config, and restart the domain");
+                            "CPU hotplug isn't supported. Use --config and restart the domain");
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r
                : definition_change(call, domain,
@@ -333,7 +334,7 @@ static const char *change_find_label(struct libvirt_call *call)
                                        [LABEL_METADATA] = "metadata"};
     if (call->arguments[1].number <= LABEL_METADATA)
         return keys[call->arguments[1].number];
-    libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown type of metadata");
+    libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown metadata type");
     return NULL;
 }
 
@@ -348,7 +349,8 @@ static int change_get_label(struct libvirt_call *call, struct domain *domain)
                              : json_string(text);
     return json_string_length(value)
                ? libvirt_reply_text(call, json_string_value(value))
-               : libvirt_fail(call, LIBVIRT_NO_METADATA, "the domain has no such %s", key);
+               : libvirt_fail(call, LIBVIRT_NO_METADATA,
+                              "the requested %s isn't set for this domain", key);
 }
 
 static int change_set_label(struct libvirt_call *call, struct domain *domain)
@@ -368,30 +370,30 @@ static int change_set_label(struct libvirt_call *call, struct domain *domain)
 
 const struct libvirt_procedure libvirt_change_procedures[] = {
     {8, "DomainAttachDevice", "Ds", .on_domain = change_attach_device, DOMAIN_EDITS,
-     .variant = DOMAIN_LIVE, .note = "disks and network cards"},
+     .variant = DOMAIN_LIVE, .note = "disks and NICs"},
     {160, "DomainAttachDeviceFlags", "Dsf", .on_domain = change_attach_device, DOMAIN_EDITS,
      .flags = BOTH},
     {174, "DomainUpdateDeviceFlags", "Dsf", .on_domain = change_update_device, DOMAIN_EDITS,
-     .flags = BOTH | FORCE, .note = "a CD-ROM's medium: its read-only disk is replaced"},
+     .flags = BOTH | FORCE, .note = "changes CD-ROM media by replacing the read-only disk"},
     {13, "DomainDetachDevice", "Ds", .on_domain = change_detach, DOMAIN_EDITS,
      .variant = DOMAIN_LIVE,
      .note = "fails unless the guest releases the device within 30 seconds"},
     {161, "DomainDetachDeviceFlags", "Dsf", .on_domain = change_detach, DOMAIN_EDITS,
      .flags = BOTH},
     {251, "DomainBlockResize", "Dshf", .on_domain = change_resize_disk, .changes = true,
-     .live = true, .flags = RESIZE_IN_BYTES, .note = "disks only grow"},
+     .live = true, .flags = RESIZE_IN_BYTES, .note = "shrinking isn't supported"},
     {31, "DomainSetMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = DOMAIN_LIVE},
     {30, "DomainSetMaxMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = MAXIMUM},
     {204, "DomainSetMemoryFlags", "Dhf", .on_domain = change_memory, DOMAIN_EDITS,
      .flags = BOTH | MAXIMUM,
-     .note = "the saved description has one size, which is also the maximum"},
+     .note = "current and maximum memory are the same in the saved configuration"},
     {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
-     .note = "no hot plug"},
+     .note = "hotplug isn't supported"},
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,
      .flags = BOTH | MAXIMUM,
-     .note = "the saved description has one number, which is also the maximum"},
+     .note = "current and maximum vCPU counts are the same in the saved configuration"},
     {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH},
     {264, "DomainSetMetadata", "Duooof", .on_domain = change_set_label, DOMAIN_EDITS, .flags = BOTH,
-     .note = "the running and the saved domain share them"},
+     .note = "shared by the live and saved configurations"},
     {0},
 };

@@ -31,7 +31,7 @@ static int definition_resolve(struct libvirt_call *call, struct domain_xml *xml)
         if (nic->interface && !*nic->interface)
             r = libvirt_fail(
                 call, LIBVIRT_INVALID_XML,
-                "an <interface> doesn't name its network, bridge, card, tap or socket");
+                "an <interface> is missing its network, bridge, host interface, tap or socket");
         else if (xml->is_bridge[nic->number])
             r = virtual_network_of_bridge(nic->interface, name, call->err)
                     ?: machine_config_set_text(&nic->interface, name, call->err);
@@ -410,7 +410,7 @@ static int definition_replace(struct machine_config *config, void *opaque, struc
     if (domain_describe(&current, config, edit->domain->labels, err) != 0)
         return -ENOMEM;
     if (machine_config_differences(&current.config, &edit->domain->saved->config))
-        return error_set(err, EBUSY, "another command has just changed '%s': try again",
+        return error_set(err, EBUSY, "'%s' was just modified by another command. Try again",
                          config->name);
     int r = machine_config_copy(config, &edit->described->config, err);
     if (!r)
@@ -449,22 +449,23 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
 {
     if (saved_machine_exists(call->runtime_dir, domain->machine) &&
         saved_migration_read(call->runtime_dir, domain->machine) == SAVED_MIGRATED)
-        return error_set(call->err, EEXIST,
-                         "'%s' has migrated to another host, and its disk files here are old "
-                         "copies (see `ferry disk ls`): migrate it back, or let ferry forget that "
-                         "(ferry rm %s)",
-                         domain->name, domain->machine);
+        return error_set(
+            call->err, EEXIST,
+            "'%s' was migrated to another host, so its disks here are out of date (see `ferry disk "
+            "ls`). Migrate it back, or clear the record with: ferry rm %s",
+            domain->name, domain->machine);
     if (saved_machine_has_directory(call->runtime_dir, domain->machine) ||
         runtime_dir_may_run(call->dir, domain->machine))
-        return error_set(call->err, EEXIST,
-                         "ferry has a machine '%s' without a saved description (see `ferry ps -a`)",
-                         domain->machine);
+        return error_set(
+            call->err, EEXIST,
+            "machine '%s' already exists but has no saved configuration (see `ferry ps -a`)",
+            domain->machine);
     const int record = saved_migration_open(call->runtime_dir, domain->machine, true, call->err);
     if (record < 0)
         return record;
     const bool is_ours = !saved_machine_exists(call->runtime_dir, domain->machine);
     int r = is_ours ? 0
-                    : error_set(call->err, EEXIST, "another command has just made '%s'",
+                    : error_set(call->err, EEXIST, "'%s' was just created by another command",
                                 domain->machine);
     if (!r)
         r = domain_save_labels(call, domain, described)
@@ -519,28 +520,28 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
         return r;
     if (!migration_record_is_here(machine->migration) && machine->migration != SAVED_MIGRATED)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "a migration of '%s' has not finished: find out which host has the "
-                            "machine, and then use `ferry rm`",
+                            "'%s' has an unfinished migration. Check which host has the machine, "
+                            "then use `ferry rm`",
                             domain->name);
     for (size_t i = 0; i < machine->disk_count; i++) {
         const struct inventory_disk *disk = &machine->disks[i];
         if (disk->made_by_ferry && !disk->is_missing && !disk->is_forgotten &&
             !(has_just_migrated && disk->state == DISK_STATE_OLD))
             return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                                "the disk '%s' would be deleted with the domain, because ferry has "
-                                "made it: use `ferry rm %s` if you want that",
+                                "disk '%s' was created by ferry and would be deleted with the "
+                                "domain. To delete both, run: ferry rm %s",
                                 disk->path, domain->machine);
     }
     if (!(allowed & REMOVE_MEMORY) && saved_memory_find(call->runtime_dir, domain->machine))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain has saved memory, which would be lost with it: start the "
-                            "domain, or use --managed-save");
+                            "the domain's saved memory would be lost. Start the domain first, or "
+                            "pass --managed-save to discard it");
     // A running domain only becomes transient, and this check is repeated at its end.
     if (json_array_size(machine->snapshots) && !domain->running &&
         !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain has snapshots, whose data would be deleted with it: use "
-                            "`virsh snapshot-delete` first, if you want that");
+                            "the domain's snapshots would be lost. If you no longer need them, "
+                            "delete them first with `virsh snapshot-delete`");
     return inventory_check_removal(&inventory, machine, false, call->err);
 }
 

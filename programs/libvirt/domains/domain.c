@@ -165,7 +165,7 @@ const struct disk_config *domain_find_disk(struct libvirt_call *call,
     const struct disk_config *disk =
         domain_find_target(described, name) ?: machine_config_find_path(&described->config, name);
     if (!disk)
-        libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the domain has no disk '%s'", name);
+        libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "disk '%s' not found in the domain", name);
     return disk;
 }
 
@@ -283,7 +283,7 @@ int domain_save_labels(struct libvirt_call *call, const struct domain *domain,
                                ? NULL
                                : json_dumps(domain->labels, JSON_INDENT(2));
     r = text ? replace_file_in(directory, LABELS_FILE, text, 0600) : -ENOMEM;
-    return r ? error_set_errno(call->err, -r, "writing '%s/" LABELS_FILE "'", directory) : 0;
+    return r ? error_set_errno(call->err, -r, "cannot write '%s/" LABELS_FILE "'", directory) : 0;
 }
 
 void domain_add_message(const struct domain *domain, const char *text)
@@ -309,7 +309,7 @@ static int domain_lock(const struct libvirt_call *call, const char *machine, int
     const int fd = domain_open_locks(call);
     if (fd >= 0 && fcntl(fd, command, &range) == 0)
         return fd;
-    int r = error_set_errno(call->err, errno, "locking '%s'", machine);
+    int r = error_set_errno(call->err, errno, "cannot lock '%s'", machine);
     cleanup_close(&fd);
     return r;
 }
@@ -403,7 +403,7 @@ static int domain_read(struct libvirt_call *call, struct domain *domain)
         !migration_record_is_here(saved_migration_read(call->runtime_dir, domain->machine))) {
         json_decrefp(&domain->labels);
         domain->labels = NULL;
-        return error_set(call->err, ENOENT, "'%s' has migrated to another host", domain->machine);
+        return error_set(call->err, ENOENT, "'%s' was migrated to another host", domain->machine);
     }
     if (domain->id >= 0 && domain_keep(&domain->running, domain->client ? &running : &saved,
                                        domain_find_run(domain) ?: domain->labels, call->err))
@@ -454,7 +454,7 @@ static int domain_reap(struct libvirt_call *call, struct domain *domain)
         return 0;
     }
     domain_forget(domain);
-    return error_set(call->err, ENOENT, "the transient domain '%s' has ended", domain->name);
+    return error_set(call->err, ENOENT, "transient domain '%s' is no longer running", domain->name);
 }
 
 int domain_open(struct libvirt_call *call, const char *machine, bool lock, struct domain *domain)
@@ -532,7 +532,7 @@ int domain_run_procedure(struct libvirt_call *call)
     if (!r && procedure->changes && domain.is_in_cluster)
         return libvirt_fail(
             call, LIBVIRT_DENIED,
-            "'%s' belongs to a cluster, so libvirt's clients can only read it: use `ferry vm`",
+            "'%s' is managed by a cluster and is read-only through libvirt. Use `ferry vm` instead",
             domain.name);
     if (!r && procedure->live)
         r = domain_check_running(call, &domain);
@@ -552,7 +552,7 @@ int domain_check_running(struct libvirt_call *call, const struct domain *domain)
     return domain->client
                ? 0
                : error_set(call->err, ETIMEDOUT,
-                           "the process of '%s' doesn't answer: try again, or destroy the domain",
+                           "domain '%s' isn't responding. Try again, or destroy the domain",
                            domain->name);
 }
 

@@ -35,7 +35,7 @@ static const char *reading_optional(const struct xml_node *node, const char *pat
 static const char *reading_path(struct domain_xml *xml, const char *path)
 {
     if (path && *path && *path != '/')
-        xml_note(xml->refused, "the path '%.200s' is relative: specify an absolute path", path);
+        xml_note(xml->refused, "path '%.200s' must be absolute", path);
     return path;
 }
 
@@ -131,7 +131,7 @@ static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node,
         xml_take(node, "shareable");
     }
     if (xml_is(node, "driver/@cache", "directsync"))
-        domain_xml_add_message(xml, "cache='directsync' becomes 'writethrough'");
+        domain_xml_add_message(xml, "cache='directsync' is treated as 'writethrough'");
     if (xml_take_if(node, "driver/@cache", "writethrough|directsync") && !disk.read_only)
         disk.cache = BLOCK_CACHE_WRITETHROUGH;
     else if (xml_take_if(node, "driver/@cache", "none"))
@@ -181,13 +181,14 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
     const bool is_empty = !*reading_file_of(xml, node) && !*xml_text(node, "source/@volume") &&
                           !xml_is(node, "@type", "network");
     if (is_empty && xml_is(node, "@device", "floppy")) {
-        domain_xml_add_message(xml, "the empty floppy drive is left out");
+        domain_xml_add_message(xml, "the empty floppy drive is ignored");
         xml_take_whole(node);
         return 0;
     }
     if (!*target || strlen(target) >= DOMAIN_TARGET_SIZE ||
         domain_find_target(&xml->described, target) || json_object_get(drives, target))
-        return error_set(reading->err, EINVAL, "<target dev='%.20s'>: use a unique name", target);
+        return error_set(reading->err, EINVAL, "<target dev='%.20s'>: invalid or duplicate name",
+                         target);
     if (is_cdrom)
         json_object_set(drives, target, json_boolean(reading_boot_order(node) == 1));
     if (is_cdrom && is_empty) {
@@ -195,12 +196,13 @@ static int reading_disk(struct reading *reading, const struct xml_node *node)
         return 0;
     }
     if (reading->config->disk_count == MACHINE_DISKS_LIMIT)
-        return error_set(reading->err, ENOTSUP, "a machine has at most %d disks: remove the others",
+        return error_set(reading->err, ENOTSUP, "too many disks (maximum: %d)",
                          MACHINE_DISKS_LIMIT);
     if (!xml_take_if(node, "target/@bus", "|virtio"))
         domain_xml_add_message(
-            xml, "%s (bus %.20s) becomes a %svirtio disk, which needs that driver", target,
-            xml_take_text(node, "target/@bus"), is_cdrom ? "read-only " : "");
+            xml,
+            "%s (bus %.20s) is attached as a %svirtio disk, so the guest needs a virtio driver",
+            target, xml_take_text(node, "target/@bus"), is_cdrom ? "read-only " : "");
     const int r = reading_add_disk(xml, node, reading->err);
     if (!r)
         reading_place_disk(reading, node);
@@ -234,8 +236,8 @@ static int reading_filter(struct reading *reading, const struct xml_node *filter
     reading->xml->has_filter[nic->number] = true;
     if (!xml_is(filter, "@filter", "clean-traffic"))
         domain_xml_add_message(reading->xml,
-                               "<filterref filter='%s'>: the card gets clean-traffic, which checks "
-                               "both its MAC and its IP address",
+                               "<filterref filter='%s'>: replaced with clean-traffic, which checks "
+                               "both MAC and IP addresses",
                                xml_text(filter, "@filter"));
     int r = 0;
     for (const struct xml_node *node = filter->children; node && !r; node = node->next) {
@@ -243,7 +245,7 @@ static int reading_filter(struct reading *reading, const struct xml_node *filter
             continue;
         if (nic->rules.address)
             return error_set(reading->err, ENOTSUP,
-                             "<filterref>: a filtered NIC has one IP address: remove the others");
+                             "<filterref>: only one IP address per NIC is supported");
         r = nic_rules_set_option(&nic->rules, "ip", xml_take_text(node, "@value"), reading->err);
     }
     return r;
@@ -277,9 +279,8 @@ static int reading_nic(struct reading *reading, const struct xml_node *node)
     reading->xml->is_bridge[number] = xml_is(node, "@type", "bridge");
     xml_take_if(node, "source/@mode", "bridge");
     if (nic.kind == NET_MACVTAP && xml_take_if(node, "source/@mode", "|vepa"))
-        domain_xml_add_message(
-            reading->xml,
-            "the macvtap has the mode bridge, so guests on one card reach each other directly");
+        domain_xml_add_message(reading->xml, "macvtap uses bridge mode, so guests on the same host "
+                                             "interface can communicate directly");
     const char *mac = xml_take_text(node, "mac/@address");
     if (*mac && net_config_parse_mac(mac, nic.mac, reading->err) != 0)
         return -EINVAL;
@@ -332,7 +333,8 @@ static int reading_qemu_nic(struct reading *reading, const struct xml_node *arg)
             xml_note(reading->xml->refused, "-netdev option '%.*s' isn't supported: remove it",
                      (int)strcspn(at + 1, ","), at + 1);
     }
-    domain_xml_add_message(reading->xml, "QEMU's -device %.80s becomes a virtio NIC (--net %s)",
+    domain_xml_add_message(reading->xml,
+                           "QEMU option -device %.80s is converted to a virtio NIC (--net %s)",
                            options, net);
     return machine_config_add_net(reading->config, net, reading->err);
 }
@@ -352,14 +354,15 @@ static int reading_port_of(struct domain_xml *xml, const struct xml_node *node)
         units_parse_number(fixed, UINT16_MAX, &port);
     const bool has_port = !xml_take_if(node, "@autoport", "no") || port;
     if (has_socket)
-        domain_xml_add_message(xml, "the screen has no socket: `ferry screen --socket` makes one");
+        domain_xml_add_message(
+            xml, "the graphics socket is ignored. To create one, use `ferry screen --socket`");
     if (has_socket || xml_is(listen, "@type", "none") ||
         (xml_find(node, "@passwd") && !*xml_text(node, "@passwd"))) // which admits no user
         return -1;
     if (xml_is(listen, "@type", "network") ||
         (*address && strcmp(address, "localhost") != 0 && strcmp(address, "127.0.0.1") != 0))
-        domain_xml_add_message(xml,
-                               "the screen's port is only open at 127.0.0.1: use an SSH tunnel");
+        domain_xml_add_message(
+            xml, "VNC only listens on 127.0.0.1. Use an SSH tunnel for remote access");
     return has_port ? (int)port : -1;
 }
 
@@ -371,8 +374,7 @@ static int reading_graphics(struct reading *reading, const struct xml_node *node
     xml_take(node, "");
     reading->config->screen = true;
     if (!is_vnc)
-        domain_xml_add_message(reading->xml, "viewers reach the screen by VNC instead of %.20s",
-                               type);
+        domain_xml_add_message(reading->xml, "the display uses VNC instead of %.20s", type);
     if (!is_vnc &&
         (!xml_is(node, "@type", "spice") || json_is_object(json_object_get(labels, "vnc")))) {
         xml_take_whole(node);
@@ -380,13 +382,13 @@ static int reading_graphics(struct reading *reading, const struct xml_node *node
     }
     if (is_vnc && reading->has_vnc) // or one password would replace the other
         return error_set(reading->err, ENOTSUP,
-                         "a domain has one <graphics type='vnc'>: remove the others");
+                         "only one <graphics type='vnc'> element is supported");
     reading->has_vnc |= is_vnc;
     const int port = reading_port_of(reading->xml, node);
     if (port > 0 && port < VNC_FIRST_PORT)
         xml_note(reading->xml->refused, "<graphics port>: use port %d or higher", VNC_FIRST_PORT);
     if (port >= 0 && strlen(password) > VNC_PASSWORD_LENGTH)
-        xml_note(reading->xml->refused, "<graphics passwd>: shorten it to VNC's limit of %d bytes",
+        xml_note(reading->xml->refused, "<graphics passwd>: VNC passwords are limited to %d bytes",
                  VNC_PASSWORD_LENGTH);
     if (port >= 0)
         json_object_set_new(labels, "vnc",
@@ -445,8 +447,7 @@ static void reading_devices(struct reading *reading, const struct xml_node *devi
         else if (xml_is_at(node, "interface") && nic_count < MACHINE_NETS_LIMIT)
             nics[nic_count++] = node;
         else if (xml_is_at(node, "interface"))
-            r = error_set(reading->err, ENOTSUP, "a machine has at most %d NICs: remove the others",
-                          MACHINE_NETS_LIMIT);
+            r = error_set(reading->err, ENOTSUP, "too many NICs (maximum: %d)", MACHINE_NETS_LIMIT);
         reading_note(reading, node, r);
     }
     reading_order_nics(nics, nic_count);
@@ -464,7 +465,8 @@ static uint64_t reading_size(struct domain_xml *xml, const struct xml_node *node
     uint64_t bytes = 0;
     xml_take(node, "@unit");
     if (node && !appliance_parse_number(xml_take_text(node, ""), libvirt_unit_of(node), &bytes))
-        xml_note(xml->refused, "<%s>%.40s: specify a whole number, with a unit such as 'MiB'",
+        xml_note(xml->refused,
+                 "invalid <%s> value '%.40s': expected an integer with a unit such as 'MiB'",
                  node->name, node->text);
     return bytes;
 }
@@ -475,8 +477,8 @@ static void reading_memory(struct reading *reading, const struct xml_node *root)
     const uint64_t current = reading_size(reading->xml, xml_find(root, "currentMemory"));
     if (current && current + MIB <= all)
         domain_xml_add_message(reading->xml,
-                               "the guest starts with all of its memory, not with the %llu MiB of "
-                               "<currentMemory>: `ferry balloon` takes memory back",
+                               "ignoring <currentMemory> (%llu MiB): the guest will start with all "
+                               "of its memory. Use `ferry balloon` to reclaim some",
                                (unsigned long long)current / MIB);
     reading->config->memory = ((all ?: current) + MIB - 1) / MIB * MIB;
 }
@@ -487,13 +489,13 @@ static int reading_cpus(struct reading *reading, const struct xml_node *root)
     const char *current = reading_optional(root, "vcpu/@current") ?: all;
     uint64_t count;
     if (!appliance_parse_number(current, 1, &count) || !count || count > MACHINE_CPUS_LIMIT)
-        xml_note(reading->xml->refused, "<vcpu>%.40s: specify 1 to %d vCPUs", current,
+        xml_note(reading->xml->refused, "invalid <vcpu> value '%.40s': expected 1 to %d", current,
                  MACHINE_CPUS_LIMIT);
     else
         reading->config->cpus = (unsigned)count;
     if (strcmp(current, all) != 0)
         domain_xml_add_message(reading->xml,
-                               "<vcpu current>: the guest has no spare CPUs for hot plug");
+                               "<vcpu current>: additional vCPUs can't be hot-plugged");
     const bool is_own = xml_take_if(root, "cpu/model", "x86-64-v*|host,*");
     return machine_config_set_text(&reading->config->cpu_model,
                                    is_own ? xml_text(root, "cpu/model") : "host", reading->err);
@@ -537,9 +539,9 @@ static int reading_os(struct reading *reading, const struct xml_node *os)
                 ?: reading_set_path(reading, &config->initrd, xml_find(os, "initrd"))
                 ?: machine_config_set_text(&config->append, xml_take_text(os, "cmdline"), reading->err);
     if (!config->kernel && (config->initrd || *xml_text(os, "cmdline")))
-        xml_note(reading->xml->refused, "<initrd> and <cmdline> need a <kernel>: remove them");
+        xml_note(reading->xml->refused, "<initrd> and <cmdline> require <kernel>");
     if (config->kernel && wants_uefi) {
-        domain_xml_add_message(reading->xml, "the <kernel> starts without UEFI firmware");
+        domain_xml_add_message(reading->xml, "<kernel> is booted directly, without UEFI firmware");
         xml_take_whole(xml_find(os, "nvram"));
     }
     if (config->kernel)
@@ -553,9 +555,10 @@ static int reading_os(struct reading *reading, const struct xml_node *os)
     for (const struct xml_node *node = os ? os->children : NULL; node; node = node->next)
         if (xml_is_at(node, "boot") && !xml_take_if(node, "@dev", "hd|cdrom") &&
             node == xml_find(os, "boot"))
-            xml_note(reading->xml->refused,
-                     "<boot dev='%.20s'>: ferry only boots from disks: put 'hd' or 'cdrom' first",
-                     xml_take_text(node, "@dev"));
+            xml_note(
+                reading->xml->refused,
+                "<boot dev='%.20s'>: ferry can only boot from disks. List 'hd' or 'cdrom' first",
+                xml_take_text(node, "@dev"));
     return r;
 }
 
@@ -579,7 +582,7 @@ static void reading_add_uuid(struct domain_xml *xml, const char *given)
     xml->has_uuid = *given;
     if (*given && uuid_parse(given, uuid) != 0 &&
         !(strlen(given) == 2 * sizeof(*uuid) && hex_parse(given, uuid->bytes, sizeof(*uuid))))
-        xml_note(xml->refused, "'%.60s' is not a UUID: remove <uuid> to generate one", given);
+        xml_note(xml->refused, "invalid UUID '%.60s'. Omit <uuid> to generate one", given);
 }
 
 // Returns <metadata> as the client has written it, plus the namespaces that <domain> declares.
@@ -629,11 +632,12 @@ static int reading_convert(struct libvirt_call *call, const char *text, const st
     struct error *err = call->err;
     struct reading reading = {.xml = xml, .config = &xml->described.config, .err = err};
     if (!xml_is_at(root, "domain") || memmem(text, root->begin, "<!DOCTYPE", 9))
-        return error_set(err, EINVAL, "the document must be a <domain>, without a DTD");
+        return error_set(err, EINVAL, "expected a <domain> document without a DTD");
     xml->labels = reading_labels(text, root);
     if (!xml->labels)
-        return error_set(err, EINVAL,
-                         "<metadata> is not well-formed by itself: declare its namespaces there");
+        return error_set(
+            err, EINVAL,
+            "<metadata> must be well-formed on its own. Declare its namespaces within the element");
     xml->described.drives = json_object();
     xml->dropped = json_array();
     xml->refused = json_array();
@@ -656,7 +660,7 @@ int domain_xml_read(struct libvirt_call *call, const char *text, struct domain_x
     struct xml_node *root = NULL;
     text += strspn(text, " \t\r\n");
     int r = strlen(text) > TEXT_LIMIT
-                ? error_set(call->err, EINVAL, "the document is longer than 1 MiB")
+                ? error_set(call->err, EINVAL, "the XML document exceeds 1 MiB")
                 : xml_tree_parse(text, strlen(text), &root, call->err);
     if (!r)
         r = reading_convert(call, text, root, xml);
@@ -678,7 +682,7 @@ int domain_xml_read_device(struct libvirt_call *call, const char *text, struct d
     if (!r && drives + disks + config->net_count != 1)
         return libvirt_fail(
             call, LIBVIRT_UNSUPPORTED_XML,
-            "give one <disk> or one <interface>. For other devices, edit the domain");
+            "expected a single <disk> or <interface>. For other devices, edit the domain XML");
     return r;
 }
 

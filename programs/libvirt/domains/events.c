@@ -60,7 +60,7 @@ static int events_start_watcher(struct libvirt_session *session, struct error *e
 {
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_SEQPACKET | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(err, errno, "creating a socket");
+        return error_set_errno(err, errno, "cannot create a socket");
     const pid_t pid = process_fork(&(struct process_spawn){
         .fds = {-1, -1, STDERR_FILENO, ends[1]}, .fd_count = 4, .death_signal = SIGTERM});
     if (pid == 0) {
@@ -69,8 +69,7 @@ static int events_start_watcher(struct libvirt_session *session, struct error *e
     }
     close(ends[1]);
     if (recv(ends[0], err, sizeof(*err), 0) != sizeof(*err))
-        error_set_errno(err, pid < 0 ? -pid : ECHILD,
-                        "starting the process that watches the machines");
+        error_set_errno(err, pid < 0 ? -pid : ECHILD, "cannot start the event watcher process");
     if (err->code) {
         close(ends[0]);
         if (pid > 0)
@@ -95,7 +94,7 @@ static int events_register(struct libvirt_call *call)
                                       domain->text ? uuid_format(&domain->uuid, uuid) : "");
     if (json_array_size(session->callbacks) == CALLBACKS_LIMIT ||
         json_array_append(session->callbacks, callback))
-        return error_set(call->err, ENOMEM, "this connection has too many callbacks");
+        return error_set(call->err, ENOMEM, "too many callbacks on this connection");
     return libvirt_reply_u32(call, session->last_callback);
 }
 
@@ -106,12 +105,13 @@ static int events_deregister(struct libvirt_call *call)
     json_array_foreach (call->session->callbacks, i, callback)
         if (json_field_number(callback, "id") == call->arguments[0].number)
             return json_array_remove(call->session->callbacks, i);
-    return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "there is no such callback");
+    return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "callback not found");
 }
 
 const struct libvirt_procedure libvirt_event_procedures[] = {
     {316, "ConnectDomainEventRegisterAny", "ud", .run = events_register,
-     .note = "these occur: lifecycle, reboot, balloon-change, device-added and device-removed"},
+     .note =
+         "supported events: lifecycle, reboot, balloon-change, device-added and device-removed"},
     {317, "ConnectDomainEventDeregisterAny", "u", .run = events_deregister},
     {0},
 };

@@ -28,9 +28,9 @@ static int guest_open_console(struct libvirt_call *call, struct domain *domain)
     const bool is_young = json_field_number(domain->summary, "uptime_ms") < YOUNG_MS;
     int ends[2];
     if (device && strcmp(device, "serial0") != 0 && strcmp(device, "console0") != 0)
-        return libvirt_fail(call, LIBVIRT_NO_DEVICE, "the only console is serial0");
+        return libvirt_fail(call, LIBVIRT_NO_DEVICE, "only console serial0 is available");
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
-        return error_set_errno(call->err, errno, "creating a socket");
+        return error_set_errno(call->err, errno, "cannot create a socket");
     int r = control_client_call(domain->client, "console.connect",
                                 json_pack("{s:{s:i}, s:i}", "socket", "fd", 0, "scrollback",
                                           is_young ? SCROLLBACK_SIZE : 0),
@@ -46,7 +46,7 @@ static int guest_open_console(struct libvirt_call *call, struct domain *domain)
 static int guest_check_screen(struct libvirt_call *call)
 {
     return call->arguments[1].number
-               ? libvirt_fail(call, LIBVIRT_NO_DEVICE, "the only screen has the number 0")
+               ? libvirt_fail(call, LIBVIRT_NO_DEVICE, "only screen 0 is available")
                : 0;
 }
 
@@ -65,7 +65,7 @@ static int guest_store_picture(const struct screen_copy *copy, struct error *err
     const int result = file && screen_client_write_ppm(copy, file) && fseek(file, 0, SEEK_SET) == 0
                            ? fcntl(fd, F_DUPFD_CLOEXEC, 0)
                            : -1;
-    return result < 0 ? error_set_errno(err, errno, "storing the picture") : result;
+    return result < 0 ? error_set_errno(err, errno, "cannot save the screenshot") : result;
 }
 
 static int guest_take_screenshot(struct libvirt_call *call, struct domain *domain)
@@ -106,17 +106,18 @@ static int guest_send_keys(struct libvirt_call *call, struct domain *domain)
     const size_t count = json_array_size(codes);
     uint32_t keys[KEYS_AT_ONCE];
     if (count > KEYS_AT_ONCE)
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "more than %d keys", KEYS_AT_ONCE);
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "too many keys (maximum: %d)",
+                            KEYS_AT_ONCE);
     for (size_t i = 0; i < count; i++) {
         const json_int_t code = json_integer_value(json_array_get(codes, i));
         keys[i] = guest_find_key(call->arguments[1].number, (uint64_t)code);
         if (!keys[i])
             return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
-                                "the keyboard has no key %#llx: use the code set linux", code);
+                                "unsupported keycode %#llx. Use the 'linux' codeset", code);
     }
     if (!domain->running->config.screen)
         return libvirt_fail(call, LIBVIRT_NO_DEVICE,
-                            "only a domain with <graphics> has a keyboard");
+                            "the domain has no keyboard because it has no <graphics> device");
     return screen_client_press(domain->client, keys, (unsigned)count,
                                MIN(call->arguments[2].number, HOLD_LIMIT_MS) * NSEC_PER_MSEC,
                                call->err);
@@ -199,11 +200,12 @@ static int guest_list_addresses(struct libvirt_call *call, struct domain *domain
     struct xdr_list interfaces = xdr_list_begin(call->reply);
     const struct machine_config *config = &domain->running->config;
     if (call->arguments[1].number == FROM_AGENT && call->session->is_read_only)
-        return libvirt_fail(call, LIBVIRT_DENIED, "a read-only connection can't ask the agent");
+        return libvirt_fail(call, LIBVIRT_DENIED,
+                            "cannot query the guest agent on a read-only connection");
     if (call->arguments[1].number == FROM_AGENT)
         return guest_ask_agent(call, domain, &interfaces);
     if (call->arguments[1].number > FROM_ARP)
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown source of addresses");
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "unknown address source");
     for (unsigned i = 0; i < config->net_count; i++)
         if (config->nets[i].kind == NET_NAMED &&
             guest_add_lease(&config->nets[i], &interfaces, call->err))
@@ -213,14 +215,15 @@ static int guest_list_addresses(struct libvirt_call *call, struct domain *domain
 
 const struct libvirt_procedure libvirt_guest_procedures[] = {
     {201, "DomainOpenConsole", "Dof", .on_domain = guest_open_console, .live = true,
-     .changes = true, .flags = CONSOLE_ALL_FLAGS, .note = "several clients share the console"},
+     .changes = true, .flags = CONSOLE_ALL_FLAGS, .note = "multiple clients can share the console"},
     {343, "DomainOpenGraphicsFD", "Duf", .on_domain = guest_open_screen, .live = true,
-     .changes = true, .flags = GRAPHICS_SKIP_LOGIN, .note = "VNC, for clients on this host"},
+     .changes = true, .flags = GRAPHICS_SKIP_LOGIN, .note = "VNC; local clients only"},
     {211, "DomainScreenshot", "Duf", .on_domain = guest_take_screenshot, .live = true,
      .changes = true, .note = "PPM"},
     {226, "DomainSendKey", "DuuAf", .on_domain = guest_send_keys, .live = true, .changes = true,
-     .slow = true, .note = "the code sets linux, xt, atset1 and qnum"},
+     .slow = true, .note = "supported codesets: linux, xt, atset1 and qnum"},
     {353, "DomainInterfaceAddresses", "Duf", .on_domain = guest_list_addresses, .live = true,
-     .slow = true, .note = "from the agent, or else from the named networks"},
+     .slow = true,
+     .note = "the `agent` source queries the guest; other sources only cover named networks"},
     {0},
 };

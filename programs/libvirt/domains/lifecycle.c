@@ -43,9 +43,10 @@ static int lifecycle_check_unique(struct libvirt_call *call, struct domain *othe
 static int lifecycle_check_name(struct libvirt_call *call, const char *name)
 {
     if (!*name || strlen(name) >= DOMAIN_NAME_SIZE || strpbrk(name, "/\n"))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML,
-                            "a domain needs a <name> of less than %d bytes, without '/'",
-                            DOMAIN_NAME_SIZE);
+        return libvirt_fail(
+            call, LIBVIRT_INVALID_XML,
+            "the domain <name> is required, must be under %d bytes and can't contain '/'",
+            DOMAIN_NAME_SIZE);
     return 0;
 }
 
@@ -66,7 +67,7 @@ static int lifecycle_open(struct libvirt_call *call, const struct domain_xml *xm
                             domain->name, uuid_format(&domain->uuid, uuid));
     if (!r && domain->running && domain->running->config.temporary)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "'%s' was started with --rm, so it can't become persistent", name);
+                            "'%s' was started with --rm, so it can't be made persistent", name);
     if (r != -ENOENT)
         return r;
     snprintf(domain->name, sizeof(domain->name), "%s", name);
@@ -146,7 +147,7 @@ static int lifecycle_spawn(struct libvirt_call *call, struct domain *domain,
     domain_name_run(domain, memory ? json_copy(json_object_get(domain->labels, "run"))
                                    : domain_names_of(described));
     return domain_save_labels(call, domain, NULL)
-               ? error_prefix(call->err, "the domain runs, but then")
+               ? error_prefix(call->err, "the domain started, but its metadata wasn't saved")
                : 0;
 }
 
@@ -235,10 +236,12 @@ static int lifecycle_destroy(struct libvirt_call *call, struct domain *domain)
 static int lifecycle_check_file(struct libvirt_call *call, const struct libvirt_argument *file)
 {
     if (file->text && *file->text != '/')
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the file's path must be absolute");
-    return file[1].text ? libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                                       "a guest continues with its own hardware: leave out --xml")
-                        : 0;
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the file path must be absolute");
+    return file[1].text
+               ? libvirt_fail(
+                     call, LIBVIRT_NOT_SUPPORTED,
+                     "--xml isn't supported because the guest must resume with the same hardware")
+               : 0;
 }
 
 // virt-install deletes the ISO image of --cloud-init while the guest runs.
@@ -247,10 +250,10 @@ static int lifecycle_check_media(struct libvirt_call *call, const struct domain_
     for (unsigned i = 0; i < running->config.disk_count; i++) {
         const struct disk_config *disk = &running->config.disks[i];
         if (disk->read_only && *disk->path == '/' && access(disk->path, F_OK) != 0)
-            return libvirt_fail(
-                call, LIBVIRT_WRONG_STATE,
-                "the guest couldn't continue, because '%s' is gone: eject or detach %s first",
-                disk->path, running->targets[disk->number]);
+            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                                "the guest wouldn't be able to resume because '%s' no longer "
+                                "exists. Eject or detach %s first",
+                                disk->path, running->targets[disk->number]);
     }
     return 0;
 }
@@ -299,8 +302,8 @@ static int lifecycle_restore(struct libvirt_call *call)
     int r = domain_each(call, lifecycle_match_uuid, &wanted);
     if (r == 0)
         return libvirt_fail(call, LIBVIRT_NO_DOMAIN,
-                            "the domain of '%s' isn't defined here: `ferry restore --file` starts "
-                            "it with the disks that you name",
+                            "the domain saved in '%s' isn't defined on this host. Use `ferry "
+                            "restore --file` and specify its disks",
                             path);
     if (r < 0 || domain_open(call, wanted.machine, true, &domain))
         return -EIO;
@@ -322,9 +325,8 @@ static int lifecycle_check_no_snapshots(struct libvirt_call *call, const struct 
         return -EIO;
     return json_array_size(names)
                ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                              "the domain has snapshots, and ferry can't forget them without "
-                              "deleting their data: use `virsh snapshot-delete` first, if you want "
-                              "that")
+                              "cannot remove snapshot metadata without deleting the snapshots. If "
+                              "you no longer need them, run `virsh snapshot-delete` first")
                : 0;
 }
 
@@ -364,7 +366,7 @@ static int lifecycle_rename(struct libvirt_call *call, struct domain *domain)
                 ? 0
                 : domain_open(call, machine, true, &renamed);
     if (r != -ENOENT)
-        return r ?: libvirt_fail(call, LIBVIRT_WRONG_STATE, "the name '%s' is taken", name);
+        return r ?: libvirt_fail(call, LIBVIRT_WRONG_STATE, "name '%s' is already in use", name);
     snprintf(renamed.name, sizeof(renamed.name), "%s", name);
     renamed.uuid = domain->uuid;
     renamed.labels = json_deep_copy(domain->labels);
@@ -418,22 +420,23 @@ const struct libvirt_procedure libvirt_lifecycle_procedures[] = {
     {234, "DomainDestroyFlags", "Df", .on_domain = lifecycle_destroy, .changes = true, .slow = true,
      .flags = DESTROY_GRACEFUL},
     {35, "DomainUndefine", "D", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
-     .note = "refused if ferry has made one of the disks"},
+     .note = "fails if any disk was created by ferry"},
     {231, "DomainUndefineFlags", "Df", .on_domain = lifecycle_undefine, DOMAIN_EDITS,
      .flags = UNDEFINE_ALL_FLAGS,
-     .note = "never deletes snapshots, or a file that `<nvram>` names"},
+     .note = "never deletes snapshots or the file specified in `<nvram>`"},
     {358, "DomainRename", "Dof", .on_domain = lifecycle_rename, DOMAIN_EDITS},
-    {182, "DomainManagedSave", "Df", SAVE, .note = "`ferry start` continues the guest, too"},
+    {182, "DomainManagedSave", "Df", SAVE, .note = "`ferry start` also resumes the guest"},
     {184, "DomainManagedSaveRemove", "Df", .on_domain = lifecycle_remove_managed_save,
      DOMAIN_EDITS},
     {55, "DomainSave", "Ds", .on_domain = lifecycle_save, DOMAIN_EDITS, .live = true,
-     .note = "a transient domain stays defined"},
+     .note = "a transient domain remains defined"},
     {232, "DomainSaveFlags", "Dsof", SAVE},
     {54, "DomainRestore", "s", .run = lifecycle_restore, DOMAIN_EDITS,
-     .note = "only the domain's last file, and only until the domain runs or its disks change"},
+     .note = "only the latest save file can be restored, and only until the domain is started or "
+             "its disks change"},
     {233, "DomainRestoreFlags", "sof", .run = lifecycle_restore, DOMAIN_EDITS,
      .flags = SAVE_ALL_FLAGS},
     {29, "DomainSetAutostart", "Du", .on_domain = lifecycle_set_autostart, DOMAIN_EDITS,
-     .note = "the restart policy `on-boot`"},
+     .note = "maps to the `on-boot` restart policy"},
     {0},
 };

@@ -143,7 +143,8 @@ static int lookup_get_xml(struct libvirt_call *call, struct domain *domain)
     struct machine_config *config = &described->config;
     domain->shows_password = call->flags & XML_SECURE;
     if (domain->shows_password && call->session->is_read_only)
-        return libvirt_fail(call, LIBVIRT_DENIED, "a read-only connection can't read passwords");
+        return libvirt_fail(call, LIBVIRT_DENIED,
+                            "cannot read passwords on a read-only connection");
     if (described == domain->running)
         domain->vnc_port = vnc_port_provide(call, domain);
     firmware_choose(config); // XML can't say that ferry chooses the firmware by the disks
@@ -209,8 +210,7 @@ const struct libvirt_procedure libvirt_lookup_procedures[] = {
     {25, "ConnectNumOfDefinedDomains", "", .run = lookup_list_briefly, .variant = LIST_INACTIVE},
     {23, "DomainLookupByName", "s", .run = lookup_by_name},
     {24, "DomainLookupByUUID", "U", .run = lookup_search},
-    {22, "DomainLookupByID", "u", .run = lookup_search,
-     .note = "the ID is that of the machine's process"},
+    {22, "DomainLookupByID", "u", .run = lookup_search, .note = "the ID is the machine's PID"},
     {14, "DomainGetXMLDesc", "Df", .on_domain = lookup_get_xml, .flags = XML_ALL_FLAGS},
     {212, "DomainGetState", "Df", .on_domain = lookup_get_state},
     {19, "DomainGetOSType", "D", .on_domain = lookup_get_os},
@@ -223,6 +223,6 @@ const struct libvirt_procedure libvirt_lookup_procedures[] = {
     {15, "DomainGetAutostart", "D", PROPERTY(LIST_AUTOSTART)},
     {183, "DomainHasManagedSaveImage", "Df", PROPERTY(LIST_MANAGED_SAVE)},
     {426, "DomainGetMessages", "Df", .on_domain = lookup_get_messages, .flags = 3,
-     .note = "how the domain differs from its last XML"},
+     .note = "lists differences from the last XML submitted"},
     {0},
 };

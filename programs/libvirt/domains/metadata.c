@@ -135,7 +135,7 @@ static void metadata_copy_element(const struct metadata_copy *copy, const struct
 // A DTD would make the offsets of nodes meaningless.
 static int metadata_parse(const char *text, struct xml_node **root, struct error *err)
 {
-    return strstr(text, "<!DOCTYPE") ? error_set(err, EINVAL, "metadata can't have a DTD")
+    return strstr(text, "<!DOCTYPE") ? error_set(err, EINVAL, "metadata must not contain a DTD")
                                      : xml_tree_parse(text, strlen(text), root, err);
 }
 
@@ -168,9 +168,11 @@ static int metadata_check_namespace(const char *prefix, const char *uri, bool ne
     for (const char *c = prefix; *c; c++)
         is_name &= isalnum((unsigned char)*c) || strchr("_-.", *c);
     if (!*uri || strpbrk(uri, "<&\""))
-        return error_set(err, EINVAL, "metadata needs a URI, without <, & and quotation marks");
-    return is_name || !needs_prefix ? 0
-                                    : error_set(err, EINVAL, "metadata needs a name as its key");
+        return error_set(err, EINVAL,
+                         "the metadata URI must not be empty or contain <, & or double quotes");
+    return is_name || !needs_prefix
+               ? 0
+               : error_set(err, EINVAL, "the metadata key must be a valid XML name");
 }
 
 json_t *metadata_set(const char *metadata, const char *element, const char *prefix, const char *uri,

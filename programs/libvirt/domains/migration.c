@@ -127,7 +127,7 @@ static const char *transfer_split_uri(struct libvirt_call *call, const char *uri
                                       char host[HOST_SIZE])
 {
     if (strncmp(uri, "tcp:", 4) != 0) {
-        libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "'%s' must have the form tcp://HOST[:PORT]",
+        libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "invalid URI '%s': expected tcp://HOST[:PORT]",
                      uri);
         return NULL;
     }
@@ -162,8 +162,8 @@ static bool transfer_nic_was_edited(const struct net_config *now, const struct n
 static int transfer_refuse_edit(struct libvirt_call *call, const char *what)
 {
     return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                        "the domain would lose the change of %s, which is only in its saved "
-                        "definition: restart the domain, or undo that change",
+                        "migrating would discard a pending change to %s. Restart the domain to "
+                        "apply the change, or undo it",
                         what);
 }
 
@@ -178,11 +178,10 @@ static int transfer_check_saved_devices(struct libvirt_call *call, const struct 
         if (!now || strcmp(now->path, disk->path) != 0)
             now = machine_config_find_path(running, disk->path);
         if (!now && !disk->read_only)
-            return libvirt_fail(
-                call, LIBVIRT_WRONG_STATE,
-                "the domain would lose '%s', which is only in its saved definition: "
-                "attach that disk with --live, or detach it with --config",
-                disk->path);
+            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                                "migrating would drop disk '%s', which is only in the saved "
+                                "definition. Attach it with --live, or detach it with --config",
+                                disk->path);
         if (now && transfer_disk_was_edited(domain, now, disk))
             return transfer_refuse_edit(call, domain->saved->targets[disk->number]);
     }
@@ -191,11 +190,10 @@ static int transfer_check_saved_devices(struct libvirt_call *call, const struct 
         char mac[NET_MAC_TEXT_SIZE];
         net_mac_format(nic->mac, mac);
         if (!now)
-            return libvirt_fail(
-                call, LIBVIRT_WRONG_STATE,
-                "the domain would lose the card %s, which is only in its saved definition: "
-                "restart the domain, or detach that card with --config",
-                mac);
+            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                                "migrating would drop NIC %s, which is only in the saved "
+                                "definition. Restart the domain, or detach the NIC with --config",
+                                mac);
         if (transfer_nic_was_edited(now, nic))
             return transfer_refuse_edit(call, mac);
     }
@@ -232,7 +230,7 @@ static int transfer_begin(struct libvirt_call *call, struct domain *domain)
                 "migrate_uri destination_name bandwidth listen_address parallel.connections", ' ',
                 key))
             return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
-                                "ferry's migration has no parameter '%s'", key);
+                                "unsupported migration parameter '%s'", key);
     if (domain->is_persistent && transfer_check_saved_devices(call, domain))
         return -EINVAL;
     struct libvirt_migration *migration = transfer_add(call, domain->machine);
@@ -275,7 +273,9 @@ static int transfer_start(struct libvirt_call *call, const struct domain *domain
     char to[2 * HOST_SIZE + 8];
     snprintf(to, sizeof(to), "tls://%s:%s", host, port);
     if (channel_address_parse(to, false, &address, call->err))
-        return error_prefix(call->err, "finding the target (--migrateuri tcp://ADDRESS names it)");
+        return error_prefix(
+            call->err,
+            "cannot resolve the destination (specify it with --migrateuri tcp://ADDRESS)");
     channel_address_format(&address, to, sizeof(to));
     auto_close int command = command_record_open(call->dir, domain->machine);
     const struct migration_start start = {.runtime_dir = call->runtime_dir,
@@ -305,7 +305,7 @@ static int transfer_await(struct libvirt_call *call, const struct domain *domain
     for (;;) {
         json_auto_t *event = NULL;
         if (control_client_next_event(domain->client, -1, &event, call->err))
-            return error_prefix(call->err, "the machine ended during its migration");
+            return error_prefix(call->err, "the machine stopped during migration");
         const json_t *status = json_object_get(event, "data");
         if (strcmp(json_field_text(event, "event"), "migration") != 0)
             continue;
@@ -325,7 +325,7 @@ static int transfer_remove_source(struct libvirt_call *call, const struct domain
         return 0;
     int r = domain_open(call, before->machine, true, &domain);
     if (!r && domain.running)
-        return error_set(call->err, EBUSY, "its process has not ended");
+        return error_set(call->err, EBUSY, "the machine's process is still running");
     return r == -ENOENT ? 0 : r ?: definition_remove(call, &domain, REMOVE_MIGRATED);
 }
 
@@ -335,9 +335,8 @@ static int transfer_perform(struct libvirt_call *call, struct domain *domain)
     json_auto_t *cookie = json_loads(call->arguments[3].text, 0, NULL);
     char host[HOST_SIZE];
     if (!migration || !migration->request.details || !cookie)
-        return libvirt_fail(
-            call, LIBVIRT_WRONG_STATE,
-            "no migration between two hosts with ferry has begun on this connection");
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                            "no ferry-to-ferry migration is in progress on this connection");
     const char *port =
         transfer_split_uri(call, json_field_text(call->arguments[2].list, "migrate_uri"), host);
     if (!port)
@@ -424,7 +423,7 @@ static json_t *transfer_start_receiver(struct libvirt_call *call,
     char reason[400] = "";
     int ends[2];
     if (errors < 0 || socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0) {
-        error_set_errno(call->err, errno, "starting the receiver");
+        error_set_errno(call->err, errno, "cannot start the receiver");
         return NULL;
     }
     if (process_fork(&(struct process_spawn){.fds = {ends[1], ends[1], errors}, .fd_count = 3}) ==
@@ -438,8 +437,8 @@ static json_t *transfer_start_receiver(struct libvirt_call *call,
                          : json_file_read(ends[0], JSON_DISABLE_EOF_CHECK, NULL);
     if (!answer) {
         program_read_reason(errors, reason, sizeof(reason));
-        error_set(call->err, EIO, "the target can't receive the machine: %s",
-                  *reason ? reason : "its receiver doesn't answer");
+        error_set(call->err, EIO, "the destination can't receive the machine: %s",
+                  *reason ? reason : "the receiver isn't responding");
     }
     return answer;
 }
@@ -451,9 +450,10 @@ static int transfer_check_twin(struct libvirt_call *call, struct domain *other, 
     if (!uuid_equal(&other->uuid, &arriving->uuid) ||
         strcmp(other->machine, arriving->machine) == 0)
         return 0;
-    return libvirt_fail(call, LIBVIRT_FAILED,
-                        "on the target, the domain '%s' has the same UUID: use that name (--dname)",
-                        other->name);
+    return libvirt_fail(
+        call, LIBVIRT_FAILED,
+        "domain '%s' on the destination has the same UUID. Pass that name with --dname",
+        other->name);
 }
 
 static int transfer_admit(struct libvirt_call *call, const char *machine, const json_t *request)
@@ -463,7 +463,7 @@ static int transfer_admit(struct libvirt_call *call, const char *machine, const 
     int r =
         machine_offer_read(&offer, json_object_get(request, "description"), ORIGIN_PEER, call->err);
     if (r)
-        return error_prefix(call->err, "the source's description");
+        return error_prefix(call->err, "invalid configuration from the source");
     struct domain arriving = {.uuid = offer.uuid};
     snprintf(arriving.machine, sizeof(arriving.machine), "%s", machine);
     r = domain_each(call, transfer_check_twin, &arriving);
@@ -489,7 +489,7 @@ static int transfer_listen(struct libvirt_call *call, struct libvirt_migration *
     json_auto_t *answer = transfer_start_receiver(call, migration, request, address);
     if (!answer ||
         transfer_check_obstacles(
-            call, json_object_get(json_object_get(answer, "plan"), "obstacles"), "target") ||
+            call, json_object_get(json_object_get(answer, "plan"), "obstacles"), "destination") ||
         transfer_put_cookie(call, answer))
         return -EIO;
     migration->planned_disks =
@@ -522,8 +522,8 @@ static int transfer_prepare(struct libvirt_call *call)
     char machine[NAME_LIMIT + 1];
     if (!json_is_object(json_object_get(cookie, "labels")))
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "a running domain can only come from another host with ferry: shut it "
-                            "down, and define it here");
+                            "live migration is only supported between ferry hosts. Shut down the "
+                            "domain and define it on the destination");
     if (!*name || strlen(name) >= DOMAIN_NAME_SIZE)
         return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the new name is empty or too long");
     domain_derive_name(name, true, machine);
@@ -595,14 +595,15 @@ static int transfer_adopt(struct libvirt_call *call, const struct libvirt_migrat
     if (!r && transient_is_set(domain.labels))
         transient_await_end(call, domain.machine);
     if (r)
-        return error_prefix(call->err, "the machine has migrated, but then");
+        return error_prefix(call->err,
+                            "the domain migrated, but its setup on the destination is incomplete");
     vnc_port_provide(call, &domain);
     json_auto_t *outcome = json_loads(call->arguments[1].text, 0, NULL);
     if (json_is_true(json_object_get(outcome, "moving")))
         return error_set(call->err, EBUSY, "the domain migrated, but " COMMAND_MOVING_TEXT);
     if (json_object_get(outcome, "stays"))
         return error_set(call->err, EBUSY,
-                         "the domain has migrated, but stays defined on the source: %s",
+                         "the domain migrated, but is still defined on the source: %s",
                          json_field_text(outcome, "stays"));
     domain_reply(call, &domain);
     return libvirt_reply_u32(call, 0); // an empty cookie
@@ -617,7 +618,7 @@ static int transfer_finish(struct libvirt_call *call)
     const struct libvirt_migration *migration = *transfer_find(call, machine);
     int r = migration && !has_failed
                 ? transfer_adopt(call, migration, name)
-                : libvirt_fail(call, LIBVIRT_FAILED, "'%s' has not arrived", name);
+                : libvirt_fail(call, LIBVIRT_FAILED, "migration of '%s' didn't complete", name);
     transfer_forget(call, machine);
     return r;
 }
@@ -626,17 +627,17 @@ static int transfer_finish(struct libvirt_call *call)
 
 const struct libvirt_procedure libvirt_migration_procedures[] = {
     {302, "DomainMigrateBegin3Params", "DPf", .on_domain = transfer_begin, STEP, .live = true,
-     .note = "not peer-to-peer, tunnelled, offline or post-copy"},
+     .note = "peer-to-peer, tunneled, offline and post-copy modes aren't supported"},
     {303, "DomainMigratePrepare3Params", "Pcf", .run = transfer_prepare, STEP,
-     .note = "listens at a port of " PORTS},
+     .note = "listens on a port in the range " PORTS},
     {305, "DomainMigratePerform3Params", "DoPcf", .on_domain = transfer_perform, STEP, .live = true,
      .slow = true,
-     .note = "always live and with TLS. Copies the disks that the target doesn't reach"},
+     .note = "always live and over TLS; copies any disks the destination can't access"},
     {306, "DomainMigrateFinish3Params", "Pcfu", .run = transfer_finish, STEP,
-     .note = "a persistent domain stays persistent"},
+     .note = "a persistent domain remains persistent"},
     {307, "DomainMigrateConfirm3Params", "DPcfu", .run = transfer_confirm, STEP},
     {163, "DomainGetJobInfo", "D", .on_domain = transfer_get_progress, .live = true,
-     .note = "of a migration"},
+     .note = "migration jobs only"},
     {164, "DomainAbortJob", "D", .on_domain = transfer_cancel, .changes = true},
     {0},
 };

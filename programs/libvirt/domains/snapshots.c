@@ -227,12 +227,13 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
                        xml_is(root, "memory/@snapshot", "external") ||
                        xml_find(root, "memory/@file");
     if (!xml_is_at(root, "domainsnapshot"))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "the document must be a <domainsnapshot>");
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "expected a <domainsnapshot> document");
     if (!xml_take_if(root, "memory/@snapshot", "|default|no|internal|external"))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "<memory snapshot> must be internal or no");
+        return libvirt_fail(call, LIBVIRT_INVALID_XML,
+                            "<memory snapshot> must be 'internal' or 'no'");
     if (xml_is(root, "memory/@snapshot", "internal") && !domain->running)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain isn't running, so the snapshot can't have its memory");
+                            "cannot take a memory snapshot: the domain isn't running");
     for (const struct xml_node *node = root;
          (node = xml_next(node, "domainsnapshot/disks/disk"));) {
         const struct disk_config *disk = domain_find_disk(call, domain_select_config(domain, false),
@@ -240,14 +241,15 @@ static int domain_snapshots_check(struct libvirt_call *call, const struct domain
         if (!disk)
             return -EINVAL;
         if (xml_is(node, "@snapshot", "no") && !disk->read_only)
-            return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML, "a snapshot has all writable disks");
+            return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
+                                "snapshots must include all writable disks");
         is_external |= !xml_take_if(node, "@snapshot", "|no|internal") || xml_find(node, "source");
     }
     return is_external
                ? libvirt_fail(
                      call, LIBVIRT_UNSUPPORTED_XML,
-                     "ferry has no external snapshots: the guest keeps writing to its disk's file. "
-                     "For a snapshot without the memory, use --memspec snapshot=no")
+                     "external snapshots aren't supported because the guest always writes to the "
+                     "original disk file. For a disk-only snapshot, use --memspec snapshot=no")
                : 0;
 }
 
@@ -310,7 +312,7 @@ static int domain_snapshots_restore_names(struct libvirt_call *call, struct doma
     if (note)
         domain_add_message(domain, note);
     return domain_save_labels(call, domain, NULL)
-               ? error_prefix(call->err, "the domain is reverted, but then")
+               ? error_prefix(call->err, "the domain was reverted, but its metadata wasn't saved")
                : 0;
 }
 
@@ -330,15 +332,16 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
     json_auto_t *notes = json_array();
     if (snapshot && !(call->flags & REVERT_FORCE) &&
         saved_memory_find(call->runtime_dir, domain->machine) == SAVED_MEMORY_OWN_FILE)
-        return libvirt_fail(call, LIBVIRT_REVERT_RISKY,
-                            "the revert would discard the domain's saved memory: use --force");
+        return libvirt_fail(
+            call, LIBVIRT_REVERT_RISKY,
+            "reverting would discard the domain's saved memory. Pass --force to continue");
     int r = snapshot ? machine_snapshot_restore(&request, notes, call->err) : -EINVAL;
     // The memory needs each read-only disk of its time, and virsh has no option --disks-only.
     const bool lacks_medium = r == -ENOMEDIUM;
     if (lacks_medium && !request.force)
         return libvirt_fail(call, LIBVIRT_REVERT_RISKY,
-                            "the guest can't continue, because a CD or a read-only disk of the "
-                            "snapshot is gone: --force reverts the disks, and boots the guest");
+                            "cannot resume the guest: a CD or read-only disk used by the snapshot "
+                            "is missing. Pass --force to revert the disks and boot instead");
     if (lacks_medium) {
         request.disks_only = request.will_boot = true;
         r = machine_snapshot_restore(&request, notes, call->err);
@@ -349,17 +352,16 @@ static int domain_snapshots_restore(struct libvirt_call *call, struct domain *do
         call->code = LIBVIRT_REVERT_RISKY;
     if (r < 0)
         return r;
-    if (domain_snapshots_restore_names(
-            call, domain, snapshot,
-            lacks_medium
-                ? "a revert has booted the guest, because a read-only disk of the snapshot is gone"
-                : NULL))
+    if (domain_snapshots_restore_names(call, domain, snapshot,
+                                       lacks_medium
+                                           ? "the guest was rebooted on revert because a read-only "
+                                             "disk used by the snapshot is missing"
+                                           : NULL))
         return -EIO;
     if (!request.will_boot)
         return 0;
     if (r == 0 && machine_spawn_saved(domain->machine, &start, call->err) != STATUS_OK) {
-        error_prefix(call->err,
-                     "the disks are reverted, but the domain is stopped, and can't start");
+        error_prefix(call->err, "the disks were reverted, but the domain failed to start");
         return -EIO;
     }
     return machine_client_call(call->dir, domain->machine,
@@ -397,10 +399,10 @@ static int domain_snapshots_delete(struct libvirt_call *call, struct domain *dom
 const struct libvirt_procedure libvirt_snapshot_procedures[] = {
     {185, "DomainSnapshotCreateXML", "Dsf", .on_domain = domain_snapshots_create, DOMAIN_EDITS,
      .flags = CREATE_DISKS_ONLY | CREATE_QUIESCE | CREATE_ATOMIC | CREATE_LIVE | CREATE_VALIDATE,
-     .note = "external snapshots are refused, and so is `--disk-only`"},
+     .note = "external snapshots and `--disk-only` aren't supported"},
     {192, "DomainRevertToSnapshot", "Sf", .on_domain = domain_snapshots_revert, DOMAIN_EDITS,
      .flags = REVERT_RUNNING | REVERT_PAUSED | REVERT_FORCE,
-     .note = "the domain gets the hardware of that time, and a new process"},
+     .note = "also restores the hardware configuration, and starts a new process"},
     {193, "DomainSnapshotDelete", "Sf", .on_domain = domain_snapshots_delete, DOMAIN_EDITS,
      .flags = DELETE_CHILDREN | DELETE_ONLY_CHILDREN},
     {274, "DomainListAllSnapshots", "Duf", LIST(AS_REFERENCES)},

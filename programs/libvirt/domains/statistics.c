@@ -87,7 +87,7 @@ static int statistics_get_vcpus(struct libvirt_call *call, struct domain *domain
     json_auto_t *stats = statistics_read(domain);
     cpu_set_t allowed = {0};
     if (map_size > sizeof(allowed))
-        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the map of CPUs is too large");
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the CPU map is too large");
     sched_getaffinity(domain->id, sizeof(allowed), &allowed);
     xdr_put_u32(call->reply, count);
     for (unsigned i = 0; i < count; i++) {
@@ -226,13 +226,13 @@ static int statistics_measure_disk(const struct domain *domain, const struct dis
         seen = header.size;
     *sizes = (struct disk_sizes){seen, seen, seen};
     if (stat(path, &st) != 0 && !seen)
-        return error_set_errno(err, errno, "examining '%s'", path);
+        return error_set_errno(err, errno, "cannot access '%s'", path);
     if (S_ISREG(st.st_mode))
         *sizes = (struct disk_sizes){(uint64_t)st.st_blocks * S_BLKSIZE,
                                      seen ?: (uint64_t)st.st_size, (uint64_t)st.st_size};
     else if (!seen)
-        return error_set(err, ENODATA, "the size of '%s' is only known while the domain runs",
-                         path);
+        return error_set(err, ENODATA,
+                         "the size of '%s' is only available while the domain is running", path);
     return 0;
 }
 
@@ -284,7 +284,8 @@ static int statistics_get_nic(struct libvirt_call *call, struct domain *domain)
             xdr_put_u64(call->reply, statistics_count_nic(stats, nic, k));
         return 0;
     }
-    return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the domain has no interface '%s'", name);
+    return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "interface '%s' not found in the domain",
+                        name);
 }
 
 // ---- all at once ----
@@ -387,9 +388,9 @@ static int statistics_get_all(struct libvirt_call *call)
 
 const struct libvirt_procedure libvirt_statistics_procedures[] = {
     {16, "DomainGetInfo", "D", .on_domain = statistics_get_info,
-     .note = "the CPU time is that of the vCPUs"},
+     .note = "CPU time covers vCPUs only"},
     {20, "DomainGetVcpus", "Duu", .on_domain = statistics_get_vcpus, .live = true,
-     .note = "the affinity is that of the process"},
+     .note = "reports the process's CPU affinity"},
     {159, "DomainMemoryStats", "Duf", .on_domain = statistics_get_memory, .live = true,
      .slow = true},
     {64, "DomainBlockStats", "Ds", .on_domain = statistics_get_disk, .live = true},

@@ -27,7 +27,7 @@ static int variables_kept_path(const struct libvirt_call *call, const struct uui
     int r = saved_machine_root(call->runtime_dir, root, call->err);
     if (!r && snprintf(out, PATH_MAX, "%s/" OBJECTS_DIRECTORY "/%s_VARS.fd", root,
                        uuid_format(uuid, text)) >= PATH_MAX)
-        return error_set(call->err, ENAMETOOLONG, "'%s' is too long", root);
+        return error_set(call->err, ENAMETOOLONG, "path '%s' is too long", root);
     return r;
 }
 
@@ -90,11 +90,11 @@ int variables_keep(struct libvirt_call *call, struct machine_config *config)
     snprintf(partial, sizeof(partial), "%s.partial", path);
     unlink(partial);
     if (snapshot_copy_file(config->firmware_vars, partial, call->err))
-        return error_prefix(call->err, "keeping the UEFI variables");
+        return error_prefix(call->err, "cannot save the UEFI variables");
     r = rename(partial, path) != 0 ? -errno : sync_directory_of(path);
     if (r)
-        return error_set_errno(call->err, -r, "keeping the UEFI variables in '%s'", path);
-    log_info("%s: the UEFI variables are kept in '%s'", config->name, path);
+        return error_set_errno(call->err, -r, "cannot save the UEFI variables to '%s'", path);
+    log_info("%s: saved UEFI variables to '%s'", config->name, path);
     return machine_config_set_text(&config->firmware_vars, path, call->err);
 }
 

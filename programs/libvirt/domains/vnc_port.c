@@ -132,7 +132,7 @@ static int vnc_port_open(const json_t *vnc, unsigned limit_ms, struct error *err
     struct channel_address address;
     char text[64];
     if (fixed && (fixed < VNC_FIRST_PORT || fixed > UINT16_MAX))
-        return error_set(err, EINVAL, "VNC's ports begin at %d", VNC_FIRST_PORT);
+        return error_set(err, EINVAL, "the VNC port must be between %d and 65535", VNC_FIRST_PORT);
     snprintf(text, sizeof(text), "tcp://127.0.0.1:%u-%u", fixed ? (unsigned)fixed : VNC_FIRST_PORT,
              fixed ? (unsigned)fixed : LAST_FREE_PORT);
     if (fixed)
@@ -142,7 +142,7 @@ static int vnc_port_open(const json_t *vnc, unsigned limit_ms, struct error *err
     while (fd == -EADDRINUSE && fixed && retry_pause(&retry))
         fd = channel_listen(&address, err);
     if (fd < 0)
-        return error_prefix(err, "the VNC port of <graphics>");
+        return error_prefix(err, "cannot open the VNC port for <graphics>");
     *err = (struct error){0};
     setsockopt(fd, IPPROTO_TCP, TCP_DEFER_ACCEPT, &(int){0},
                sizeof(int)); // the server speaks first

@@ -177,7 +177,8 @@ static int watcher_refresh(struct watcher *watcher, struct watched *entry)
         snprintf(path, sizeof(path), "%.*s/%s", PATH_MAX - 1, watcher->paths[i], entry->machine);
         entry->watches[i] = inotify_add_watch(watcher->inotify, path, CHANGES);
         if (entry->watches[i] < 0 && errno != ENOENT && errno != ENOTDIR)
-            return error_set_errno(watcher->call.err, errno, "watching '%s' with inotify", path);
+            return error_set_errno(watcher->call.err, errno, "cannot watch '%s' with inotify",
+                                   path);
     }
     watcher_compare(watcher, entry);
     if (entry->watches[IN_RUNTIME] < 0 && entry->watches[IN_DATA] < 0 && !entry->client &&
@@ -265,7 +266,7 @@ static int watcher_poll(struct watcher *watcher)
     }
     fds[count] = (struct pollfd){.fd = watcher->inotify, .events = POLLIN};
     if (poll(fds, count + 1, timeout_ms) < 0 && errno != EINTR)
-        return error_set_errno(watcher->call.err, errno, "waiting for events");
+        return error_set_errno(watcher->call.err, errno, "cannot poll for events");
     for (size_t i = 0; i < count; i++)
         if (fds[i].revents || watcher->list[i].has_events)
             watcher_read_machine(watcher, &watcher->list[i]);
@@ -285,7 +286,7 @@ static int watcher_begin(struct watcher *watcher, struct error *err)
         if (watcher->inotify >= 0)
             watcher->watches[i] = inotify_add_watch(watcher->inotify, watcher->paths[i], CHANGES);
         if (watcher->inotify < 0 || watcher->watches[i] < 0)
-            return error_set_errno(err, errno, "watching '%s' with inotify", watcher->paths[i]);
+            return error_set_errno(err, errno, "cannot watch '%s' with inotify", watcher->paths[i]);
     }
     return watcher_mark_all(watcher) ?: watcher_refresh_stale(watcher);
 }

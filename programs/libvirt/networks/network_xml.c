@@ -32,16 +32,16 @@ static int network_xml_read_subnet(struct libvirt_call *call, const struct xml_n
     char text[SUBNET_TEXT_SIZE];
     if (!address)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<ip>: ferry's networks have one IPv4 subnet, and no IPv6");
+                            "<ip>: only one IPv4 subnet per network is supported (no IPv6)");
     if ((!mask && units_parse_number(xml_take_text(ip, "@prefix"), 32, &prefix)) || !prefix ||
         (~mask & (~mask + 1)))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "<ip> needs a valid netmask or prefix");
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "<ip> requires a valid netmask or prefix");
     subnet->prefix = (unsigned)prefix;
     subnet->address = address & subnet_mask(subnet);
     int r = subnet_parse(subnet_format(subnet, text), subnet, call->err);
     if (!r && address != subnet->address + 1)
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<ip address>: the host has the subnet's first address, %s",
+                            "<ip address> must be the first address in the subnet (%s)",
                             subnet_format_address(subnet->address + 1, text));
     return r;
 }
@@ -54,14 +54,16 @@ int network_xml_read_host(struct libvirt_call *call, const struct xml_node *host
     struct ether_addr bytes;
     if (!network->dhcp || !ether_aton_r(xml_take_text(host, "@mac"), &bytes) ||
         !subnet_parse_address(ip))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "a <host> needs a mac, an IPv4 address and a network with DHCP");
+        return libvirt_fail(
+            call, LIBVIRT_UNSUPPORTED_XML,
+            "<host> requires a MAC address, an IPv4 address and a network with DHCP");
     int r = subnet_check_address(&network->subnet, subnet_parse_address(ip), call->err);
     if (r)
         return r;
     net_mac_format(bytes.ether_addr_octet, mac);
     if (json_list_find(reserved, "mac", mac) || json_list_find(reserved, "ip", ip))
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "another <host> has %s or %s", mac, ip);
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "a <host> entry for %s or %s already exists",
+                            mac, ip);
     return json_array_append_new(reserved, json_pack("{s:s, s:s, s:s*}", "mac", mac, "ip", ip,
                                                      "name", *name ? name : NULL))
                ? error_set(call->err, ENOMEM, "out of memory")
@@ -76,7 +78,7 @@ static int network_xml_check_range(struct libvirt_call *call, const struct xml_n
     char text[SUBNET_TEXT_SIZE];
     if (start <= subnet->address || start > end || end >= (subnet->address | ~subnet_mask(subnet)))
         return libvirt_fail(call, LIBVIRT_INVALID_XML,
-                            "<range> needs a start and an end in %s, in this order",
+                            "<range> must be within %s, and its start must not be after its end",
                             subnet_format(subnet, text));
     return 0;
 }
@@ -131,10 +133,11 @@ int network_xml_read(struct libvirt_call *call, const struct xml_node *root,
     }
     if (xml_is(root, "bridge/@name", "-*|.*|*[!a-z0-9._-]*") ||
         snprintf(network->bridge, IFNAMSIZ, "%s", bridge) >= IFNAMSIZ)
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.40s' can't name a bridge", bridge);
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "invalid bridge name '%.40s'", bridge);
     if (!network->own_bridge && (ip || !*bridge))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML,
-                            "<forward mode='bridge'> needs a <bridge name>, and no <ip>");
+        return libvirt_fail(
+            call, LIBVIRT_INVALID_XML,
+            "<forward mode='bridge'> requires <bridge name> and cannot be used with <ip>");
     const int r = ip ? network_xml_read_addresses(call, ip, network, reserved) : 0;
     return r ?: xml_check_rest(call, root, notes);
 }

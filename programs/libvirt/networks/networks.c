@@ -183,14 +183,16 @@ int virtual_network_of_bridge(const char *bridge, char own_name[NETWORK_NAME_LIM
         r = virtual_network_provide_default(err)
                 ?: network_list(virtual_network_match_bridge, &network, err);
     if (!own_name || (r == 0 && !if_nametoindex(bridge)))
-        return error_set(err, ENODEV, "this host has no bridge '%.40s': create it first", bridge);
+        return error_set(err, ENODEV, "bridge '%.40s' not found on this host. Create it first",
+                         bridge);
     if (r == 0) {
         network_xml_derive_name(bridge, network.name);
         r = network_create(&network, err) ?: virtual_network_mark(network.name, err);
     }
     if (r < 0)
         return error_prefix(
-            err, "making a network for the bridge '%s' (ferry net create NAME --bridge)", bridge);
+            err, "cannot create a network for bridge '%s' (ferry net create NAME --bridge)",
+            bridge);
     strcpy(own_name, network.name);
     return 0;
 }
@@ -282,7 +284,7 @@ static int virtual_network_release(struct libvirt_call *call, json_t *reserved,
     for (size_t i = 0; key && i < json_array_size(reserved); i++)
         if (strcasecmp(json_field_text(json_array_get(reserved, i), key->name + 1), key->text) == 0)
             return json_array_remove(reserved, i);
-    return libvirt_fail(call, LIBVIRT_WRONG_STATE, "the network has no such <host>");
+    return libvirt_fail(call, LIBVIRT_WRONG_STATE, "no matching <host> entry in the network");
 }
 
 static int virtual_network_update(struct libvirt_call *call, json_t *object)
@@ -302,7 +304,7 @@ static int virtual_network_update(struct libvirt_call *call, json_t *object)
         return r;
     if (!command || command > UPDATE_ADD_FIRST || !xml_is_at(host, "host"))
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "ferry only updates the section ip-dhcp-host");
+                            "only the ip-dhcp-host section can be updated");
     if (command == UPDATE_MODIFY || command == UPDATE_DELETE)
         r = virtual_network_release(call, reserved, host);
     if (!r && command != UPDATE_DELETE)
@@ -316,7 +318,8 @@ static int virtual_network_check_own(struct libvirt_call *call, const char *name
     struct network network;
     return network_read(&network, name, NULL) == 0 && network.cluster.id
                ? libvirt_fail(call, LIBVIRT_DENIED,
-                              "the network '%s' belongs to the cluster: use `ferry net`", name)
+                              "network '%s' is managed by the cluster. Use `ferry net` instead",
+                              name)
                : 0;
 }
 
@@ -361,7 +364,7 @@ static int virtual_network_start_defined(struct libvirt_call *call, json_t *obje
         !json_equal(reserved, json_object_get(object, "reserved")))
         return libvirt_fail(
             call, LIBVIRT_WRONG_STATE,
-            "the network '%s' is defined with other settings: use net-define and net-start",
+            "network '%s' is already defined with different settings. Use net-define and net-start",
             json_field_text(object, "name"));
     return virtual_network_start(call, object) ?: object_reply(call, object);
 }
@@ -383,8 +386,9 @@ static int virtual_network_define(struct libvirt_call *call)
         return -call->err->code;
     network.dhcp |= network.nat && !network.subnet.prefix; // ferry chooses a subnet then
     if (virtual_network_join_libvirtd(xml_text(root, "name"), &network)) {
-        log_info("network %s: joins libvirtd's bridge %s, whose DHCP server and rules apply",
-                 network.name, network.bridge);
+        log_info(
+            "network %s: using libvirtd's bridge %s, along with its DHCP server and firewall rules",
+            network.name, network.bridge);
         json_array_clear(reserved);
     }
     json_auto_t *range = network.dhcp ? network_xml_get_range(root) : NULL;
@@ -442,16 +446,16 @@ const struct libvirt_procedure libvirt_network_procedures[] = {
     {45, "NetworkGetBridgeName", "N", NETWORK_READS(virtual_network_get_bridge)},
     {341, "NetworkGetDHCPLeases", "Nouf", NETWORK_READS(virtual_network_get_leases)},
     {41, "NetworkDefineXML", "s", NETWORK_DEFINES,
-     .note = "with at most one DHCP range. A network that libvirtd runs is joined"},
+     .note = "at most one DHCP range; if libvirtd is already running the network, ferry joins it"},
     {432, "NetworkDefineXMLFlags", "sf", NETWORK_DEFINES, .flags = 1},
     {40, "NetworkCreateXML", "s", NETWORK_DEFINES, .variant = true},
     {39, "NetworkCreate", "N", NETWORK_EDITS(virtual_network_start)},
     {48, "NetworkSetAutostart", "Nu", NETWORK_EDITS(virtual_network_set_autostart),
-     .note = "only recorded: a network starts with its first machine"},
+     .note = "stored but has no effect: networks start on demand"},
     {291, "NetworkUpdate", "Nuuusf", NETWORK_EDITS(virtual_network_update), .flags = 3,
      .note = "only ip-dhcp-host; always saved, and applied at the domain's next start"},
     {42, "NetworkDestroy", "N", NETWORK_EDITS(virtual_network_stop),
-     .note = "not while a machine is connected"},
+     .note = "fails while a machine is connected"},
     {49, "NetworkUndefine", "N", NETWORK_EDITS(virtual_network_undefine)},
     {0},
 };

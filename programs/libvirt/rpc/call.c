@@ -137,7 +137,7 @@ int libvirt_call_decode(struct libvirt_call *call, struct byte_reader *in)
         call_get_argument(call, in, procedure->signature[i], &call->arguments[i]);
     if (in->failed || byte_reader_left(in))
         return libvirt_fail(call, LIBVIRT_INVALID_MESSAGE,
-                            "the arguments of vir%s are malformed, or not UTF-8", procedure->name);
+                            "malformed or non-UTF-8 arguments to vir%s", procedure->name);
     char refused[256];
     libvirt_flags_format(procedure->name, call->flags & ~procedure->flags, refused,
                          sizeof(refused));

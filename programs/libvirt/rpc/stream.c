@@ -28,7 +28,7 @@ int libvirt_stream_open(struct libvirt_call *call, int fd, unsigned directions, 
         return 0;
     }
     close(fd);
-    return error_set(call->err, EMFILE, "this connection has %d open streams already",
+    return error_set(call->err, EMFILE, "too many open streams on this connection (maximum: %d)",
                      LIBVIRT_STREAMS_LIMIT);
 }
 
@@ -51,7 +51,7 @@ static void stream_end(int client, struct libvirt_stream *stream, int result)
 {
     struct error err;
     stream_close(stream); // the client's next call may need the file's lock
-    error_set_errno(&err, -result, "transferring the stream's data");
+    error_set_errno(&err, -result, "cannot transfer stream data");
     if (result)
         libvirt_message_send_error(client, stream_header(stream, LIBVIRT_ERROR), LIBVIRT_FAILED,
                                    err.message);
@@ -122,8 +122,7 @@ void libvirt_streams_receive(struct libvirt_streams *streams, const struct libvi
         const bool is_upload = stream->is_file && stream->directions & LIBVIRT_FROM_CLIENT;
         stream_end(streams->client, stream, is_upload && fdatasync(stream->fd) != 0 ? -errno : 0);
     } else {
-        libvirt_message_send_error(streams->client, *header, LIBVIRT_FAILED,
-                                   "the stream has failed");
+        libvirt_message_send_error(streams->client, *header, LIBVIRT_FAILED, "the stream failed");
     }
 }
 

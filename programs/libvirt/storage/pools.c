@@ -34,7 +34,7 @@ int storage_pools_open(struct libvirt_call *call, bool lock, struct storage_pool
     snprintf(path, sizeof(path), "%s/" OBJECTS_DIRECTORY "/" POOLS_FILE, root);
     auto_close int fd = open(path, O_RDONLY | O_CLOEXEC);
     if (fd < 0 && errno != ENOENT)
-        return error_set_errno(call->err, errno, "reading '%s'", path);
+        return error_set_errno(call->err, errno, "cannot read '%s'", path);
     json_auto_t *document = fd < 0 ? json_pack("{s:i, s:[]}", "version", POOLS_VERSION, "pools")
                                    : json_file_read(fd, 0, NULL);
     pools->all = json_incref(json_object_get(document, "pools"));
@@ -44,8 +44,8 @@ int storage_pools_open(struct libvirt_call *call, bool lock, struct storage_pool
     return json_is_array(pools->all) && json_field_number(document, "version") == POOLS_VERSION
                ? 0
                : error_set(call->err, EINVAL,
-                           "'%s' is damaged, or its version isn't %d: remove the file, and define "
-                           "the pools again",
+                           "'%s' is corrupt or has an unsupported version (expected %d). Remove "
+                           "the file and redefine the pools",
                            path, POOLS_VERSION);
 }
 
@@ -61,7 +61,7 @@ int storage_pools_save(struct libvirt_call *call, const struct storage_pools *po
     json_auto_t *document = json_pack("{s:i, s:O}", "version", POOLS_VERSION, "pools", kept);
     auto_free char *text = r ? NULL : json_dumps(document, JSON_INDENT(2));
     r = text ? replace_file(pools->lock, POOLS_FILE, text, 0600) : -ENOMEM;
-    return r ? error_set_errno(call->err, -r, "saving the storage pools") : 0;
+    return r ? error_set_errno(call->err, -r, "cannot save the storage pools") : 0;
 }
 
 void storage_pools_close(struct storage_pools *pools)
@@ -105,7 +105,8 @@ json_t *storage_read_permissions(struct libvirt_call *call, const struct xml_nod
         char *end;
         const long long number = strtoll(text, &end, i ? 10 : 8);
         if (*end || number < -1 || number > (i ? UINT32_MAX : ALLPERMS)) {
-            libvirt_fail(call, LIBVIRT_INVALID_XML, "'%.40s' is not a valid <%s>", text, keys[i]);
+            libvirt_fail(call, LIBVIRT_INVALID_XML, "invalid value '%.40s' for <%s>", text,
+                         keys[i]);
             return NULL;
         }
         if (*text && number >= 0)
@@ -123,7 +124,7 @@ int storage_set_permissions(struct libvirt_call *call, const json_t *permissions
     auto_close int fd = open(path, O_RDONLY | O_NOFOLLOW | O_NONBLOCK | O_CLOEXEC);
     if (fd < 0 || (fchown(fd, (uid_t)owner, (gid_t)group) != 0 && errno != EPERM) ||
         (mode >= 0 && fchmod(fd, (mode_t)mode) != 0))
-        return error_set_errno(call->err, errno, "setting the permissions of '%s'", path);
+        return error_set_errno(call->err, errno, "cannot set permissions on '%s'", path);
     return 0;
 }
 
@@ -177,10 +178,11 @@ static int pool_dump(struct libvirt_call *call, json_t *pool)
 static int pool_check_directory(struct libvirt_call *call, const json_t *pool)
 {
     auto_close int fd = open(json_field_text(pool, "path"), O_RDONLY | O_DIRECTORY | O_CLOEXEC);
-    return fd >= 0 ? 0
-                   : error_set_errno(call->err, errno,
-                                     "opening the directory '%s' (virsh pool-build creates it)",
-                                     json_field_text(pool, "path"));
+    return fd >= 0
+               ? 0
+               : error_set_errno(call->err, errno,
+                                 "cannot open directory '%s' (create it with `virsh pool-build`)",
+                                 json_field_text(pool, "path"));
 }
 
 static int pool_set(struct libvirt_call *call, json_t *pool, const char *flag, bool value)
@@ -202,7 +204,7 @@ static int pool_build(struct libvirt_call *call, json_t *pool)
     if (mkdir(path, POOL_DEFAULT_MODE) == 0)
         return storage_set_permissions(call, json_object_get(pool, "permissions"), path);
     return errno == EEXIST ? pool_check_directory(call, pool)
-                           : error_set_errno(call->err, errno, "creating '%s'", path);
+                           : error_set_errno(call->err, errno, "cannot create '%s'", path);
 }
 
 static int pool_start(struct libvirt_call *call, json_t *pool)
@@ -229,9 +231,10 @@ static int pool_refresh(struct libvirt_call *call, json_t *pool)
 static int pool_check_stopped(struct libvirt_call *call, const json_t *pool)
 {
     return json_field_flag(pool, "active")
-               ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                              "storage pool '%s' is active: stop it first (virsh pool-destroy)",
-                              json_field_text(pool, "name"))
+               ? libvirt_fail(
+                     call, LIBVIRT_WRONG_STATE,
+                     "storage pool '%s' is active. Stop it first with `virsh pool-destroy`",
+                     json_field_text(pool, "name"))
                : 0;
 }
 
@@ -239,7 +242,8 @@ static int pool_delete(struct libvirt_call *call, json_t *pool)
 {
     const char *path = json_field_text(pool, "path");
     int r = pool_check_stopped(call, pool);
-    return r || rmdir(path) == 0 ? r : error_set_errno(call->err, errno, "removing '%s'", path);
+    return r || rmdir(path) == 0 ? r
+                                 : error_set_errno(call->err, errno, "cannot remove '%s'", path);
 }
 
 static int pool_undefine(struct libvirt_call *call, json_t *pool)
@@ -275,19 +279,19 @@ static int pool_read_target(struct libvirt_call *call, const struct storage_pool
     size_t length = strlen(path);
     if (!xml_take_if(root, "@type", "dir"))
         return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<pool type='%.20s'>: ferry's pools are directories (type='dir')",
+                            "<pool type='%.20s'>: only directory pools (type='dir') are supported",
                             xml_text(root, "@type"));
     json_auto_t *permissions = storage_read_permissions(call, root);
     if (!permissions || xml_check_rest(call, root, NULL))
         return -call->err->code;
     if (*path != '/' || length > PATH_MAX - NAME_MAX - 2)
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "the pool needs an absolute <path>");
+        return libvirt_fail(call, LIBVIRT_INVALID_XML, "the pool's <path> must be absolute");
     while (length > 1 && path[length - 1] == '/')
         length--;
     json_object_set_new(pool, "path", json_stringn(path, length));
     const json_t *other = storage_pools_find_directory(pools, json_field_text(pool, "path"));
     if (other && strcmp(json_field_text(other, "name"), json_field_text(pool, "name")) != 0)
-        return error_set(call->err, EEXIST, "the pool '%s' has the directory '%s' already",
+        return error_set(call->err, EEXIST, "pool '%s' already uses directory '%s'",
                          json_field_text(other, "name"), path);
     if (!other && pool_check_stopped(call, pool))
         return -EINVAL;
@@ -356,15 +360,15 @@ const struct libvirt_procedure libvirt_pool_procedures[] = {
     {83, "StoragePoolRefresh", "Nf", POOL_READS(pool_refresh),
      .note = "never needed: each call reads the directory"},
     {77, "StoragePoolDefineXML", "sf", .run = pool_define, .flags = 1, .changes = true,
-     .note = "only directories"},
+     .note = "directory pools only"},
     {76, "StoragePoolCreateXML", "sf", .run = pool_define, .variant = true,
      .flags = POOL_BUILD_FLAGS, .changes = true},
     {79, "StoragePoolBuild", "Nf", POOL_EDITS(pool_build), .flags = 0xc},
     {78, "StoragePoolCreate", "Nf", POOL_EDITS(pool_start), .flags = POOL_BUILD_FLAGS},
     {90, "StoragePoolSetAutostart", "Nu", POOL_EDITS(pool_set_autostart),
-     .note = "only recorded: a pool keeps its state when the host reboots"},
+     .note = "stored but has no effect: pools keep their state across host reboots"},
     {80, "StoragePoolDestroy", "N", POOL_EDITS(pool_stop)},
-    {81, "StoragePoolDelete", "Nf", POOL_EDITS(pool_delete), .note = "only an empty directory"},
+    {81, "StoragePoolDelete", "Nf", POOL_EDITS(pool_delete), .note = "the directory must be empty"},
     {82, "StoragePoolUndefine", "N", POOL_EDITS(pool_undefine)},
     {0},
 };

@@ -242,9 +242,9 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
                     volume_is_base_image(storage, disk->path, path)
                 ? disk_config_allow_backing(disk, path, storage->call->err)
                 : libvirt_fail(storage->call, LIBVIRT_DENIED,
-                               "'%s' names the backing file '%s', which isn't an unused disk image "
-                               "in a pool that is write-protected (chmod a-w). If the guest may "
-                               "read that file, name it in the disk's <backingStore>",
+                               "'%s' refers to untrusted backing file '%s': expected an unused, "
+                               "write-protected (chmod a-w) disk image in a pool. To let the guest "
+                               "read it anyway, list it in the disk's <backingStore>",
                                disk->path, path);
     }
     return r;
@@ -262,9 +262,9 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
     else if (volume_find(storage, source->pool, source->volume, &volume) != 0 ||
              machine_config_set_text(&disk->path, volume.path, storage->call->err) != 0)
         return libvirt_fail(storage->call, storage->call->code,
-                            "%s: create it, or use <source file>", storage->call->err->message);
+                            "%s. Create it, or use <source file>", storage->call->err->message);
     if (S_ISFIFO(volume.st.st_mode)) // opening it would block, with the domain's lock held
-        return error_set(storage->call->err, EINVAL, "'%s' is neither a file nor a block device",
+        return error_set(storage->call->err, EINVAL, "'%s' is not a regular file or block device",
                          volume.path);
     // A guest that got such a file as a raw disk could write the header for the next definition.
     if (is_untyped && *volume.path == '/' && volume_is_meant_as_qcow2(storage, volume.path))
@@ -272,10 +272,11 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
     if (!disk->base) // otherwise <backingStore> has the format
         disk->is_raw = !disk->is_qcow2;
     if (is_untyped && volume.format == VOLUME_UNKNOWN)
-        return libvirt_fail(storage->call, LIBVIRT_UNSUPPORTED_XML,
-                            "'%s' begins like a qcow2 image, but a guest could have written that: "
-                            "choose <driver type='qcow2'/> or 'raw' (virt-install: format=qcow2)",
-                            volume.path);
+        return libvirt_fail(
+            storage->call, LIBVIRT_UNSUPPORTED_XML,
+            "'%s' looks like a qcow2 image, but a guest could have forged the header. Specify "
+            "<driver type='qcow2'/> or 'raw' (virt-install: format=qcow2)",
+            volume.path);
     return 0;
 }
 
@@ -286,8 +287,8 @@ static void storage_note_old_copy(const struct storage *storage, const char *pat
             inventory_find_file(&storage->inventory.machines[i], path);
         if (disk && disk->state == DISK_STATE_OLD && !disk->is_forgotten && !disk->is_missing)
             xml_note(messages,
-                     "'%s' is an old copy, and lacks what its guest has written on another host "
-                     "(see `ferry disk ls`)",
+                     "'%s' is an old copy that's missing changes made on another host (see `ferry "
+                     "disk ls`)",
                      path);
     }
 }

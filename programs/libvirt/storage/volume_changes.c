@@ -36,7 +36,7 @@ static int volume_check_no_overlay(const struct storage *storage, const json_t *
         volume_describe(storage, each, &other);
         if (inventory_is_same_file(path, other.backing))
             return error_set(storage->call->err, EBUSY,
-                             "'%s' is the backing file of '%s': delete that volume first", path,
+                             "'%s' is the backing file for '%s'. Delete that volume first", path,
                              each);
     }
     return 0;
@@ -47,11 +47,11 @@ static int volume_check_changeable(const struct storage *storage, const char *pa
 {
     struct error *err = storage->call->err;
     if (disk_epoch_exists(path))
-        return error_set(err, EPERM, "'%s' belongs to a machine which a cluster manages", path);
+        return error_set(err, EPERM, "'%s' belongs to a cluster machine", path);
     for (size_t i = 0; i < storage->inventory.machine_count; i++)
         if (inventory_is_inside(&storage->inventory.machines[i], path))
             return error_set(err, EPERM,
-                             "'%s' is a part of the machine '%s': use `ferry disk` or `ferry rm`",
+                             "'%s' belongs to machine '%s'. Use `ferry disk` or `ferry rm` instead",
                              path, storage->inventory.machines[i].name);
     int r = inventory_check_not_base(&storage->inventory, path, err);
     for (size_t i = 0; i < json_array_size(storage->pools.all) && !r; i++)
@@ -69,9 +69,9 @@ static int volume_claim(const struct storage *storage, const char *path, bool wr
 static int volume_refuse_unknown(const struct storage_volume *volume, struct error *err)
 {
     return error_set(err, EINVAL,
-                     "'%s' begins like a qcow2 image, but a guest could have written that: give "
-                     "it to a domain with its format, or name it NAME.qcow2 (for the backing "
-                     "file of virt-install's disk, add backing_format=qcow2)",
+                     "'%s' looks like a qcow2 image, but a guest could have forged the header. "
+                     "Attach it to a domain with an explicit format, or rename it to NAME.qcow2 "
+                     "(for a virt-install backing file, add backing_format=qcow2)",
                      volume->path);
 }
 
@@ -92,10 +92,11 @@ static int new_volume_read_backing(struct new_volume *volume, const struct xml_n
     struct storage_volume base;
     volume->backing = xml_take_text(node, "path");
     if (volume->format != VOLUME_QCOW2 || !xml_take_if(node, "format/@type", "|raw|qcow2"))
-        return libvirt_fail(call, LIBVIRT_UNSUPPORTED_XML,
-                            "<backingStore> needs a qcow2 volume, and a raw or qcow2 backing file");
+        return libvirt_fail(
+            call, LIBVIRT_UNSUPPORTED_XML,
+            "<backingStore> requires a qcow2 volume and a raw or qcow2 backing file");
     if (*volume->backing != '/' || !volume_exists(volume->backing))
-        return libvirt_fail(call, LIBVIRT_NO_VOLUME, "there is no backing file '%s'",
+        return libvirt_fail(call, LIBVIRT_NO_VOLUME, "backing file '%s' not found",
                             volume->backing);
     volume_describe(volume->storage, volume->backing, &base);
     if (*xml_text(node, "format/@type"))
@@ -129,7 +130,8 @@ static int new_volume_read(struct new_volume *volume, const struct xml_node *roo
     if (!new_volume_read_size(capacity, &volume->capacity) ||
         !new_volume_read_size(allocation ?: capacity, &volume->allocation) ||
         (!capacity && !source && !xml_find(root, "backingStore/path")))
-        return libvirt_fail(call, LIBVIRT_INVALID_XML, "<capacity> and <allocation> must be sizes");
+        return libvirt_fail(call, LIBVIRT_INVALID_XML,
+                            "missing or invalid size in <capacity> or <allocation>");
     xml_take_if(root, "target/format/@type", "raw|iso|qcow2");
     volume->format = xml_is(root, "target/format/@type", "qcow2") ? VOLUME_QCOW2 : VOLUME_RAW;
     if (!source)
@@ -179,7 +181,7 @@ static int new_volume_copy(const struct new_volume *volume, int fd, struct error
         return from;
     int r =
         sparse_copy(from, &(struct sparse_writer){.fd = fd, .limit = INT64_MAX, .will_sync = true});
-    return r ? error_set_errno(err, -r, "copying '%s'", disk.path) : 0;
+    return r ? error_set_errno(err, -r, "cannot copy '%s'", disk.path) : 0;
 }
 
 // Sets the size of a raw file, and reserves space for its first `allocation` bytes.
@@ -188,7 +190,7 @@ static int volume_set_size(int fd, uint64_t size, uint64_t allocation, struct er
     if ((allocation && fallocate(fd, FALLOC_FL_KEEP_SIZE, 0, (off_t)allocation) != 0 &&
          errno != EOPNOTSUPP) ||
         ftruncate(fd, (off_t)size) != 0 || fsync(fd) != 0)
-        return error_set_errno(err, errno, "giving the volume %" PRIu64 " bytes", size);
+        return error_set_errno(err, errno, "cannot set the volume size to %" PRIu64 " bytes", size);
     return 0;
 }
 
@@ -222,7 +224,7 @@ static int volume_create(struct libvirt_call *call)
         return -call->err->code;
     volume_path(pool, xml_text(root, "name"), path);
     if (volume_is_companion(path))
-        return error_set(call->err, EINVAL, "ferry would take '%s' for a part of another disk",
+        return error_set(call->err, EINVAL, "'%s' is reserved for another disk's supporting files",
                          path);
     int r = disk_export_as(volume.converts && volume.format == VOLUME_QCOW2 ? ".qcow2" : "",
                            new_volume_write, &volume, path, call->err);
@@ -252,7 +254,7 @@ static int volume_transfer(struct libvirt_call *call)
     if (fd < 0)
         return fd;
     if (lseek(fd, (off_t)offset, SEEK_SET) < 0)
-        r = error_set_errno(call->err, errno, "the offset %" PRIu64, offset);
+        r = error_set_errno(call->err, errno, "cannot seek to offset %" PRIu64, offset);
     else if (writes && !offset && volume.format == VOLUME_RAW) // users upload qcow2 files to these
         r = volume_record_format(call, volume.path, VOLUME_UNKNOWN, NULL);
     if (r)
@@ -277,7 +279,7 @@ static int volume_choose_size(const struct storage *storage, const struct storag
     return call->flags & RESIZE_SHRINK
                ? inventory_check_unneeded(&storage->inventory, volume->path, NULL, call->err)
                : libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT,
-                              "a smaller capacity loses data, so it needs --shrink");
+                              "reducing the capacity discards data and requires --shrink");
 }
 
 static int volume_resize(struct libvirt_call *call)
@@ -305,10 +307,10 @@ static int volume_resize(struct libvirt_call *call)
         volume_declared_format(&storage, volume.path) == VOLUME_UNKNOWN)
         return error_set(
             call->err, EINVAL,
-            "'%s' begins like a file in the format %s: only raw and qcow2 volumes can be resized",
+            "'%s' appears to be in %s format. Only raw and qcow2 volumes can be resized",
             volume.path, image_format_name(found));
     if (lseek(fd, 0, SEEK_END) != volume.st.st_size)
-        return error_set(call->err, EBUSY, "'%s' has just got another size: try again",
+        return error_set(call->err, EBUSY, "'%s' changed size during the operation. Try again",
                          volume.path);
     return volume_set_size(fd, size, call->flags & RESIZE_ALLOCATE ? size : 0, call->err);
 }
@@ -339,16 +341,16 @@ const struct libvirt_procedure libvirt_volume_change_procedures[] = {
     {125, "StorageVolCreateXMLFrom", "NsVf", .run = volume_create, .flags = CREATE_HINTS,
      .changes = true, .slow = true,
      .note =
-         "not while a machine writes to the source; the copy is sparse, and has no backing file"},
+         "fails if a machine is writing to the source; the copy is sparse and has no backing file"},
     {208, "StorageVolUpload", "Vhhf", .run = volume_transfer, .variant = LIBVIRT_FROM_CLIENT,
-     .flags = STREAM_SPARSE, .changes = true, .note = "not to a running disk or a backing file"},
+     .flags = STREAM_SPARSE, .changes = true, .note = "fails for disks in use and backing files"},
     {209, "StorageVolDownload", "Vhhf", .run = volume_transfer, .variant = LIBVIRT_TO_CLIENT,
      .flags = STREAM_SPARSE, .changes = true,
-     .note = "not while a machine writes to the volume; holes are sent as zeroes"},
+     .note = "fails if a machine is writing to the volume; holes are sent as zeros"},
     {260, "StorageVolResize", "Vhf", .run = volume_resize,
      .flags = RESIZE_ALLOCATE | RESIZE_DELTA | RESIZE_SHRINK, .changes = true, .slow = true,
-     .note = "not a running disk or a backing file; a domain's disk doesn't shrink"},
+     .note = "fails for disks in use and backing files; a domain's disk can't be shrunk"},
     {94, "StorageVolDelete", "Vf", .run = volume_delete, .changes = true, .slow = true,
-     .note = "not while a domain, a snapshot or another volume needs the file"},
+     .note = "fails if a domain, snapshot or other volume uses the file"},
     {0},
 };

@@ -24,7 +24,7 @@ static int volume_list(struct libvirt_call *call)
     // Clients list all pools, and give up if a directory has vanished.
     auto_free char **names = directory_names(AT_FDCWD, json_field_text(pool, "path"));
     if (!names && errno != ENOENT)
-        return error_set_errno(call->err, errno, "reading '%s'", json_field_text(pool, "path"));
+        return error_set_errno(call->err, errno, "cannot read '%s'", json_field_text(pool, "path"));
     struct xdr_list list = xdr_list_begin(call->reply);
     uint32_t count = 0;
     for (char **name = names, path[PATH_MAX]; name && *name; name++) {
@@ -120,7 +120,7 @@ static int volume_dump(struct libvirt_call *call)
 
 const struct libvirt_procedure libvirt_volume_query_procedures[] = {
     {282, "StoragePoolListAllVolumes", "Nuf", .run = volume_list, .variant = VOLUMES_ALL,
-     .note = "only regular files"},
+     .note = "regular files only"},
     {91, "StoragePoolNumOfVolumes", "N", .run = volume_list, .variant = VOLUMES_COUNT},
     {92, "StoragePoolListVolumes", "Nu", .run = volume_list, .variant = VOLUMES_NAMES},
     {95, "StorageVolLookupByName", "Ns", .run = volume_lookup_by_name},

@@ -8,7 +8,7 @@
 . tests/lib/migration.sh
 
 echo "# Linux $(uname -r)"
-says "doctor finds that stock kernels run" 0 "*stock kernels run*" at a ferry doctor
+says "doctor finds that stock kernels run" 0 "*stock kernels are supported*" at a ferry doctor
 says "the test guest runs" 0 "*result=pass*" at a ferry run --kernel "$GUEST" --append test=hello --memory 32M
 
 console() { grep -q "ferry-guest: $2" "$work/$1/linux/console.log"; }

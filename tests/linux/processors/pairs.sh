@@ -68,7 +68,7 @@ start)
     check "its snapshot" save newer
     ;;
 there)
-    says "the older host names what it lacks" 1 "*feature '*', which this host lacks*cpu-model*" restore newer
+    says "the older host names what it lacks" 1 "*feature '*', which this host doesn't support*cpu-model*" restore newer
     continues older
     check "another snapshot" save linux
     ;;
@@ -76,7 +76,7 @@ back) continues newer ;;
 amd)
     rm "$shared/linux.tar"
     says "an AMD host names the vendors" 1 "*GenuineIntel*AuthenticAMD*" restore newer
-    says "and has no common model with Intel" 1 "*one vendor*" ferry cpu-model "$(cat "$shared/model")"
+    says "and has no common model with Intel" 1 "*no common CPU model*vendors*" ferry cpu-model "$(cat "$shared/model")"
     ;;
 esac
 check "the host's kernel complains of nothing" kernel_is_quiet

@@ -119,7 +119,7 @@ class Web(Hosts):
 
 
 def incremental(web):
-    web.backup(because="no earlier backup")
+    web.backup(because="no previous backup")
     web.backup(blobs=0)
     yield "nothing is read of unchanged disks"
     web.write(1)
@@ -159,12 +159,12 @@ def everything(web):
     os.kill(web.query(web.host, "ps")[0]["pid"], signal.SIGKILL)
     wait_until(lambda: not web.query(web.host, "ps"), "the machine's end")
     web.start()
-    web.backup(because="didn't end cleanly")
+    web.backup(because="didn't exit cleanly")
     yield "everything is read after a crash"
     web.do("kill", "web")
     web.edit()
     web.start()
-    web.backup(because="changed or replaced")
+    web.backup(because="modified or replaced")
     yield "after a change of the stopped disk"
     web.edit()
     web.backup(because="spot check")
@@ -185,7 +185,7 @@ def busy_guest(web):
         web.fail("--slow-guest", "--buffer", "1M", at=point, actions=[lambda: web.write(1, 3)] * (4 if "round" in point else 3))
     yield "changes that don't fit into the buffer make it fail"
     expect(web.backup("--buffer", "1M", "--slow-guest", at="backup-after-round", actions=[lambda: web.write(1, 3)] * 2)["slowed"], "fast")
-    expect("no longer slowed" in (web.host.runtime / "web/log").read_text(), "the guest stays slow")
+    expect("no longer throttling" in (web.host.runtime / "web/log").read_text(), "the guest stays slow")
     yield "or they slow the guest, until the backup ends"
 
 
@@ -209,7 +209,7 @@ def other_commands(web):
     yield "after its moment, a backup no longer needs the machine"
     web.fail("added or removed", at="backup-after-round",
              actions=[lambda: web.do("set", "web", "--disk", f"{web.host.home}/more,size=1M")])
-    web.fail("try again", at="backup-after-round", actions=[lambda: web.do("set", "web", "--remove", "disk2")])
+    web.fail("Try again", at="backup-after-round", actions=[lambda: web.do("set", "web", "--remove", "disk2")])
     web.fail("resized", at="backup-before-buffer", actions=[lambda: web.do("set", "web", "--disk-size", "5M")])
     web.do("set", "web", "--remove", "disk0")
     del web.disks["disk0"]

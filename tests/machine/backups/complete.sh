@@ -11,13 +11,13 @@ truncate -s 64M "$work/disk" # four times what the spot checks of one backup rea
 require "a machine runs" run web idle --disk "$work/disk"
 require "it is backed up" back_up web
 ferry pause web && ferry resume web
-says "a pause keeps the map of changes" 0 "*: 0 B read*spot checks cover the disks in 4 backups" back_up web
+says "a pause keeps the map of changes" 0 "*: 0 B read*spot checks cover*every 4 backups" back_up web
 ferry pause web && scribble "$work/disk" 1 && ferry resume web
-says "a write during a pause doesn't" 0 "*changed while the machine was paused*" back_up web
+says "a write during a pause doesn't" 0 "*modified while the machine was paused*" back_up web
 ferry pause web && scribble "$work/disk" 1
-says "also if the pause goes on" 0 "*changed while the machine was paused*" back_up web
+says "also if the pause goes on" 0 "*modified while the machine was paused*" back_up web
 scribble "$work/disk" 1 && ferry kill web && ferry start web
-says "or if the machine ends in it" 0 "*changed while the machine was paused*" back_up web
+says "or if the machine ends in it" 0 "*modified while the machine was paused*" back_up web
 for block in 4 5 6 7; do scribble "$work/disk" $((block * 512 * 3)) && back_up web >/dev/null 2>&1; done
 for _ in 1 2 3; do back_up web >/dev/null 2>&1; done
 check "the spot checks find each other write within their cycle" restic_has "$work/disk"
@@ -30,10 +30,10 @@ for block in 20 22; do
     newest_pack >>"$work/packs"
 done
 while read -r pack; do rot "$pack"; done <"$work/packs"
-says "verify finds damage" 1 "*is damaged*" ferry backup verify web
+says "verify finds damage" 1 "*is corrupt*" ferry backup verify web
 says "ferry ps shows it" 0 "*web*damaged*" ferry ps -a
-says "the older backups stay" 1 "*newest backup*is damaged*" ferry backup prune web --keep 1
-says "the next backup stores the lost blocks" 0 "*has lost blocks*is complete*" back_up web
+says "the older backups stay" 1 "*latest*is corrupt*" ferry backup prune web --keep 1
+says "the next backup stores the lost blocks" 0 "*blocks*are missing*completed*" back_up web
 check "of both damaged files" restic_has "$work/disk"
 check "which heals the older backups, too" restic check --read-data
 check "and ferry ps" json_is 'all(.backup_damaged | not)' ferry ps -a
@@ -55,9 +55,9 @@ if [ "$(id -u)" = 0 ] || [ "$(cat /proc/sys/kernel/yama/ptrace_scope 2>/dev/null
     check "and so does its kernel" eval 'restic dump latest /kernel | cmp - "$GUEST"'
 fi
 ferry kill cd
-says "a stopped machine's backup names the missing files" 0 "*is complete except for kernel, disk1, disk2*" back_up cd
+says "a stopped machine's backup names the missing files" 0 "*completed without kernel, disk1, disk2*" back_up cd
 says "it is intact" 0 "*is intact" ferry backup verify cd
-says "and so does its restore" 0 "*lacks its kernel*lacks its disk1*lacks its disk2*is restored*" ferry backup restore cd --name rest
+says "and so does its restore" 0 "*without kernel*without disk1*without disk2*restored*ferry start rest*" ferry backup restore cd --name rest
 check "which has the other disk" cmp "$work/system" "$machines/rest/disk"
 
 # ---- two machines with one UUID ----
@@ -67,7 +67,7 @@ require "its description is copied" ferry run --detach --config "$work/edited.js
 check "the copy has backups of its own" back_up edited --keep 1
 ferry snapshot first --file "$work/first.state" >/dev/null
 require "its memory is restored beside it" ferry restore --file "$work/first.state" --name twin --detach
-says "that twin can't displace its backups" 1 "*'twin' has the UUID of 'first'*" back_up twin --keep 1
+says "that twin can't displace its backups" 1 "*'twin' has the same UUID as 'first'*" back_up twin --keep 1
 check "which are still there" json_is 'map(select(.machine == "first")) | length == 1' ferry backup ls
 uuid_of() { ferry inspect "$1" | jq -r .uuid; }
 uuid=$(uuid_of first)
@@ -76,6 +76,6 @@ at_exit 'elsewhere kill first >/dev/null 2>&1'
 place=$(elsewhere receive --listen tcp://127.0.0.1:0 --token secret --detach | sed -n 's/^listening at //p')
 require "the original migrates" ferry migrate first "$place" --token secret
 require "the twin is removed, and then what the original has left" ferry rm --force --yes twin first
-says "that doesn't prove that the original is gone" 0 "*may still run elsewhere*" ferry backup restore first
+says "that doesn't prove that the original is gone" 0 "*may still be running elsewhere*" ferry backup restore first
 check "so the restored machine has another UUID" test "$(uuid_of first)" != "$uuid"
 finish

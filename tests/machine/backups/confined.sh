@@ -84,7 +84,7 @@ END
 /usr/bin/python3 "$work/server.py" "$work/followed" "$repository" 2>/dev/null &
 at_exit "kill $!"
 await socat -u /dev/null TCP:127.0.0.1:8000
-says "restic follows no server to another host" 1 "*redirects to another address*" ferry backup prune --from rest:http://127.0.0.1:8000/192.0.2.1-8000
+says "restic follows no server to another host" 1 "*redirect*doesn't follow*" ferry backup prune --from rest:http://127.0.0.1:8000/192.0.2.1-8000
 [ "$landlock" -lt 4 ] || says "nor to another port of this one" 1 "*8001*permission denied*" ferry backup prune --from rest:http://127.0.0.1:8000/127.0.0.1-8001
 check "nothing has arrived there" [ ! -e "$work/followed" ]
 finish

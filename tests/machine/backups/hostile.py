@@ -67,43 +67,43 @@ def damage_each_file():
         for what, damage in damages.items():
             path.unlink()
             damage(path, data)
-            says(f"verify fails if a file in {path.parts[1]} {what}", 1, "damaged|missing|no backup", VERIFY)
+            says(f"verify fails if a file in {path.parts[1]} {what}", 1, "corrupt|truncated|missing|no backup", VERIFY)
             path.unlink(missing_ok=True)
             path.write_bytes(data)
     says("and succeeds without damage", 0, "is intact", VERIFY)
     os.truncate(files("data")[-1], 1 << 20)
-    says("a restore fails, too", 1, "damaged", "backup restore web --name copy")
+    says("a restore fails, too", 1, "corrupt|truncated", "backup restore web --name copy")
     check("and leaves no machine", not Path("run/.machines/copy").exists())
 
 
 def back_up_after_damage():
     pack = files("data")[-1]
     os.truncate(pack, 1 << 20)
-    says("a backup doesn't build on a pack that is cut off", 0, "needs a repair.*too short", BACKUP)
+    says("a backup doesn't build on a pack that is cut off", 0, "needs repair.*truncated", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
     pack.unlink()
     says("also without the rest of that pack", 0, "is intact", VERIFY)
     reset()
     pack.write_bytes(bytes(pack.stat().st_size))
-    says("nor on a pack that it has found damaged", 1, "move that file", BACKUP)
-    says("which the next backup replaces", 0, "removed 1 damaged file.*is complete", BACKUP)
+    says("nor on a pack that it has found damaged", 1, "move the file", BACKUP)
+    says("which the next backup replaces", 0, "removed 1 corrupt file.*completed", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
 
 
 def back_up_after_losses():
     says("a second backup", 0, "0 B read", BACKUP)
     files("data")[-1].unlink()
-    says("a backup doesn't build on a lost pack", 0, "needs a repair.*has lost blocks", BACKUP)
+    says("a backup doesn't build on a lost pack", 0, "needs repair.*previous backup are missing", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
     for folder in "index", "snapshots":
         for path in files(folder):
             path.unlink()
-        says(f"nor on a backup whose files in {folder} are gone", 0, "reading all of disk0", BACKUP)
+        says(f"nor on a backup whose files in {folder} are gone", 0, "reading disk0 in full", BACKUP)
         says("so it is intact", 0, "is intact", VERIFY)
     good = files("snapshots")[0].name
     restic.save(REPOSITORY, "snapshots", b"x" * 99)
-    says("an older backup doesn't pass for the newest", 1, "damaged, and may be the backup", VERIFY)
-    says("the list shows both the backup and the damage", 1, f"damaged.*{good[:8]}", "backup ls")
+    says("an older backup doesn't pass for the newest", 1, "corrupt.*may be the backup", VERIFY)
+    says("the list shows both the backup and the damage", 1, f"corrupt.*{good[:8]}", "backup ls")
     says("the backup can be chosen by its ID", 0, "is intact", f"{VERIFY} --at {good}")
 
 
@@ -113,12 +113,12 @@ def attack_the_helper():
         path.unlink()
         for member in "N", "p", "r":
             restic.save(REPOSITORY, "keys", restic.encode(key | {member: 1 << 30, "data": ""}))
-    says("keys can't demand any effort", 1, "keys/ is missing or damaged", VERIFY)
+    says("keys can't demand any effort", 1, "keys/ is missing or corrupt", VERIFY)
     reset()
     os.mkdir("outside")
     (REPOSITORY / "locks").rmdir()
     (REPOSITORY / "locks").symlink_to(Path("outside").resolve())
-    says("no link leads out of the repository", 1, "writing to locks/", BACKUP)
+    says("no link leads out of the repository", 1, "write to locks/", BACKUP)
     restic.create("old", "password", version=1)
     says("an old format is refused by its version", 1, "version 1.*restic migrate", "backup web --to old")
 
@@ -134,15 +134,15 @@ def forge_configs():
                      "nets": [{"kind": "tap", "interface": "evil"}, {"kind": "user", "forward": ["tcp=6666:22"]}],
                      "shares": [{"path": "/evil", "tag": "evil"}], "vsock": {"cid": 5, "socket": "/evil"}},
           more={"description.json": b"evil", "ssh_config": b"evil"}, omitted=[{"what": "\033[2J", "reason": "\033[2J"}])
-    says("a description that claims the host's resources is restored", 0, "is restored", "backup restore greedy")
+    says("a description that claims the host's resources is restored", 0, "restored.*ferry start greedy", "backup restore greedy")
     saved = "".join(path.read_text() for path in Path("run/.machines/greedy").iterdir())
     check("without any of them", not re.search(r'evil|=6666|qcow2|always|"(temporary|force)": true', saved), saved)
     login = {"user": "a\nProxyCommand evil", "ssh_key": "", "ssh_key.pub": "", "ssh_host_key.pub": ""}
     for name, pattern, description, options in [
-            ("cpus", "description in the backup", {"cpus": 9999}, {}), ("disk", "has no disk3", {"disks": [{"id": "disk3"}]}, {}),
+            ("cpus", "invalid configuration in the backup", {"cpus": 9999}, {}), ("disk", "doesn't contain disk3", {"disks": [{"id": "disk3"}]}, {}),
             ("version", "version 9", {}, {"version": 9}), ("login", "SSH keys", {}, {"login": login}),
-            ("path", "laid out", {}, {"more": {"../evil": b"e"}}), ("size", "laid out", {}, {"sizes": {"disk0.raw": 1 << 40}}),
-            ("block", "damaged", {}, {"sizes": {"disk0.raw": 511}})]:
+            ("path", "file layout", {}, {"more": {"../evil": b"e"}}), ("size", "file layout", {}, {"sizes": {"disk0.raw": 1 << 40}}),
+            ("block", "corrupt", {}, {"sizes": {"disk0.raw": 511}})]:
         forge(name, description, **options)
         says(f"a forged {name} is refused", 1, pattern, f"backup restore {name}")
     forge("../evil\033", {})
@@ -152,8 +152,8 @@ def forge_configs():
 
 def meet_wrong_clock():
     restic.forge(REPOSITORY, "web", json.load(start("inspect web").stdout)["uuid"], {"kernel": b"k"}, time="2100-01-01T00:00:00Z")
-    says("a date in the future stops the removal of old backups", 1, "is complete.*aren't removed.*future", f"{BACKUP} --keep 7d")
-    says("a schedule is added", 0, "is set", "backup schedule web --every 366d --no-timer --to repository")
+    says("a date in the future stops the removal of old backups", 1, "completed.*failed to remove old backups.*future", f"{BACKUP} --keep 7d")
+    says("a schedule is added", 0, "schedule for .* set", "backup schedule web --every 366d --no-timer --to repository")
     says("for which that backup counts", 0, "^$", "backup schedule run")
 
 
@@ -164,19 +164,19 @@ def meet_locks():
     check("a backup waits for an exclusive lock", "waiting" in process.stdout.readline() and len(files("snapshots")) == 1)
     files("snapshots")[0].unlink()
     held.unlink()
-    check("and then notices that the last backup is gone", "no earlier backup" in process.communicate()[0] and not process.returncode)
+    check("and then notices that the last backup is gone", "no previous backup" in process.communicate()[0] and not process.returncode)
     boot = Path("/proc/sys/kernel/random/boot_id").read_text()[:13]
     here, dead = f"ferry-{boot}-{os.stat('/proc/self/ns/pid').st_ino:x}-host", (1 << 22) + 1
     restic.save_json(REPOSITORY, "locks", lock | {"hostname": here, "pid": dead})
-    says("the lock of a dead process is removed", 0, "is complete", BACKUP)
+    says("the lock of a dead process is removed", 0, "completed", BACKUP)
     # That of a live process, and that of a host with the same name and a wrong clock.
     for owner in {"hostname": here, "pid": os.getpid()}, {"hostname": socket.gethostname(), "pid": dead, "time": "2020-01-01T00:00:00Z"}:
         restic.save_json(REPOSITORY, "locks", lock | {"exclusive": False} | owner)
-    says("nothing is pruned beside another backup", 1, "is complete.*old backups aren't removed.*locked", f"{BACKUP} --keep 1")
+    says("nothing is pruned beside another backup", 1, "completed.*failed to remove old backups.*locked", f"{BACKUP} --keep 1")
     check("and its lock stays", len(files("locks")) == 2)
     for notes in Path("run").glob(".locks-*"):
         notes.write_text(re.sub(r":\d+", ":1", notes.read_text()))
-    says("until this host has seen it for 30 minutes", 0, "is complete", f"{BACKUP} --keep 1")
+    says("until this host has seen it for 30 minutes", 0, "completed", f"{BACKUP} --keep 1")
 
 
 class Server(http.server.BaseHTTPRequestHandler):
@@ -218,11 +218,11 @@ def meet_servers():
     threading.Thread(target=http.server.ThreadingHTTPServer(("127.0.0.1", 8000), Server).serve_forever, daemon=True).start()
     for what, request, answer, pattern in [("an endless file", "GET config", (200, None), "wrong size"),
                                            ("a redirection", "GET config", (302, b""), "status 302"),
-                                           ("a broken list", "GET index", (200, b'[{"name":'), "list of index")]:
+                                           ("a broken list", "GET index", (200, b'[{"name":'), "list index/")]:
         Server.hooks[request] = lambda *_, answer=answer: answer
         says(f"{what} is refused", 1, pattern, f"backup web --to {REST}")
     Server.hooks["POST index"] = lambda *answer: files("locks")[0].unlink() or answer
-    says("a backup whose lock was removed fails", 1, "removed this backup's lock", f"backup web --to {REST}")
+    says("a backup whose lock was removed fails", 1, "lock was removed", f"backup web --to {REST}")
     Server.hooks["POST data"] = lambda *_: (507, b"")
     says("so does one whose pack is refused", 1, "full", f"backup web --to {REST}")
     hung = threading.Event()
@@ -237,11 +237,11 @@ def meet_servers():
     wait_until(lambda: not files("locks"), "the helper of a killed command to remove its lock")
     check("none of these counts as a backup", len(files("snapshots")) == 1)
     Server.hooks["POST data"] = lambda *_: (502, b"")
-    says("a lost answer is overcome", 0, "is complete", f"backup web --to {REST}")
+    says("a lost answer is overcome", 0, "completed", f"backup web --to {REST}")
     says("and that backup is intact", 0, "is intact", f"backup verify web --from {REST}")
     # rclone answers 404 while its storage is away.
     Server.hooks["GET locks"] = lambda *answer: Server.absences.extend([503, 503, 503, 503, 503, 404]) or answer
-    says("a server that is away for a while ends no backup", 0, "is complete", f"backup web --to {REST}")
+    says("a server that is away for a while ends no backup", 0, "completed", f"backup web --to {REST}")
 
 
 if not os.environ.get("FERRY_TEST_UNSHARED"):
@@ -257,7 +257,7 @@ with tempfile.TemporaryDirectory(prefix="ferry-hostile.") as work:
         says("a machine runs", 0, "web", f"run {ROOT}/build/guest/testguest.elf --name web -d --append test=idle --memory 32M --disk disk")
         os.environ.pop("LD_PRELOAD", None)
         restic.create(REPOSITORY, "password")
-        says("it is backed up", 0, "is complete", BACKUP)
+        says("it is backed up", 0, "completed", BACKUP)
         shutil.copytree(REPOSITORY, "intact")
         for step in (damage_each_file, back_up_after_damage, back_up_after_losses, attack_the_helper, forge_configs, meet_locks,
                      meet_wrong_clock, meet_servers):

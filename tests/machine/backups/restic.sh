@@ -15,7 +15,7 @@ random_disk "$work/disk"
 cp "$work/disk" "$work/first"
 require "a machine runs" run web idle --disk "$work/disk"
 
-says "the first backup says why it reads everything" 0 "*reading all of disk0, because*no earlier backup*is complete*" back_up
+says "the first backup says why it reads everything" 0 "*reading disk0 in full*no previous backup*completed*" back_up
 check "the second one reads and adds next to nothing" json_is '.incremental and .read_bytes == 0 and .added_bytes < 3000' back_up
 check "restic restores the backup" restic restore latest --target "$work/out" ${1:+--sparse}
 check "with the disk" cmp "$work/disk" "$work/out/disk0/disk0.raw"
@@ -32,13 +32,13 @@ check "as it was" cmp "$work/first" "$work/by-id"
 check "and by a time" ferry backup restore web --at "$time" --disk disk0 --output "$work/by-time"
 check "as it was then" cmp "$work/first" "$work/by-time"
 says "no file is overwritten" 1 "*exists*" ferry backup restore web --disk disk0 --output "$work/by-id"
-says "a date before all backups" 1 "*no backup of 'web' up to 2020-01-01*" ferry backup verify web --at 2020-01-01
-says "a date that doesn't exist" 2 "*neither a date*" ferry backup verify web --at 2026-02-31
+says "a date before all backups" 1 "*no backup of 'web'*2020-01-01*" ferry backup verify web --at 2020-01-01
+says "a date that doesn't exist" 2 "*invalid backup '2026-02-31'*" ferry backup verify web --at 2026-02-31
 
 require "a second machine runs" run other idle
 check "and is backed up without a disk" ferry backup other --to "$repository"
 for rule in 0 7x 7d,3d '7d,' ''; do
-    says "--keep '$rule' is refused" 2 "*which backups to keep*" back_up --keep "$rule"
+    says "--keep '$rule' is refused" 2 "*invalid retention policy*" back_up --keep "$rule"
 done
 check "--keep removes old backups" back_up --keep 7d,1
 check "of that machine only" json_is 'map(.machine) | length < 4 and index("other") != null' ferry backup ls

@@ -16,9 +16,9 @@ require "a machine with a seed runs" run web idle small --no-wait --disk-size 1M
 identity "$machines/web" >"$work/identity"
 require "it is backed up" ferry backup web --to "$repository"
 
-says "a restore replaces no machine" 1 "*already a machine named 'web'*" ferry backup restore web
-says "a machine of this host isn't dead" 1 "*still has the original*" ferry backup restore web --name two --declare-dead
-says "a copy starts, and names the settings that it lacks" 0 "*is a copy*ferry set two --restart on-failure*'two' runs" \
+says "a restore replaces no machine" 1 "*'web' already exists*" ferry backup restore web
+says "a machine of this host isn't dead" 1 "*original*still exists on this host*" ferry backup restore web --name two --declare-dead
+says "a copy starts, and names the settings that it lacks" 0 "*as a copy*ferry set two --restart on-failure*'two' is running" \
     ferry backup restore web --name two --start
 check "it has nothing of the original's identity" is_copy "$machines/two"
 check "but has its user data" grep -q own-script "$machines/two/seed.iso"
@@ -26,8 +26,8 @@ check "its first disk needs no image" cmp "$work/image.raw" "$machines/two/disk"
 check "it has the second disk" cmp "$work/data.raw" "$machines/two/disk1"
 check "the inventory has them as new disks" json_is 'all(.state == "current") and (map(.uuid // empty) | length == (unique | length))' ferry disk ls
 
-says "a trial boots" 0 "*is intact, and boots" ferry backup verify web --boot --expect "idle cpus=1"
-says "a guest without a login prompt fails it" 1 "*--timeout passed*login:*" ferry backup verify web --boot --timeout 1ms
+says "a trial boots" 0 "*is intact and bootable" ferry backup verify web --boot --expect "idle cpus=1"
+says "a guest without a login prompt fails it" 1 "*--timeout expired*login:*" ferry backup verify web --boot --timeout 1ms
 ferry backup verify web --boot 2>"$work/trial" &
 await sh -c 'ferry ps | grep ^verify-'
 check "a trial has no network" jq -e '.nets | all(.kind == "none")' "$machines"/verify-*/description.json
@@ -35,11 +35,11 @@ check "and is temporary, so that no schedule backs it up" await jq -e .temporary
 kill $! && wait $! 2>/dev/null
 check "no trial remains, even after a signal" json_is 'map(.name) | sort == ["two", "web"]' ferry ps -a
 
-says "a running machine gets no disk" 1 "*stop it first*" ferry backup restore web --disk disk1
+says "a running machine gets no disk" 1 "*ferry stop web*" ferry backup restore web --disk disk1
 ferry kill web >/dev/null
 scribble "$work/data.raw" 7
 cp "$work/data.raw" "$work/changed"
-says "a disk that the backup lacks" 1 "*no disk7*" ferry backup restore web --disk disk7
+says "a disk that the backup lacks" 1 "*doesn't contain disk7*" ferry backup restore web --disk disk7
 check "a stopped machine gets one disk back" ferry backup restore web --disk disk1 --start
 check "at the path of the user's file" jq -e ".disks[1].path == \"$work/data.raw\"" "$machines/web/description.json"
 check "with the backup's data" cmp "$machines/two/disk1" "$work/data.raw"
@@ -51,19 +51,19 @@ run pair idle --disk "$work/left,size=1M" --disk "$work/right,size=1M" >/dev/nul
 ferry backup pair --to "$repository" >/dev/null && ferry kill pair >/dev/null
 ferry set pair --remove disk0 >/dev/null && ferry set pair --disk "$work/new,size=2M" >/dev/null && ferry set pair --disk "$work/left" >/dev/null
 echo later | dd of="$work/left" conv=notrunc status=none
-says "a disk is found by its UUID" 0 "*disk0 is the machine's disk2*" ferry backup restore pair --disk disk0
+says "a disk is found by its UUID" 0 "*disk0*is now disk2*" ferry backup restore pair --disk disk0
 check "and restored" cmp "$work/left" "$work/right"
 ferry set pair --remove disk2 >/dev/null
-says "another file with the disk's ID" 0 "*new' is left as it is*" ferry backup restore pair --disk disk0
+says "another file with the disk's ID" 0 "*not overwriting*/new'*" ferry backup restore pair --disk disk0
 says "isn't overwritten" 0 2097152 stat -c %s "$work/new"
 ferry rm --yes pair >/dev/null 2>&1
 ferry backup restore pair --from "$repository" >/dev/null 2>&1
-says "the restored copy of a user's file isn't deleted unasked" 1 "*latest data*--yes*" ferry rm pair
+says "the restored copy of a user's file isn't deleted unasked" 1 "*newer data*--yes*" ferry rm pair
 ferry rm --yes pair >/dev/null 2>&1
 
-says "another host makes a copy" 0 "*may still run elsewhere*" elsewhere backup restore web --from "$repository"
+says "another host makes a copy" 0 "*may still be running elsewhere*" elsewhere backup restore web --from "$repository"
 check "also under the same name" is_copy "$work/elsewhere/.machines/web"
-says "which gets no disk by its name alone" 1 "*another machine*" elsewhere backup restore web --from "$repository" --disk disk0
+says "which gets no disk by its name alone" 1 "*different machine*" elsewhere backup restore web --from "$repository" --disk disk0
 check "unless the original is declared dead" elsewhere backup restore web --from "$repository" --declare-dead --name heir
 check "then it is the original" is_original "$work/elsewhere/.machines/heir"
 
@@ -79,7 +79,7 @@ check "and its removal here proves nothing" json_is .copy ferry backup restore w
 
 require "a machine with an overlay runs" run thin idle --disk "$work/thin,base=$work/image.raw"
 mv "$work/thin.map" "$work/renamed" && cp "$work/renamed" "$work/thin.map"
-says "a replaced map would hide its writes" 1 "*map of*no longer the file*" ferry backup thin --to "$repository"
+says "a replaced map would hide its writes" 1 "*map for*was replaced*" ferry backup thin --to "$repository"
 
 unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")
 check "a machine without a saved description is backed up" ferry backup "$unsaved" --to "$repository"
@@ -95,6 +95,6 @@ says "so does a backup" 1 "*storage is full*" ferry backup two --to "$work/small
 check "which leaves only the key and the configuration" [ "$(find "$work/small/repository" -type f | wc -l)" = 2 ]
 mount --bind -o ro "$repository" "$repository"
 at_exit 'umount "$repository"'
-says "a name doesn't stand for another machine" 1 "*of another machine*$(head -n 1 "$work/identity")*" ferry backup verify web
+says "a name doesn't stand for another machine" 1 "*different machine*$(head -n 1 "$work/identity")*" ferry backup verify web
 check "a read-only repository can be read" ferry backup verify "$(head -n 1 "$work/identity")"
 finish

@@ -22,7 +22,7 @@ RESTIC_REPOSITORY=s3:$(grep -o 'http://[0-9.:]*' "$work/log")/bucket/ferry
 
 back_up() { AWS_ACCESS_KEY_ID=anna AWS_SECRET_ACCESS_KEY=$1 ferry backup web --to "$RESTIC_REPOSITORY"; }
 says "a wrong key is reported" 1 "*SignatureDoesNotMatch*" back_up wrong
-says "the first backup creates the bucket" 0 "*Created*is complete*" back_up s3cret
+says "the first backup creates the bucket" 0 "*Created*completed*" back_up s3cret
 PATH=$1:$PATH
 check "the newer rclone works, with the kept key" json_is .incremental ferry backup web --to "$RESTIC_REPOSITORY" --keep 1
 check "the backup is intact" ferry backup verify web

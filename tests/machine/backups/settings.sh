@@ -25,13 +25,13 @@ require "one has nearly all options" ferry set full --initrd "$work/initrd" --cp
     --io-affinity 0 --numa-node 0 --prealloc --hugepages --on-reboot exit --on-triple-fault reset --on-panic pause --debug-exit --force
 require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon \
     --disk "$work/three,format=raw" --disk "$work/scratch,format=raw" --boot disk1,disk0
-untried=$(ferry set --help-all | sed -n '/^For clusters/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
+untried=$(ferry set --help-all | sed -n '/^Cluster options/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
     case $option in --kernel | --append | --unpublish | --remove | --timeout | --disk-size | --format | --runtime-dir | --help) continue ;; esac
     grep -q -e " $option\\b" "$0" || echo "$option"
 done)
 check "this test has each option of a description" test -z "$untried"
 
-says "a backup names what it leaves out" 0 "*share0 isn't in the backup*is complete except for share0*" ferry backup gone full --to "$repository"
+says "a backup names what it leaves out" 0 "*share0 isn't in the backup*completed without share0*" ferry backup gone full --to "$repository"
 ferry rm gone
 require "all are backed up" ferry backup firmware --to "$repository"
 for name in full firmware; do ferry inspect $name | comparable >"$work/$name.json"; done
@@ -39,13 +39,13 @@ find "$work/data" -mindepth 1 -maxdepth 1 ! -name networks -exec rm -r {} + # th
 
 says "the settings can be seen before a restore" 0 "*disk0.raw*--accept-settings: --net net0=user,*--share $work/folder:/srv,ro*--hugepages*" \
     new backup inspect full --from "$repository"
-says "all machines of the host are restored, except a removed one" 0 "*'gone'*no longer had*" \
+says "all machines of the host are restored, except a removed one" 0 "*'gone'*no longer on the host*" \
     restore --all --declare-dead --yes --accept-settings --disk-dir "$work/disks"
 check "the first is as it was" is_same full
 check "so is the second" is_same firmware
 check "the disks are in the chosen directory" cmp "$work/one" "$work/disks"/full-disk0-*
-says "the command can be repeated" 0 "*'full' is on this host already*" restore --all --declare-dead --yes
-says "a script has to confirm it" 1 "*could then run twice*pass --yes*" restore --all --declare-dead </dev/null
+says "the command can be repeated" 0 "*'full' already exists on this host*" restore --all --declare-dead --yes
+says "a script has to confirm it" 1 "*running on two hosts*Pass --yes*" restore --all --declare-dead </dev/null
 new rm --yes full firmware >/dev/null 2>&1
 check "the disks go with their machines" rmdir "$work/disks"
 
@@ -77,16 +77,16 @@ await sh -c "[ \$(date +%s) -gt $before ]"
 stopped late idle >/dev/null && stopped own idle >/dev/null
 mkdir -m 700 "$work/other" "$work/other/.machines" && mv "$machines/moves" "$machines/own" "$work/other/.machines"
 decline() { echo n | script -qec "ferry backup restore --all --declare-dead --start --from $repository --runtime-dir $work/new" /dev/null; }
-says "machines are listed before they're declared dead" 1 "*  moves*could then run twice*without confirmation*" decline
+says "machines are listed before they're declared dead" 1 "*  moves*running on two hosts*without confirmation*" decline
 check "and declining restores none" has_restored '[]'
 require "another host gets one, and backs up only its own" other backup own --to "$repository"
-says "a machine that has moved isn't restored with its former host" 0 "*'moves'*has moved*also had 'unsaved'*" \
+says "a machine that has moved isn't restored with its former host" 0 "*'moves'*moved to*'unsaved'*no backup*" \
     restore --all --host "$(host_of stays)"
 check "but the others are" has_restored '["goes", "stays"]'
 restore --all --host "$(host_of own)" >/dev/null 2>&1
 check "it is restored with its new host" has_restored '["moves", "own"]'
 ferry rm goes >/dev/null && ferry backup late --to "$repository" >/dev/null
-says "--at leaves out a later machine" 0 "*'late'*no backup up to*" restore --all --host "$(host_of stays)" --at "$(date -d "@$before" +%FT%T)"
+says "--at leaves out a later machine" 0 "*'late'*no backup*as of*" restore --all --host "$(host_of stays)" --at "$(date -d "@$before" +%FT%T)"
 check "and brings back one that was removed since" has_restored '["goes", "stays"]'
 
 # ---- no clock decides: neither host has seen the other's backup ----
@@ -96,6 +96,6 @@ require "the first host backs up a machine" ferry backup stays --to "$repository
 mv "$machines/stays" "$work/other/.machines"
 mv "$repository/snapshots" "$work/first" && mkdir "$repository/snapshots"
 other backup own --to "$repository" >/dev/null && mv "$work"/first/* "$repository/snapshots"
-says "if nothing decides, the user does" 1 "*'stays' is left out*backups * of * and * of * list it*" restore --all --host "$(host_of own)"
+says "if nothing decides, the user does" 1 "*skipping 'stays'*listed in backups * of * and * of *" restore --all --host "$(host_of own)"
 check "and the other machines are restored" has_restored '["own"]'
 finish

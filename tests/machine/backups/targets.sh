@@ -16,10 +16,10 @@ serve() { # PORT COMMAND...
 # ---- REST ----
 secret='s3cret/@ word' rest=rest:http://127.0.0.1:8000/repository
 serve 8000 rclone serve restic --addr 127.0.0.1:8000 --user anna --pass "$secret" "$work"
-says "a login in the location is refused" 1 "*must not contain a login*" ferry backup web --to rest:http://anna:s3cret@host/
+says "a login in the location is refused" 1 "*must not contain credentials*" ferry backup web --to rest:http://anna:s3cret@host/
 check "and not repeated" [ "$says_output" = "${says_output#*s3cret}" ]
-says "so is a remote that could run a command" 1 "*location is a directory*" ferry backup web --to rclone::sftp,ssh=sh:x
-says "S3 needs a key" 1 "*set AWS_ACCESS_KEY_ID*" ferry backup web --to s3:http://127.0.0.1:1/bucket
+says "so is a remote that could run a command" 1 "*invalid repository*a directory*" ferry backup web --to rclone::sftp,ssh=sh:x
+says "S3 needs a key" 1 "*Set AWS_ACCESS_KEY_ID*" ferry backup web --to s3:http://127.0.0.1:1/bucket
 says "a server wants a login" 1 "*RESTIC_REST_USERNAME*" ferry backup web --to $rest
 check "a backup by REST" env RESTIC_REST_USERNAME=anna RESTIC_REST_PASSWORD="$secret" ferry backup web --to $rest
 check "has the disk" restic_has "$work/disk"
@@ -37,7 +37,7 @@ mkdir "$work/bin"
 printf '#!/bin/sh\nexec %s -F %s "$@"\n' "$(command -v ssh)" "$work/ssh_config" >"$work/bin/ssh"
 chmod +x "$work/bin/ssh"
 PATH=$work/bin:$PATH
-says "an unknown SSH server is refused" 1 "*log in once with ssh*" ferry backup web --to sftp:nas:repository
+says "an unknown SSH server is refused" 1 "*isn't in known_hosts*" ferry backup web --to sftp:nas:repository
 echo "[127.0.0.1]:2222 $(cat "$work/host.pub")" >"$work/known"
 scribble "$work/disk" 0
 check "a backup by SFTP follows the SSH configuration" ferry backup web --to sftp:anna@nas:repository --full --keep 1
@@ -67,20 +67,20 @@ check "no rclone is left" not pgrep --ns $$ --nslist net -f 'rclone serve restic
 
 # ---- a new repository ----
 unset RESTIC_PASSWORD
-says "a mistyped name" 1 "*no machine named 'wbe'*" ferry backup wbe --to "$work/new"
+says "a mistyped name" 1 "*machine 'wbe' not found*" ferry backup wbe --to "$work/new"
 check "creates no repository" [ ! -e "$work/new" ]
-says "the first backup does" 0 "*Its password is in*another computer*is complete*" ferry backup web --to "$work/new"
+says "the first backup does" 0 "*password is stored in*another computer*completed*" ferry backup web --to "$work/new"
 password=$(echo "$says_output" | sed -n 's/^  //p')
 check "only the user can read the password" [ "$(stat -c %a "$password")" = 600 ]
 elsewhere() { ferry backup ls --from "$work/new" --runtime-dir "$work/elsewhere" "$@"; }
-says "another host needs it" 1 "*doesn't know its password*" elsewhere
+says "another host needs it" 1 "*no password*--password-file*" elsewhere
 says "and opens the repository with it" 0 "*web*" elsewhere --password-file "$password"
 printf '\357\273\277%s\r\n' "$(cat "$password")" >"$work/notepad"
 says "also if an editor of Windows has saved it" 0 "*web*" elsewhere --password-file "$work/notepad"
 echo wrong >"$work/wrong"
-says "a wrong password fails even where the right one is kept" 1 "*password is wrong*" \
+says "a wrong password fails even where the right one is kept" 1 "*wrong password*" \
     ferry backup web --to $rest --password-file "$work/wrong"
 check "and doesn't replace that" ferry backup ls --from $rest
 mv "$work/new" "$work/unmounted" && mkdir "$work/new"
-says "an empty mount point gets no new repository" 1 "*is its storage mounted*" ferry backup web --to "$work/./new/"
+says "an empty mount point gets no new repository" 1 "*is missing*storage is mounted*" ferry backup web --to "$work/./new/"
 finish

@@ -33,7 +33,7 @@ says "no standard input without -i" 0 "0" sh -c 'printf hello | ferry exec web w
 says "a large output" 0 "20000" sh -c 'ferry exec web head -c 20000 /dev/zero | wc -c'
 says "a terminal gets no control characters" 0 "*ab*" \
     script -qec "ferry exec web printf 'a\\033[6nb'" /dev/null
-says "a command is missing" 2 "*an argument is missing*" ferry exec web
+says "a command is missing" 2 "*missing argument*" ferry exec web
 
 # Each client gets its own answers.
 crowd() {
@@ -55,11 +55,11 @@ check "JSON has all that others can use" sh -c \
     'ferry ps --format json | jq -e ".[0].addresses == [\"10.9.8.7\", \"2001:db8::7\"]"'
 
 # ---- frozen file systems ----
-says "a snapshot, without a warning" 0 "$work/snap: *written" ferry snapshot web "$work/snap"
+says "a snapshot, without a warning" 0 "$work/snap: *written (disks not included)" ferry snapshot web "$work/snap"
 check "freezes the file systems" heard web guest-fsfreeze-freeze
 check "and thaws them" heard web guest-fsfreeze-thaw
 : >"$work/web.log"
-says "--freeze off" 0 "*written" ferry snapshot web "$work/snap2" --freeze off
+says "--freeze off" 0 "*written (disks not included)" ferry snapshot web "$work/snap2" --freeze off
 check "leaves them alone" unheard web guest-fsfreeze-freeze
 says "a snapshot that fails" 1 "*" ferry snapshot web /nonexistent/snap
 check "thaws them too" heard web guest-fsfreeze-thaw
@@ -114,23 +114,23 @@ check "and has its agent" await ferry exec web true
 for kind in text number deep wrong other; do
     says "an answer that is wrong: $kind" 125 "ferry: exec: *" ferry exec web "@$kind"
 done
-says "an error message without control characters" 125 "*refuses guest-exec: ?\]0;evil? ??31m*" ferry exec web @escape
+says "an error message without control characters" 125 "*rejected guest-exec: ?\]0;evil? ??31m*" ferry exec web @escape
 check "none of them harms the next client" ferry exec web true
 
 # ---- no agent ----
 run plain idle >/dev/null
-says "a machine without a port" 125 "ferry: exec: 'plain': the machine has no port for a guest agent*--agent on" \
+says "a machine without a port" 125 "ferry: exec: 'plain': the machine has no guest agent port*--agent on" \
     ferry exec plain true
 run bare idle --agent on >/dev/null
-says "a guest without an agent" 125 "ferry: exec: 'bare': no guest agent runs in the machine (install qemu-guest-agent*)" \
+says "a guest without an agent" 125 "ferry: exec: 'bare': the guest agent isn't running*install qemu-guest-agent*" \
     ferry exec bare true
-says "its snapshot needs none" 0 "*written" ferry snapshot bare "$work/snap3"
-says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *no guest agent*" \
+says "its snapshot needs none" 0 "*written (disks not included)" ferry snapshot bare "$work/snap3"
+says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *guest agent isn't running*" \
     ferry snapshot bare "$work/snap4" --freeze on
 says "a named one needs none" 0 "first" ferry snapshot bare first
-says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *no guest agent*" ferry snapshot bare second --freeze on
+says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *guest agent isn't running*" ferry snapshot bare second --freeze on
 says "and then there is no such snapshot" 0 "first" sh -c 'ferry snapshot ls bare --format json | jq -r ".[].name"'
 ferry pause web >/dev/null
-says "a paused machine" 125 "*the guest agent can't answer: the machine is paused*" ferry exec web true
-says "a machine that isn't there" 125 "ferry: exec: there is no machine named 'nobody'*" ferry exec nobody true
+says "a paused machine" 125 "*the guest agent is unavailable: the machine is paused*" ferry exec web true
+says "a machine that isn't there" 125 "ferry: exec: machine 'nobody' not found*" ferry exec nobody true
 finish

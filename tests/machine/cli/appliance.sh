@@ -30,13 +30,13 @@ tar -C "$work/vm" -cf "$work/vm.ova" vm.ovf disk1.vmdk disk2.vmdk
 import_beside() { ferry image import -q --allow-file "$work/vm/disk1.vmdk" --allow-file "$work/vm/disk2.vmdk" "$@" </dev/null; }
 
 tar -C "$work/vm" -cf "$work/half.ova" vm.ovf disk1.vmdk
-says "an archive that lacks a disk" 1 "*lacks the file 'disk2.vmdk'" ferry image import -q "$work/half.ova"
+says "an archive that lacks a disk" 1 "*'disk2.vmdk' not found in the archive" ferry image import -q "$work/half.ova"
 says "leaves no image" 0 0 images
 fails_to_start() { ferry run "$work/vm.ova" --kernel "$GUEST" --net none --disk "$work/nowhere/disk,size=1M"; }
 says "a machine that fails to start" 1 "*nowhere*" fails_to_start
 says "leaves none either" 0 0 images
 
-says "what ferry doesn't have is named" 0 "*not imported: the device 'sound card'*" \
+says "what ferry doesn't have is named" 0 "*not imported: device 'sound card'*" \
     ferry image import -q "$work/vm.ova" --name shop
 check "its first disk is the image" is_image shop "$work/disk2.qcow2"
 ferry image inspect shop >"$work/shop"
@@ -69,7 +69,7 @@ ferry kill web small >/dev/null
     item 17 "HostResource>ovf:/disk/d1" "ElementName>disk"
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/sizes.ovf"
-says "settings that ferry doesn't have are named" 0 "*(OVF properties)*the device 'usb'*" \
+says "settings that ferry doesn't have are named" 0 "*(OVF properties)*device 'usb'*" \
     import_beside "$work/vm/sizes.ovf" --name sizes
 ferry image inspect sizes >"$work/sizes"
 check "of several sizes, it has the default one" jq -e '.machine | .cpus == 2 and .memory == 96 * 1048576' "$work/sizes"
@@ -88,7 +88,7 @@ check "and its firmware" grep -i uefi "$work/sizes"
     done
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/empty.ovf"
-says "an empty disk above the limit isn't dropped" 1 "*an empty disk has 5120 MiB*" import_beside "$work/vm/empty.ovf" --max-size 1G
+says "an empty disk above the limit isn't dropped" 1 "*an empty disk (5120 MiB) exceeds*" import_beside "$work/vm/empty.ovf" --max-size 1G
 check "empty disks" import_beside "$work/vm/empty.ovf" --name empty
 ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
 says "have their size, and an overlay's mark" 0 "5368709184 1048640 5368709184" \
@@ -113,7 +113,7 @@ ferry inspect second >"$work/second.json"
 check "with its disks in their order" jq -e '.boot == ["disk1"] and .disks[0].read_only and (.disks[2].path | endswith("own"))' "$work/second.json"
 ferry kill second >/dev/null
 sed "s|</disk>|<driver type='raw'/>&|" "$work/vm/old.xml" >"$work/vm/raw.xml"
-says "the header of a raw disk isn't believed" 1 "*should be raw*" import_beside "$work/vm/raw.xml"
+says "the header of a raw disk isn't believed" 1 "*declared as raw*" import_beside "$work/vm/raw.xml"
 
 # ---- hostile ones ----
 domain /etc/passwd >"$work/vm/far.xml"
@@ -161,7 +161,7 @@ import_as_0_2_0() { # [NAME]
     [ -z "$1" ] || { cp -P "$FERRY_IMAGE_DIR/names/trusted" "$FERRY_IMAGE_DIR/names/$1" && touch -hr "$record" "$FERRY_IMAGE_DIR/names/$1"; }
 }
 import_as_0_2_0
-says "hardware that 0.2.0 has stored without a name is dropped" 0 "*import that file again*" ferry image inspect trusted
+says "hardware that 0.2.0 has stored without a name is dropped" 0 "*reimport that file*" ferry image inspect trusted
 import_as_0_2_0 older
 check "with a name, the trusted image is repaired" is_as_before trusted
 check "and that name keeps the hardware" has_hardware older
@@ -170,14 +170,14 @@ check "and that name keeps the hardware" has_hardware older
 { head -c 300000000 /dev/zero | tr '\0' x | zstd -q -1 && printf '\120\052\115\030\0\0\0\1'; } >"$work/public.qcow2"
 truncate -s +16M "$work/public.qcow2"
 tar -C "$work" --sparse -cf "$work/sparse.ova" stranger.ovf public.qcow2
-says "a sparse member doesn't lift the limit of growth" 1 "*more than 100 times its size*" ferry image import -q "$work/sparse.ova"
+says "a sparse member doesn't lift the limit of growth" 1 "*over 100 times its size*" ferry image import -q "$work/sparse.ova"
 sed 's/disk1.vmdk/--to-command=id/' "$work/vm/vm.ovf" >"$work/option.ovf"
 tar -C "$work" -cf "$work/option.ova" option.ovf
-says "a disk that looks like an option" 1 "*the archive lacks*" ferry image import -q "$work/option.ova"
+says "a disk that looks like an option" 1 "*not found in the archive*" ferry image import -q "$work/option.ova"
 echo '<?xml version="1.0"?><a/>' >"$work/other.xml"
-says "other XML" 1 "*is XML, but neither OVF nor a libvirt domain" ferry image import -q "$work/other.xml"
+says "other XML" 1 "*XML*expected OVF or a libvirt domain" ferry image import -q "$work/other.xml"
 echo '<?xml version="1.0"?><domain><a>' >"$work/half.xml"
-says "XML that ends early" 1 "*line * of the description: *" ferry image import -q "$work/half.xml"
+says "XML that ends early" 1 "*invalid XML on line *: *" ferry image import -q "$work/half.xml"
 python3 -c 'print("<?xml version=\"1.0\"?><domain>" + "<a>" * 100 + "</a>" * 100 + "</domain>")' >"$work/deep.xml"
-says "XML with many levels" 1 "*too many elements or levels" ferry image import -q "$work/deep.xml"
+says "XML with many levels" 1 "*too many elements or is nested too deeply" ferry image import -q "$work/deep.xml"
 finish

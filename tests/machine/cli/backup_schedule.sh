@@ -23,13 +23,13 @@ pass_days() {
 
 require "a machine runs" run web idle --disk "$work/web.img,size=1M"
 says "a schedule needs machines" 2 "*name or --all*" schedule
-says "that exist" 1 "*no machine named 'none'*" schedule none
+says "that exist" 1 "*machine 'none' not found*" schedule none
 touch "$work/no-systemd"
 says "without systemd, it is refused" 1 "*--no-timer*" schedule --all
 check "and leaves nothing" eval 'has_no_units && test "$(ferry backup schedule ls --format json | jq length)" = 0'
 rm "$work/no-systemd"
 export SSL_CERT_FILE="$work/ca.pem"
-says "a schedule is added" 0 "all machines of this host*" schedule --all --keep 1
+says "a schedule is added" 0 "all local machines*" schedule --all --keep 1
 check "its service trusts the same CA" grep -q "SSL_CERT_FILE=$work/ca.pem" "$work"/systemd/system/*.service
 check "its timer is enabled" grep -q 'enable --now ferry-backup.*timer' "$work/calls"
 require "a later machine is stopped" eval 'run db idle --disk "$work/db.img,size=1M" && ferry kill db'
@@ -49,13 +49,13 @@ check "each machine keeps what its schedule says" test "$(backups)" = "db db web
 pass_days
 python3 -c 'import sys, time; sys.path.insert(0, "tests/lib"); import restic_repository as restic
 print(restic.save_json(sys.argv[1], "locks", {"time": time.strftime("%FT%TZ", time.gmtime()), "hostname": "elsewhere", "pid": 1}))' "$nas" >"$work/lock"
-says "the service fails if old backups can't be removed" 1 "*web: backup*removing old backups*locked*" tick
-says "also the next time" 1 "*removing old backups*locked*" tick
-says "and the list shows that" 0 "*(all)*removing old*" ferry backup schedule ls --wide
+says "the service fails if old backups can't be removed" 1 "*web: backup*remove old backups*locked*" tick
+says "also the next time" 1 "*remove old backups*locked*" tick
+says "and the list shows that" 0 "*(all)*remove old*" ferry backup schedule ls --wide
 rm "$(cat "$work/lock")"
 pass_days
 check "until a later attempt succeeds" eval 'tick && test "$(backups)" = "db db db db web"'
-says "a schedule ends with its machine" 0 "*schedule*has ended*" ferry rm db
+says "a schedule ends with its machine" 0 "*schedule removed*" ferry rm db
 check "so the service doesn't miss it" tick
 check "the timer goes with the last schedule" eval 'ferry backup schedule rm --all --to "$nas" && has_no_units'
 finish

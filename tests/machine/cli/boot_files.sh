@@ -17,7 +17,7 @@ create() { # NAME [OPTION]...
     ferry run small --name "$create_name" --memory 128M --net none --force --no-wait "$@"
 }
 says_hello() { ferry logs "$1" | grep -q 'hello command_line="test=hello"'; }
-warns() { grep -q "starting by firmware, because the image's boot files can't be used: $2" "$FERRY_RUNTIME_DIR/$1/log"; }
+warns() { grep -q "boot files, falling back to firmware: $2" "$FERRY_RUNTIME_DIR/$1/log"; }
 
 check "a new machine starts" create new
 check "from the boot files" await says_hello new
@@ -27,6 +27,6 @@ check "its description has no kernel" jq -e '.kernel == null and .firmware == "u
 # The log of a start says why firmware was chosen.
 truncate -s 1M "$boot_files"
 create damaged >/dev/null
-check "a damaged file isn't used" await warns damaged "it is truncated"
+check "a damaged file isn't used" await warns damaged "the file is truncated"
 ferry kill damaged >/dev/null
 finish

@@ -9,25 +9,25 @@ wrong() {
     printf '# one\n\n%s\n' "$1" >"$conf"
     says "'$1'" 2 "ferryd: $conf, line 3: $2*" ferryd --check --config "$conf"
 }
-wrong "listen_peer = 10.0.0.1:7000" "there is no option 'listen_peer'; did you mean 'listen-peer'?"
+wrong "listen_peer = 10.0.0.1:7000" "unknown option 'listen_peer'; did you mean 'listen-peer'?"
 wrong "--name = a" "*did you mean 'name'?"
-wrong "frobnicate = 1" "there is no option 'frobnicate' (\`ferryd --help\`"
-wrong "name" "'name' has no value: write NAME = VALUE"
-wrong "name = # nothing" "'name' has no value"
-wrong 'name = "a"' "*without quotation marks"
-wrong "check = yes" "'check' is only for the command line"
-wrong "insecure = true" "insecure: 'true' is neither yes nor no"
-wrong "election = 5" "election: '5' is not two times such as 1s-2s"
-wrong "log-level = loud" "log-level: 'loud' isn't one of: error,*"
+wrong "frobnicate = 1" "unknown option 'frobnicate' (see \`ferryd --help\`"
+wrong "name" "missing value for 'name': expected NAME = VALUE"
+wrong "name = # nothing" "missing value for 'name'"
+wrong 'name = "a"' "*must not be quoted"
+wrong "check = yes" "'check' is only valid on the command line"
+wrong "insecure = true" "insecure: *'true': expected yes or no"
+wrong "election = 5" "election: *'5': expected a range such as 1s-2s"
+wrong "log-level = loud" "log-level: invalid value 'loud': expected one of error,*"
 printf 'name = a\nname = b\nsegment = 1\n' >"$conf"
-says "a line that is there twice" 2 "*line 2: 'name' is in line 1, too*line 3: segment: '1' is not*" ferryd --check --config "$conf"
+says "a line that is there twice" 2 "*line 2: duplicate option 'name'*line 1*line 3: segment: size '1' is out of range*" ferryd --check --config "$conf"
 head -c 100 /dev/zero >"$conf"
 says "a file that is no text" 2 "*'$conf' is not a text*" ferryd --check --config "$conf"
-says "a missing file" 2 "ferryd: the configuration file '$work/none' can't be read: No such file*" ferryd --config "$work/none"
-says "a directory" 2 "*can't be read: Is a directory*" ferryd --config "$work"
+says "a missing file" 2 "ferryd: cannot read configuration file '$work/none': No such file*" ferryd --config "$work/none"
+says "a directory" 2 "*cannot read*: Is a directory*" ferryd --config "$work"
 echo "data = $work/data" >"$conf"
-says "an option that is needed" 2 "*--name NAME is missing, and so is \`name = ...\` in '$conf'*" ferryd --check --config "$conf"
-says "the example lacks only what each host has for itself" 2 "*--name NAME is missing*" \
+says "an option that is needed" 2 "*--name NAME is required*\`name = ...\` in '$conf'*" ferryd --check --config "$conf"
+says "the example lacks only what each host has for itself" 2 "*--name NAME is required*" \
     ferryd --check --config packaging/ferryd.conf
 sed 's/^#\([a-z-]* = \)/\1/' packaging/ferryd.conf >"$conf"
 says "all lines of the example are right" 0 "$conf: no errors" ferryd --check --config "$conf"
@@ -40,9 +40,9 @@ python3 -c 'import socket, time
 s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True); time.sleep(600)' >"$work/taken" &
 taker=$!
 await test -s "$work/taken"
-says "a web server without a certificate" 1 "ferryd: --listen-web needs a certificate: *" \
+says "a web server without a certificate" 1 "ferryd: --listen-web requires --web-certificate *" \
     start_host --insecure --listen-web 127.0.0.1:0
-says "a port in use" 1 "ferryd: '127.0.0.1:$(cat "$work/taken")': can't listen: address already in use" \
+says "a port in use" 1 "ferryd: cannot listen on '127.0.0.1:$(cat "$work/taken")': address already in use" \
     start_host --metrics "127.0.0.1:$(cat "$work/taken")"
 kill $taker
 
@@ -72,12 +72,12 @@ check "options of the file hold, and the command line wins" await hosts_are 'giv
 sed -i 's/ssd/hdd/; s/^data.*/&\nheartbeat = 150ms\nlog-level = debug/' "$conf"
 kill -HUP $ferryd
 check "SIGHUP: new labels" await hosts_are 'given ["hdd","new"]'
-check "what has changed is logged" grep "options read again: changed log-level, host-label$" "$work/log"
-check "what needs a restart is logged" grep "restart ferryd to change heartbeat (" "$work/log"
+check "what has changed is logged" grep "configuration reloaded: changed log-level, host-label$" "$work/log"
+check "what needs a restart is logged" grep "restart ferryd to apply changes to heartbeat (" "$work/log"
 echo "nonsense = 1" >>"$conf"
 kill -HUP $ferryd
-check "SIGHUP: errors change nothing" await grep "the options stay as they were" "$work/log"
-check "and name the line" grep "error ferryd: $conf, line 11: there is no option 'nonsense'" "$work/log"
+check "SIGHUP: errors change nothing" await grep "keeping the current configuration" "$work/log"
+check "and name the line" grep "error ferryd: $conf, line 11: unknown option 'nonsense'" "$work/log"
 kill $ferryd
 wait $ferryd
 check "it ends without an error" [ $? -eq 0 ]
@@ -123,7 +123,7 @@ check "a backup" ferry cluster backup "$work/backup"
 stop_loopback
 start_loopback new
 check "is restored" await ferry cluster restore "$work/backup"
-says "and has certificates" 1 "*the member speaks TLS*" anyone
+says "and has certificates" 1 "*the store requires TLS*" anyone
 check "without a warning" await sh -c 'ferry cluster status | grep -q "^store" && ! ferry cluster status | grep -q "without certificates"'
 stop_loopback
 

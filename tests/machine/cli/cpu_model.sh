@@ -20,17 +20,17 @@ common=$(echo "$own" | sed 's/,+tsc_adjust,/,/; s/phys-bits=../phys-bits=36/')
 says "another host takes away what it lacks" 0 "$common" ferry cpu-model older
 says "so does its model" 0 "$common" ferry cpu-model "$own" "$common"
 says "a host that doesn't answer is an error" 1 "*'gone'*No route*" ferry cpu-model older gone
-says "so is another vendor" 1 "*one vendor*" ferry cpu-model "$own,vendor=CentaurHauls"
-says "so are two frequencies of the TSC that can't be scaled" 1 "*different frequencies*--offline*" \
+says "so is another vendor" 1 "*between CPU vendors*" ferry cpu-model "$own,vendor=CentaurHauls"
+says "so are two frequencies of the TSC that can't be scaled" 1 "*different TSC frequencies*--offline*" \
     ferry cpu-model "$own,tsc-khz=2400000" "$own,tsc-khz=3000000"
 says "a basic feature that one host lacks is removed" 0 "*,-vme,*" ferry cpu-model "$own,-vme"
 
 check "a machine runs with the model" run web idle --cpu "$common"
 says "its model can be changed" 0 "*CPU model*next start*" ferry set web --cpu host,phys-bits=36,vendor=CentaurHauls
 ferry kill web >/dev/null
-says "the next start uses the new one" 1 "*for the vendor CentaurHauls*" ferry start web
+says "the next start uses the new one" 1 "*vendor mismatch (model: CentaurHauls*" ferry start web
 # Only processors of AMD from before 2017 have TBM, and none of those has AVX-512.
-says "a feature that the host lacks is named" 1 "*needs the feature '*', which this host's KVM lacks*" \
+says "a feature that the host lacks is named" 1 "*KVM*doesn't support CPU feature '*'*" \
     run other idle --cpu "$own,+tbm,+avx512f"
 says "'common' needs a cluster" 1 "*ferry cpu-model*" run other idle --cpu common
 says "also as a change" 1 "*ferry cpu-model*" ferry set web --cpu common

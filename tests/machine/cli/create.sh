@@ -14,8 +14,8 @@ says "options that need a running machine are rejected" 2 "*--detach*" create --
 says "including -i and -t" 2 "*-i*" create -it
 
 says "an image-based machine is created" 0 "*web" create tiny --name web --disk-size 1M --restart always
-says "its name is taken for create" 1 "*already a machine named 'web'*" create --name web
-says "and for run" 1 "*already a machine named 'web'*" ferry run "$GUEST" --name web --detach
+says "its name is taken for create" 1 "*machine 'web' already exists*" create --name web
+says "and for run" 1 "*machine 'web' already exists*" ferry run "$GUEST" --name web --detach
 says "a name is generated" 0 vm create --disk "$work/new,size=1M"
 says "and so is a second one" 0 vm-2 create --rm
 check "set works before the first start" ferry set web --memory 48M
@@ -34,7 +34,7 @@ for _ in 1 2 3; do
 done >"$work/winners" 2>/dev/null
 wait
 says "only one of several concurrent commands takes a name" 0 race cat "$work/winners"
-says "create warns if the machine couldn't start" 0 "warning: *no NUMA node 63*" ferry create "$GUEST" --name far --memory 32M --numa-node 63
+says "create warns if the machine couldn't start" 0 "warning: *node 63 doesn't exist*" ferry create "$GUEST" --name far --memory 32M --numa-node 63
 says "ps shows a stopped machine's size" 0 "*far *stopped* 1  32 MiB*" ferry ps -a
 check "and its UUID" sh -c 'ferry info far --format json | jq -e .uuid'
 says "a name in the command's place gets a hint" 0 "*note: 'shop' *--name*" create --disk-size 1M tiny shop

@@ -37,19 +37,19 @@ says "but still accepts the others" 0 "Usage: ferry vm show *" ferry help vm sho
 says "help never runs a command" 0 "Usage: ferry run *" ferry help run ./missing ls
 
 check "a single host's help omits cluster options" omits --cluster ferry stop --help
-says "--help-all has them" 0 "*For clusters:*--cluster*" ferry stop --help-all
-says "so does --help with FERRY_CLUSTER" 0 "*For clusters:*" env FERRY_CLUSTER=tls://a ferry stop --help
+says "--help-all has them" 0 "*Cluster options:*--cluster*" ferry stop --help-all
+says "so does --help with FERRY_CLUSTER" 0 "*Cluster options:*" env FERRY_CLUSTER=tls://a ferry stop --help
 check "unless it is 'none'" omits --cluster env FERRY_CLUSTER=none ferry stop --help
 says "cluster commands always show them" 0 "*--cluster*" ferry cluster status --help
 ferryd --data "$work/store" --name here --listen-peer 127.0.0.1:0 --listen-client "unix:$work/client" --bootstrap 2>"$work/log" &
 ferryd=$!
-check "and so does a member" await sh -c 'ferry stop --help | grep -q "For clusters"'
+check "and so does a member" await sh -c 'ferry stop --help | grep -q "Cluster options"'
 kill $ferryd
 wait $ferryd
 
 says "an alias runs its command" 0 "NAME *STATE*" ferry list
 says "even in a nested group" 0 "Usage: ferry cluster token ls*" ferry cluster token list --help
-says "a typo" 2 "ferry: 'strat' is not a command: did you mean \`ferry start\`?" ferry strat
+says "a typo" 2 "ferry: 'strat' is not a command; did you mean \`ferry start\`?" ferry strat
 says "a prefix" 2 "*did you mean \`ferry stats\`?" ferry stat
 says "a typo in a group" 2 "*did you mean \`ferry cluster token\`?" ferry cluster tokne
 for word in report support get up mv login recover reload; do
@@ -61,5 +61,5 @@ for option in -s -no-reboot -nographic -enable-kvm -hda -smp -drive -device -acc
     done
 done
 says "short options can still be combined" 0 "Usage: *" ferry run -dit -m2G -uroot -eA=b -dp 80:80 -a -no-reboot --help
-says "the guest's command keeps its own options" 125 "*no file './missing'*" ferry run ./missing find -name x --init
+says "the guest's command keeps its own options" 125 "*file './missing' not found*" ferry run ./missing find -name x --init
 finish

@@ -277,7 +277,7 @@ def use_devices():
     os.mkdir("folder")
     run(machine("pc", f"--screen --net user --net socket={work}/net,listen --vsock cid=7,socket={work}/vsock --share {work}/folder"))
     command = start("ferry screen pc --listen 5900")
-    await_text("Its password is")
+    await_text("Password: ")
     found = {fault.split(":")[0] for fault in search(Path(f"/proc/{command.pid}"), Kind())}
     report("a copy of a command would fail each check",
            {"memory", "sockets", "descriptor", "variable", "filter", "capabilities"} - found)

@@ -98,7 +98,7 @@ ferry rm --force --yes late >/dev/null
 # ---- a backup holds a stopped machine at boot ----
 require "a machine" run held power --restart always
 ferry kill held >/dev/null
-says "can't start while another command holds it" 1 "*keeps trying to start 'held'*" \
+says "can't start while another command holds it" 1 "*keep trying to start 'held'*" \
     flock --close "$FERRY_RUNTIME_DIR/.machines/held/migration" ferry start --at-boot
 check "but does so afterwards" await is_state held running
 ferry rm --force --yes held >/dev/null
@@ -114,9 +114,9 @@ ferry pause prompt >/dev/null
 check "the host shuts down" ferry stop --at-shutdown
 check "a paused guest has shut down, too" has_logged prompt "power presses=1"
 mv "$work/storage" "$work/unmounted"
-says "at boot, two machines can't start" 1 "*keeps trying to start 'late'*" ferry start --at-boot
+says "at boot, two machines can't start" 1 "*keep trying to start 'late'*" ferry start --at-boot
 check "they don't hold up the third" is_state prompt running
-explains() { ferry ps -a | grep "late hasn't started: .*storage/late"; }
+explains() { ferry ps -a | grep "late failed to start: .*storage/late"; }
 check "ps says why" await explains
 check "the user gives one up" await ferry stop absent
 mv "$work/unmounted" "$work/storage"
@@ -127,7 +127,7 @@ done; }
 check "the attempts end" await no_attempts
 check "without the machine that was given up" is_state absent ended
 mv "$work/storage" "$work/unmounted"
-says "another boot" 1 "*keeps trying to start 'absent'*" ferry start --at-boot
+says "another boot" 1 "*keep trying to start 'absent'*" ferry start --at-boot
 cancels() { ferry stop --at-shutdown && no_attempts; }
 check "the host's shutdown cancels the attempts" await cancels
 
@@ -138,7 +138,7 @@ require "a machine" "$work/old/ferry" run "$GUEST" --name old --detach --append 
 rm "$work/old/ferry-machine"
 says "whose program was replaced is marked, unlike the others" 0 '\["old"]' \
     sh -c 'ferry ps --format json | jq -c "map(select(.outdated).name)"'
-says "doctor names it, and tries the helpers" 0 "*ok *default network*ok *qcow2 disks*ok *shared folders*'old' still runs*" \
+says "doctor names it, and tries the helpers" 0 "*ok *default network*ok *qcow2 disks*ok *shared folders*'old' is still running an old binary*" \
     ferry doctor
 for program in /usr/bin/qemu-nbd /usr/libexec/virtiofsd /usr/lib/virtiofsd /usr/lib/qemu/virtiofsd; do
     [ ! -e $program ] || mount --bind /bin/false $program

@@ -18,30 +18,30 @@ says "its user" 0 "me" sh -c 'ferry image ls --format json | jq -r ".[0].user"'
 : >"$web/.requests"
 check "a second pull" ferry image pull one
 check "only reads the checksums" [ "$(cat "$web/.requests")" = "/SHA256SUMS 0" ]
-says "an image that the catalogue hasn't" 1 "*there is no image 'three' in the catalogue*" ferry image pull three
+says "an image that the catalogue hasn't" 1 "*image 'three' not found in the catalog*" ferry image pull three
 
 : >"$web/.requests"
 mkdir -p "$FERRY_RUNTIME_DIR/.machines/web"
-says "the name of another machine" 1 "*there is already a machine named 'web'*" ferry run two --name web
+says "the name of another machine" 1 "*machine 'web' already exists*" ferry run two --name web
 mkdir -p "$work/here/two"
-says "a folder with the image's name changes nothing" 1 "*there is already a machine named 'web'*" \
+says "a folder with the image's name changes nothing" 1 "*machine 'web' already exists*" \
     sh -c 'cd "$1" && ferry run two --name web' - "$work/here"
 # What a download can't change is checked before it.
 : >"$web/.requests"
-says "too little memory" 2 "*a machine has 16 MiB to 64 TiB*" ferry run two --memory 1
+says "too little memory" 2 "*expected 16 MiB to 64 TiB*" ferry run two --memory 1
 says "a missing disk" 1 "*nowhere*No such file*" ferry run two --disk "$work/nowhere"
-says "a missing folder" 1 "*share '*nowhere': No such file*" ferry run two --share "$work/nowhere"
-[ "$(id -u)" = 0 ] && refusal="there is no network named 'nowhere'" || refusal="named networks need root"
+says "a missing folder" 1 "*shared folder '*nowhere': No such file*" ferry run two --share "$work/nowhere"
+[ "$(id -u)" = 0 ] && refusal="network 'nowhere' not found" || refusal="named networks require root"
 says "a missing network" 1 "*$refusal*" ferry run two --net nowhere
 check "all that without a request" [ ! -s "$web/.requests" ]
 mkdir "$work/broken" && : >"$work/broken/libslirp.so.0"
-says "a library that is missing" 1 "*needs libslirp.so.0*apt-get install libslirp0*" env LD_LIBRARY_PATH="$work/broken" ferry run two
+says "a library that is missing" 1 "*requires libslirp.so.0*apt-get install libslirp0*" env LD_LIBRARY_PATH="$work/broken" ferry run two
 # ferry remembers what it has found out about this host's KVM.
 mkdir -m 700 "$work/partial"
 echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"
 says "and a KVM that can't run the image" 1 "*emulates ring 0*make shell*" ferry run two --runtime-dir "$work/partial"
 check "are reported before the download" [ ! -s "$web/.requests" ]
-says "and before a file is imported" 1 "ferry: run: this host's KVM emulates ring 0*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
+says "and before a file is imported" 1 "ferry: run: KVM on this host emulates ring 0*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
 rmdir "$FERRY_RUNTIME_DIR/.machines/web"
 
 echo 1000000 >"$web/.cut"
@@ -58,7 +58,7 @@ rm "$web/.whole"
 ferry image rm two >/dev/null
 
 echo 'anna:s3cr@t/x' >"$web/.login"
-says "a server that wants a login" 1 "*status 401*" ferry image pull two
+says "a server that wants a login" 1 "*HTTP 401*" ferry image pull two
 entry private "\"url\": \"http://anna:s3cr%40t%2Fx@${url#http://}/two.qcow2\", \"checksums\": \"SHA256SUMS\","
 says "gets the one from the catalogue, which isn't printed" 0 "*downloading $url/two.qcow2*" ferry image pull private
 check "or stored" not grep -rqI s3cr "$FERRY_IMAGE_DIR"
@@ -102,20 +102,20 @@ first=$!
 await grep -q two.qcow2 "$web/.requests"
 ferry image pull two >"$work/second" 2>&1 &
 second=$!
-await grep -q "waiting for another process with two" "$work/second"
+await grep -q "waiting for another process using two" "$work/second"
 rm "$web/.hold" "$web/.cut"
 wait $first && wait $second && ok "two pulls of one image" || not_ok "two pulls of one image" "$(cat "$work/first" "$work/second")"
 check "download it once" [ "$(grep -c '^/two.qcow2 0$' "$web/.requests")" = 1 ]
 ferry image rm two >/dev/null
 
 # ---- wrong files ----
-says "no such file" 1 "*none.qcow2': the server answers with status 404 (not found)*a newer ferry*" sh -c "
+says "no such file" 1 "*none.qcow2': the server returned HTTP 404 (not found)*upgrading ferry*" sh -c "
     echo '{\"images\": {\"none\": {\"url\": \"$url/none.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\", \"http\": true}}}' \
         >'$XDG_CONFIG_HOME/ferry/images.d/none.json'; ferry image pull -q none"
-says "a proxy that refuses" 1 "*the proxy answers with status 501*" \
+says "a proxy that refuses" 1 "*the proxy returned HTTP 501*" \
     env https_proxy="$url" no_proxy= NO_PROXY= ferry image pull -q debian
 entry wrong "\"url\": \"$url/one.qcow2\", \"checksum\": \"sha256:$(printf '%064d' 1)\","
-says "a wrong checksum" 1 "*verifying '*one.qcow2': its checksum isn't 0000*" ferry image pull -q wrong
+says "a wrong checksum" 1 "*verify '*one.qcow2': checksum mismatch (expected 0000*" ferry image pull -q wrong
 check "nothing is kept" [ ! -e "$FERRY_IMAGE_DIR/work/pull-wrong" ]
 entry bsd "\"url\": \"$url/one.qcow2\", \"checksums\": \"BSD\","
 check "BSD's checksums" ferry image pull -q bsd
@@ -124,8 +124,8 @@ check "an address with an escape and a query" ferry image pull -q escaped
 entry missing "\"url\": \"$url/one.img\", \"checksums\": \"SHA256SUMS\","
 says "no checksum for the file" 1 "*SHA256SUMS' has no checksum for 'one.img'" ferry image pull -q missing
 entry unsafe "\"url\": \"$url/one.qcow2\","
-says "no checksum at all" 1 "*ferry downloads nothing that it can't verify" ferry image pull -q unsafe
-says "a download that is too large" 1 "*larger than the limit of 1 MiB" ferry image pull -q two --max-size 1M
+says "no checksum at all" 1 "*is required to verify the download" ferry image pull -q unsafe
+says "a download that is too large" 1 "*exceeds the 1 MiB limit" ferry image pull -q two --max-size 1M
 rm "$XDG_CONFIG_HOME"/ferry/images.d/*.json
 echo "{\"images\": {\"plain\": {\"url\": \"$url/two.qcow2\", \"checksums\": \"SHA256SUMS\"}}}" \
     >"$XDG_CONFIG_HOME/ferry/images.d/plain.json"
@@ -133,14 +133,14 @@ echo "{\"images\": {\"far\": {\"url\": \"http://images.example/two.qcow2\", \"ch
     >"$XDG_CONFIG_HOME/ferry/images.d/far.json"
 check "through a proxy" env http_proxy="$url" ferry image pull -q far
 ferry image rm far >/dev/null
-says "a server that isn't there" 1 "*/SHA256SUMS': *: check this host's network*https_proxy*" sh -c "
+says "a server that isn't there" 1 "*/SHA256SUMS': *Check the network*https_proxy*" sh -c "
     echo '{\"images\": {\"off\": {\"url\": \"http://127.0.0.1:9/off.qcow2\", \"checksums\": \"SHA256SUMS\", \"http\": true}}}' \
         >'$XDG_CONFIG_HOME/ferry/images.d/off.json'; ferry image pull -q off"
-says "http" 1 "*only https is allowed" ferry image pull -q plain
+says "http" 1 "*only HTTPS is allowed" ferry image pull -q plain
 check "http, allowed" ferry image pull -q plain --allow-http
 echo '{"images": {"plain": {"urll": 1}}}' >"$XDG_CONFIG_HOME/ferry/images.d/typo.json"
-says "a mistake in the catalogue" 1 "*typo.json: 'urll' is not a key of an image" ferry image pull plain
-says "is named instead of hiding an image's other names" 1 "*typo.json: 'urll'*" ferry image rm debian:bookworm
+says "a mistake in the catalogue" 1 "*typo.json: unknown key 'urll' in an image entry" ferry image pull plain
+says "is named instead of hiding an image's other names" 1 "*typo.json: unknown key 'urll'*" ferry image rm debian:bookworm
 rm "$XDG_CONFIG_HOME"/ferry/images.d/*.json
 
 # A mirror, by https, with a certificate that only this test trusts.
@@ -152,7 +152,7 @@ serve "$work/both.pem"
 url=https${url#http}
 echo "{\"images\": {\"two\": {\"url\": \"https://images.example/a/two.qcow2\", \"checksums\": \"SHA256SUMS\"}},
     \"mirrors\": {\"https://images.example/a/\": \"$url/moved/\"}}" >"$XDG_CONFIG_HOME/ferry/images.d/mirror.json"
-says "a certificate that nobody knows" 1 "*downloading '$url/moved/SHA256SUMS': *certificate*" ferry image pull -q two
+says "a certificate that nobody knows" 1 "*download '$url/moved/SHA256SUMS': *certificate*" ferry image pull -q two
 check "a mirror" env SSL_CERT_FILE="$work/cert.pem" ferry image pull -q two
 
 # ---- the store ----
@@ -170,7 +170,7 @@ entry two "\"url\": \"$url/two.qcow2\", \"checksums\": \"SHA256SUMS\","
 # full_disk NAME SIZE: says so, and stores nothing. The namespace begins as root, so that the files belong to it.
 full_disk() {
     # shellcheck disable=SC2016 # the inner shell's
-    says "$1" 1 "*the disk is full*ferry prune images*" unshare --map-root-user --mount sh -c '
+    says "$1" 1 "*out of disk space*ferry prune images*" unshare --map-root-user --mount sh -c '
         mount -t tmpfs -o mode=700,size=$2 small "$1" && ferry image pull -q two --image-dir "$1"
         status=$?
         [ -z "$(ls "$1/images" "$1/names" "$1/work" | grep -v :)" ] && exit $status

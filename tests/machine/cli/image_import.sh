@@ -22,16 +22,16 @@ check "gzip with data behind it" imports "$work/signed.gz" --name signed
 check "signed: the same disk" is_image signed "$work/disk.qcow2"
 ferry image rm signed >/dev/null
 head -c 100000 "$work/disk.gzip" >"$work/half.gz"
-says "half a gzip file" 1 "*gzip reports: *unexpected end of file" imports "$work/half.gz"
+says "half a gzip file" 1 "*gzip failed: *unexpected end of file" imports "$work/half.gz"
 xz -c "$work/disk.qcow2" >"$work/disk.qcow2.xz"
 check "under a hard limit of the user" prlimit --cpu=30 ferry image import -q "$work/disk.qcow2" --name limited --image-dir "$work/limited"
 check "qcow2, with xz" imports "$work/disk.qcow2.xz" --name both
 check "both: the same disk" is_image both "$work/disk.qcow2"
 says "inspect" 0 "*\"name\": \"vmdk\"*\"path\": *" ferry image inspect vmdk
 head -c 100000 /dev/urandom | base64 >"$work/text"
-says "a text is no disk" 1 "*is not a disk*" imports "$work/text"
+says "a text is no disk" 1 "*not a disk image*" imports "$work/text"
 xz -k "$work/text"
-says "nor is it one when it is compressed" 1 "*is not a disk*" imports "$work/text.xz"
+says "nor is it one when it is compressed" 1 "*not a disk image*" imports "$work/text.xz"
 cp --sparse=never "$work/disk.raw" "$work/full.raw"
 check "raw" imports "$work/full.raw" --name raw
 check "raw: the same disk" is_image raw "$work/disk.qcow2"
@@ -51,29 +51,29 @@ says "and stored under the catalogue's" 0 "debian:12" ferry image rm debian:12
 
 # ---- refused ----
 qemu-img create -q -f qcow2 -F qcow2 -b disk.qcow2 "$work/overlay.qcow2"
-says "a backing file" 1 "*has only the changes to another file*" imports "$work/overlay.qcow2"
+says "a backing file" 1 "*depends on a parent or backing file*" imports "$work/overlay.qcow2"
 qemu-img create -q -f qcow2 -o data_file="$work/data" "$work/external.qcow2" 1M
-says "data in another file" 1 "*its data are in another file*" imports "$work/external.qcow2"
+says "data in another file" 1 "*external data file*" imports "$work/external.qcow2"
 qemu-img create -q -f vmdk -o subformat=monolithicFlat "$work/flat.vmdk" 1M
 says "a VMDK disk in another file" 1 "*flat-flat.vmdk*--allow-file*" imports "$work/flat.vmdk" </dev/null
 qemu-img convert -O vmdk "$work/disk.qcow2" "$work/parent.vmdk"
 qemu-img create -q -f vmdk -F vmdk -b parent.vmdk "$work/child.vmdk"
-says "a VMDK disk with a parent" 1 "*has only the changes*" imports "$work/child.vmdk"
-says "a damaged image" 1 "*qemu-img reports: *" sh -c 'head -c 200000 "$1/disk.qcow2" >"$1/cut.qcow2"
+says "a VMDK disk with a parent" 1 "*depends on a parent or backing file*" imports "$work/child.vmdk"
+says "a damaged image" 1 "*qemu-img failed: *" sh -c 'head -c 200000 "$1/disk.qcow2" >"$1/cut.qcow2"
     printf "\377\377\377\377" | dd of="$1/cut.qcow2" bs=1 seek=36 conv=notrunc 2>/dev/null; ferry image import -q "$1/cut.qcow2"' - "$work"
 xz -c "$work/disk.xz" >"$work/twice.xz"
-says "compressed twice" 1 "*compressed more than once" imports "$work/twice.xz"
-says "a directory" 1 "*is not a file" imports "$work"
-says "a wrong name" 1 "*'../x' is not a name for an image*" imports "$work/disk.raw" --name ../x
+says "compressed twice" 1 "*nested compression isn't supported" imports "$work/twice.xz"
+says "a directory" 1 "*is not a regular file" imports "$work"
+says "a wrong name" 1 "*invalid image name '../x'*" imports "$work/disk.raw" --name ../x
 
 # Small files with huge disks.
 qemu-img create -q -f qcow2 "$work/huge.qcow2" 300G
-says "a huge disk" 1 "*its disk has 307200 MiB, more than the limit of 262144 MiB*" imports "$work/huge.qcow2"
+says "a huge disk" 1 "*(307200 MiB) exceeds the 262144 MiB limit*" imports "$work/huge.qcow2"
 truncate -s 3M "$work/zeros"
 gzip -c "$work/zeros" >"$work/zeros.gz"
-says "a file that unpacks to more than allowed" 1 "*it unpacks to more than the limit of 2 MiB" imports "$work/zeros.gz" --max-size 2M
+says "a file that unpacks to more than allowed" 1 "*unpacked file exceeds the 2 MiB limit" imports "$work/zeros.gz" --max-size 2M
 head -c 300000000 /dev/zero | tr '\0' x | zstd -q -1 >"$work/bomb.zst"
-says "a file that would fill the disk" 1 "*it unpacks to more than 100 times its size*" imports "$work/bomb.zst"
+says "a file that would fill the disk" 1 "*over 100 times its size*" imports "$work/bomb.zst"
 # All clusters of this disk are the same one of the file: each entry of its L2 table is a copy of the first one. Numbers in
 # qcow2 are big-endian; the header has the L1 table's place at 40.
 qemu-img create -q -f qcow2 "$work/same.qcow2" 512M
@@ -89,10 +89,10 @@ with open(sys.argv[1], "r+b") as file:
     file.seek(table)
     file.write(struct.pack(">Q", entry) * 8192)
 END
-says "a disk that repeats one cluster" 1 "*is damaged*" imports "$work/same.qcow2"
+says "a disk that repeats one cluster" 1 "*is corrupt*" imports "$work/same.qcow2"
 qemu-img create -q -f qcow2 -o cluster_size=512k,compression_type=zstd "$work/packed.qcow2" 1G
 for at in 0 1 2 3 4 5 6 7; do echo "write -c -P 1 $((at * 100))M 100M"; done | qemu-io -f qcow2 "$work/packed.qcow2" >/dev/null
-says "a compressed disk that would fill the host's" 1 "*it unpacks to more than 100 times its size*" imports "$work/packed.qcow2"
+says "a compressed disk that would fill the host's" 1 "*over 100 times its size*" imports "$work/packed.qcow2"
 
 # ---- wrong sizes ----
 # size NAME BYTES: a qcow2 disk whose header gives this size, in hexadecimal bytes with \x before each.
@@ -104,9 +104,9 @@ size() {
 size none '\0\0\0\0\0\0\0\0'
 says "a disk without a size" 1 "*qemu-img *" imports "$work/none.qcow2"
 size negative '\377\377\377\377\377\377\377\377'
-says "a disk with a negative size" 1 "*header is damaged*" imports "$work/negative.qcow2"
+says "a disk with a negative size" 1 "*corrupt qcow2 header*" imports "$work/negative.qcow2"
 size larger '\0\0\0\020\0\0\0\0'
-says "a disk that is larger than its tables" 1 "*qemu-img reports: *" imports "$work/larger.qcow2"
+says "a disk that is larger than its tables" 1 "*qemu-img failed: *" imports "$work/larger.qcow2"
 head -c 5000001 "$work/disk.raw" >"$work/odd.raw"
 check "half a sector at the end" imports "$work/odd.raw" --name odd
 says "becomes a whole one" 0 5000192 stat -c %s "$(path_of odd)"
@@ -115,7 +115,7 @@ check "nothing is left of the others" [ -z "$(ls "$FERRY_IMAGE_DIR/work")" ]
 # ---- a disk that once was an installer ----
 truncate -s 8M "$work/server"
 printf '\1CD001\1' | dd of="$work/server" bs=2048 seek=16 conv=notrunc 2>/dev/null
-says "a CD is no disk" 1 "*is a CD or an installer*" imports "$work/server"
+says "a CD is no disk" 1 "*is a CD or installer*" imports "$work/server"
 printf 'label: gpt\nstart=2048, size=2048, type=U\n' | PATH=$PATH:/usr/sbin sfdisk -q "$work/server"
 check "it is one with partitions" imports "$work/server" --name server
 
@@ -159,7 +159,7 @@ check "a copy with other holes" imports "$work/copy" --name copy
 check "is the same image" [ "$(images)" = "$before" ]
 # These are the bytes that are hashed of another such disk: the offset 0, a piece of data, and the size.
 { head -c $((8 + 65536)) "$work/large" && printf '\0\0\0\0\1\0\0\0'; } >"$work/imitation"
-says "a small file with the digest of a large disk" 1 "*digest of another image*" imports "$work/imitation"
+says "a small file with the digest of a large disk" 1 "*digest would collide*" imports "$work/imitation"
 # A machine's record may name it by the checksum of all bytes. Without "force", a partial KVM refuses firmware.
 cat >"$work/description" <<END
 {"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab", "force": true,
@@ -171,5 +171,5 @@ check "a machine from an image with an older checksum" ferryd __worker make "$wo
 check "gets its disk" cmp -n 4096 "$work/machine/disk" "$work/large"
 sed -i 's/sha256:e2/sha256:00/' "$work/description"
 mv "$work/machine" "$work/first"
-says "but not one with another checksum" 1 "*import the same file here*" ferryd __worker make "$work/description"
+says "but not one with another checksum" 1 "*Import the same file here*" ferryd __worker make "$work/description"
 finish

@@ -19,16 +19,16 @@ for format in raw qcow2 "qcow2 -c" vmdk "vmdk -o subformat=streamOptimized" vdi 
         # A compressed block is padded.
         case $cut$format in 2K*stream*) continue ;; esac
         truncate -s -$cut part
-        says "$format without its last $cut" 1 "*importing 'part': *" imports part
+        says "$format without its last $cut" 1 "*cannot import 'part': *" imports part
     done
 done
 { printf 'XFSB\0\0\20\0\0\0\0\0\0\0\0\2' && head -c 4K /dev/zero; } >part
-says "half of an XFS file system" 1 "*cut off*8192*" imports part
+says "half of an XFS file system" 1 "*ends in the middle*8192*" imports part
 
 # ---- VHD ----
 qemu-img convert -f raw -O vpc -o subformat=fixed,force_size disk.raw fixed.vhd
 check "a fixed VHD loses its footer" gives fixed.vhd
-says "and is not a raw disk" 2 "*disks must be raw*" ferry run --kernel nowhere --disk fixed.vhd
+says "and is not a raw disk" 2 "*must be raw or qcow2*" ferry run --kernel nowhere --disk fixed.vhd
 change_footer() { # FILE POSITION OFFSET HEX
     python3 -c 'import sys
 with open(sys.argv[1], "r+b") as file:
@@ -44,12 +44,12 @@ change_footer fixed.vhd 2097152 56 003c0411 # 60 cylinders, 4 heads, 17 sectors
 check "the size isn't rounded down to cylinders" gives fixed.vhd
 qemu-img convert -f raw -O vpc disk.raw delta.vhd
 change_footer delta.vhd 0 60 00000004
-says "a differencing VHD" 1 "*only the changes*" imports delta.vhd
+says "a differencing VHD" 1 "*depends on a parent or backing file*" imports delta.vhd
 
 # ---- VMDK ----
 qemu-img convert -f raw -O vmdk disk.raw delta.vmdk
 sed -i s/parentCID=ffffffff/parentCID=12345678/ delta.vmdk
-says "a delta that doesn't name its parent" 1 "*only the changes*" imports delta.vmdk
+says "a delta that doesn't name its parent" 1 "*depends on a parent or backing file*" imports delta.vmdk
 mkdir split
 head -c 1M disk.raw >first
 qemu-img convert -f raw -O vmdk -o subformat=twoGbMaxExtentSparse first split/d.vmdk
@@ -58,37 +58,37 @@ sed -i '/^RW/a rw 2048 flat "the rest" 2048' split/d.vmdk
 says "extents need consent" 1 "*d-s001.vmdk*the rest*--allow-file*" imports split/d.vmdk
 says "which doesn't include subdirectories" 1 "*--allow-file*" imports split/d.vmdk --allow-file .
 check "a sparse and a flat extent" gives split/d.vmdk --allow-file split/
-says "one extent alone" 1 "*only one extent*" imports split/d-s001.vmdk
+says "one extent alone" 1 "*a single extent*" imports split/d-s001.vmdk
 bsdtar -acf split.zip split
 check "a split disk in an archive" gives split.zip
 truncate -s -1K "split/the rest"
-says "an extent that is cut off" 1 "*cut off*" imports split/d.vmdk --allow-file split
+says "an extent that is cut off" 1 "*truncated*" imports split/d.vmdk --allow-file split
 sed -i "s|the rest|$work/disk.raw|" split/d.vmdk
 tar -cf split.tar split
-says "an archive can't name the host's files" 1 "*the archive lacks*" imports split.tar
+says "an archive can't name the host's files" 1 "*not found in the archive*" imports split.tar
 descriptor() { printf '# Disk DescriptorFile\nCID=1\nparentCID=ffffffff\ncreateType="monolithicFlat"\n%s\nddb.a="1"\n' "$1"; }
 descriptor 'RW 1 SPARSE "inner"' >outer
 { printf 'KDMV\1' && head -c 507 /dev/zero && descriptor 'RW 1 FLAT "/etc/ld.so.cache" 0'; } >inner
 poke inner 28 '\01'
-says "nor can a descriptor inside an extent" 1 "*only the changes*" imports outer --allow-file inner
+says "nor can a descriptor inside an extent" 1 "*depends on a parent or backing file*" imports outer --allow-file inner
 
 # ---- archives and compression ----
 echo text >README
 for kind in tar.gz tar.bz2 zip 7z; do
     bsdtar -acf disk.$kind README disk.raw
-    says "$kind" 0 "*not imported: the file 'README'*" gives disk.$kind
+    says "$kind" 0 "*not imported: file 'README'*" gives disk.$kind
     poke disk.$kind 500000 damage
-    says "$kind with wrong bytes" 1 "*importing*" imports disk.$kind
+    says "$kind with wrong bytes" 1 "*cannot import*" imports disk.$kind
 done
 bzip2 -k disk.raw
 check "bzip2" gives disk.raw.bz2
 { printf '\120\052\115\030\4\0\0\0\0\0\0\0' && zstd -qc disk.raw; } >parallel.zst
 check "pzstd" gives parallel.zst
 tar -cf two.tar disk.raw fixed.vhd
-says "two disks without a description" 1 "*both 'disk.raw' and 'fixed.vhd'*" imports two.tar
+says "two disks without a description" 1 "*multiple candidates*'disk.raw' and 'fixed.vhd'*" imports two.tar
 ln -s "$work/disk.raw" link
 tar -cf link.tar link
-says "a link is no member" 1 "*none of its files is a disk*" imports link.tar
+says "a link is no member" 1 "*no disk image or OVF descriptor found*" imports link.tar
 head -c 4096 /dev/zero >secret
 poke secret 0 'LUKS\0272\0276'
 says "LUKS" 1 "*encrypted*" imports secret
@@ -101,7 +101,7 @@ box '"disks": [{"path": "box.img"}, {"path": "secret"}]'
 check "with a second disk of any content" gives a.box
 says "which is kept" 0 1 sh -c 'ferry image inspect it | jq ".machine.disks | length"'
 says "and can't be removed alone" 1 "*imported machine 'it'*" ferry image rm "$(ferry image inspect it | jq -r '.machine.disks[0]')"
-says "a cluster would lose the second disk" 1 "*further disks*" ferry vm create it --image it --pool data --dry-run
+says "a cluster would lose the second disk" 1 "*extra disks*" ferry vm create it --image it --pool data --dry-run
 says "--pool takes no directory" 1 "*host-pool = srv=/srv*--pool srv*" ferry vm create it --image it --pool /srv --dry-run
 part=$(ferry image inspect it | jq -r '.machine.disks[0]')
 ferry image rm it >/dev/null && ferry prune images --yes >/dev/null

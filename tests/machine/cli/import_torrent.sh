@@ -21,7 +21,7 @@ for seed in 1 2; do
     require "seed $seed runs" await grep -q "port=700$seed" "$work/tracker"
 done
 
-says "the size is checked first" 1 "*larger than the limit*" ferry image import "$torrent" --max-size 512K
+says "the size is checked first" 1 "*exceeds the * limit*" ferry image import "$torrent" --max-size 512K
 head -c 200 "$torrent" >"$work/half.torrent"
 says "half a torrent" 1 "*can't read the torrent*" ferry image import "$work/half.torrent"
 

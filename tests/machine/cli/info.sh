@@ -17,11 +17,11 @@ says "port lists them" 0 "80/tcp -> 0.0.0.0:8080*55/udp -> 127.0.0.1:5302" ferry
 says "and looks one up" 0 "0.0.0.0:8080" ferry port web 80
 says "even in a range" 0 "127.0.0.1:5301" ferry port web 54/udp
 for port in 8 54 8080 80/udp 80/t http ""; do
-    says "'$port' isn't a published guest port" 1 "*doesn't publish*" ferry port web "$port"
+    says "'$port' isn't a published guest port" 1 "*isn't published*" ferry port web "$port"
 done
 says "info shows settings and devices" 0 "*running*8080->80*weight=200*disk0 *1 MiB *first,iops=500*net0 *link up*" ferry info web
 check "nothing is pending" has web '.pending == []'
-says "an unknown machine is an error" 1 "*no machine named 'none'*" ferry info none
+says "an unknown machine is an error" 1 "*machine 'none' not found*" ferry info none
 
 # ---- pending changes ----
 ferry set web --cpus 2 --memory 48M >/dev/null

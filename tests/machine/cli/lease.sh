@@ -45,11 +45,11 @@ disk=$work/disk
 dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
 
 # ---- starting ----
-says "a lease that has run out starts nothing" 1 "ferry: run: *lease has run out*" run m idle --lease "$(lease 5 -10)"
+says "a lease that has run out starts nothing" 1 "ferry: run: *lease expired*" run m idle --lease "$(lease 5 -10)"
 says "nor does one without an epoch" 2 "ferry: run: *uuid=, epoch= and deadline=*" \
     run m idle --lease "uuid=$uuid,deadline=$(in_ms 60000)"
-says "a field that a lease doesn't have" 2 "ferry: run: *no field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
-says "a disk without an epoch file isn't the machine's" 1 "ferry: run: *no '.epoch' file beside it*" \
+says "a field that a lease doesn't have" 2 "ferry: run: *unknown lease field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
+says "a disk without an epoch file isn't the machine's" 1 "ferry: run: *no '.epoch' file*" \
     run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m pattern --disk "$disk" --lease "$(lease 5 60000 ,new-disks)"
 check "query shows the lease" sh -c 'ferry ps --format json >/dev/null && printf "{\"method\":\"query\"}\n" |
@@ -82,7 +82,7 @@ if command -v qemu-nbd >/dev/null; then # the lab has none
     server=$!
     await test -S "$work/nbd"
     says "a slow start takes the renewals that have arrived meanwhile" 0 "*slow: killed" slow_start 5
-    says "but not those of another epoch" 1 "*lease has run out*" slow_start 6
+    says "but not those of another epoch" 1 "*lease expired*" slow_start 6
     kill "$server"
 fi
 
@@ -98,7 +98,7 @@ answers "without a deadline" '*"invalid-params"*' ask m '{"method":"lease.renew"
 # ---- who decides where it runs ----
 answers "a move must carry the epoch" '*"not-allowed"*epoch*' \
     ask m '{"method":"migrate.start","params":{"to":"tcp://127.0.0.1:1"}}'
-answers "the right one" '*"not-allowed"*has the epoch 5, not 4*' \
+answers "the right one" '*"not-allowed"*epoch mismatch: expected 5, got 4*' \
     ask m '{"method":"migrate.start","params":{"to":"tcp://127.0.0.1:1","epoch":4}}'
 answers "so must a forced resume" '*"not-allowed"*' ask m '{"method":"resume","params":{"force":true}}'
 says "pausing is anybody's" 0 "m: paused" ferry pause m
@@ -112,8 +112,8 @@ check "a machine without a lease knows no renewal" sh -c '
 check "snapshot" ferry snapshot m "$work/snap"
 ferry kill m >/dev/null
 check "a kill works, and is reported" jq -e '.reason == "killed" and .epoch == 5' "$FERRY_RUNTIME_DIR/m/exit.json"
-says "a restore of a cluster's machine by hand" 1 "ferry: restore: *a cluster manages*" ferry restore --allow-dir "$work" --detach "$work/snap"
-says "with an old epoch" 1 "ferry: restore: *used by a later owner (epoch 5, this one has 4)*" \
+says "a restore of a cluster's machine by hand" 1 "ferry: restore: *belongs to a cluster machine*" ferry restore --allow-dir "$work" --detach "$work/snap"
+says "with an old epoch" 1 "ferry: restore: *newer owner (disk epoch 5, machine epoch 4)*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 4 60000)"
 says "with another machine's lease" 1 "ferry: restore: *another machine*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ac,epoch=9,deadline=$(in_ms 60000)"
@@ -140,7 +140,7 @@ check "a start" run m "pattern size=1M" --disk "$disk" --lease "$(lease 8 4000)"
 check "past the deadline it is lease-lost" await is_state m lease-lost
 first=$(digest m)
 answers "no renewal brings it back" '*"lease-lost"*' renew m 8 "$(in_ms 60000)"
-answers "no resume" '*"wrong-state"*lease is lost*' ask m '{"method":"resume"}'
+answers "no resume" '*"wrong-state"*lost its lease*' ask m '{"method":"resume"}'
 answers "no force" '*"wrong-state"*' ask m '{"method":"resume","params":{"force":true,"epoch":8}}'
 answers "no move" '*"wrong-state"*' ask m '{"method":"migrate.start","params":{"to":"tcp://127.0.0.1:1","epoch":8}}'
 answers "no reset" '*"wrong-state"*' ask m '{"method":"reset"}'
@@ -150,9 +150,9 @@ answers "a larger epoch lets it go on" '*"state":"running"*' reinstate m 9 "$(in
 moves() { [ "$(digest m)" != "$first" ]; }
 check "it runs" await moves
 check "until that deadline" await is_state m lease-lost
-says "a start without a lease doesn't take its disk" 1 "ferry: run: *a cluster manages*--force*" run other hello --disk "$disk"
+says "a start without a lease doesn't take its disk" 1 "ferry: run: *belongs to a cluster machine*--force*" run other hello --disk "$disk"
 ln -s "$disk" "$work/link"
-says "nor by a link" 1 "ferry: run: *a cluster manages*" run other hello --disk "$work/link"
+says "nor by a link" 1 "ferry: run: *belongs to a cluster machine*" run other hello --disk "$work/link"
 check "the disk is free for a forced start" run other hello --disk "$work/link" --force
 await stopped_as other power-off
 answers "after which the guest doesn't continue" '*"wrong-epoch"*outside the cluster*' reinstate m 10 "$(in_ms 60000)"
@@ -167,7 +167,7 @@ FERRY_RUNTIME_DIR=$work/next
 check "so that its successor runs" run m "exits count=10" --disk "$disk" --lease "$(lease 11 60000)"
 await stopped_as m power-off
 FERRY_RUNTIME_DIR=$work/run
-answers "after which the old memory is worth nothing" '*"wrong-epoch"*later owner*' reinstate m 12 "$(in_ms 60000)"
+answers "after which the old memory is worth nothing" '*"wrong-epoch"*newer owner*' reinstate m 12 "$(in_ms 60000)"
 ferry kill m >/dev/null
 
 # ---- a deadline that is lifted, and comes back ----
@@ -177,11 +177,11 @@ check "a machine with a deadline" run m "pattern size=1M" --lease "$(lease 15 40
 deadline=$(in_ms 4000)
 answers "has it lifted" '*"state":"running"*' change lift 10
 renew m 15 "$deadline" >/dev/null
-answers "an earlier call doesn't restore it" '*outdated*' change limit 9
+answers "an earlier call doesn't restore it" '*stale request*' change limit 9
 await past "$deadline"
 check "so the machine runs on, whatever renewals say" is_state m running
 answers "a later call restores it" '*"state":"running"*' change limit 11
-answers "a late call doesn't lift it again" '*outdated*' change lift 11
+answers "a late call doesn't lift it again" '*stale request*' change lift 11
 check "so the machine is paused" await is_state m lease-lost
 answers "and stays so" '*"lease-lost"*' change lift 12
 ferry kill m >/dev/null
@@ -198,7 +198,7 @@ check "takes its disks" await stopped "$late"
 await past "$deadline"
 kill -CONT "$late"
 wait $!
-check "is too late" grep -q "deadline has passed" "$work/late-answer"
+check "is too late" grep -q "deadline is in the past" "$work/late-answer"
 answers "and can continue later" '*"state":"running"*' reinstate m 22 "$(in_ms 60000)"
 ferry kill m >/dev/null
 
@@ -210,7 +210,7 @@ check "a machine with two disks" run m idle --disk "$disk" --disk "$second" --le
 check "loses its lease, too" await is_state m lease-lost
 cp "$second.epoch" "$work/saved"
 echo damaged >"$second.epoch"
-answers "it doesn't continue with one of them" '*second.epoch* is damaged*' reinstate m 24 "$(in_ms 60000)"
+answers "it doesn't continue with one of them" '*second.epoch* is corrupt*' reinstate m 24 "$(in_ms 60000)"
 cat "$work/saved" >"$second.epoch"
 answers "but with both, although the first has the epoch of that attempt" '*"state":"running"*' reinstate m 25 "$(in_ms 60000)"
 ferry kill m >/dev/null
@@ -247,7 +247,7 @@ says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the s
 # On one host no second one starts, whatever its runtime directory is.
 run m idle --lease "$(lease 42 60000 ",host=$uuid")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
-says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already runs this machine*" \
+says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already running this machine*" \
     run m hello --lease "$(lease 43 60000 ",host=$uuid")"
 FERRY_RUNTIME_DIR=$work/io
 rm -r "$work/io/m"

@@ -15,9 +15,9 @@ create() { # NAME TEST [OPTION]...: the test guest, with the image's disk
     ferry run small --name "$create_name" --kernel "$GUEST" --append "test=$create_test" --memory 64M "$@"
 }
 # ---- a start that fails ----
-says "a machine that ends before a login" 1 "*| *result=pass*has ended before login was possible*" \
+says "a machine that ends before a login" 1 "*| *result=pass*stopped before it was ready for login*" \
     create brief hello --detach
-says "a system that waits for repairs" 1 "*You are in emergency mode*can't start its system, and waits for repairs*" \
+says "a system that waits for repairs" 1 "*You are in emergency mode*failed to boot*emergency shell*" \
     create broken 'input ready="You are in emergency mode."' --detach
 ferry kill broken >/dev/null
 # Without `env`, commands in the background ignore Ctrl-C.
@@ -27,13 +27,13 @@ waits=$!
 await grep -q "^waits: " "$work/waits"
 kill -INT $waits
 wait $waits 2>/dev/null
-check "Ctrl-C ends the wait" grep -q "The machine runs on in the background" "$work/waits"
+check "Ctrl-C ends the wait" grep -q "The machine is still running in the background" "$work/waits"
 says "and not the machine" 0 "*waits*running*" ferry ps
 ferry kill waits >/dev/null
 printf 'packages: [nginx]\n' >"$work/wrong"
 says "user data of an unknown kind" 2 "*'#cloud-config'*" create web hello --user-data "$work/wrong"
-says "a user that can't be" 2 "*is not a user's name*" create web hello --user 'a b'
-says "options for images" 2 "*are for images*" ferry run "$GUEST" --user anna
+says "a user that can't be" 2 "*invalid user name*" create web hello --user 'a b'
+says "options for images" 2 "*require an image*" ferry run "$GUEST" --user anna
 
 # ---- a host without a network ----
 # shellcheck disable=SC2016 # for the inner shell
@@ -52,7 +52,7 @@ s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True
 taker=$!
 at_exit 'kill $taker $server'
 await test -s "$work/taken"
-says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") of this host is already in use*" \
+says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") is already in use on this host*" \
     ferry run debian:12 -p "$(cat "$work/taken"):80"
 
 # ---- the machine ----
@@ -103,8 +103,8 @@ says "its exit status" 7 "" printed ferry ssh web exit 7
 mkdir "$work/site" && echo hello >"$work/site/a file"
 check "copy a directory to the machine" ferry cp "$work/site" "web:$work/there"
 says "copy a file from it" 0 "hello" printed sh -c 'ferry cp "web:$1/there/a file" "$1/back" >/dev/null && cat "$1/back"' - "$work"
-says "two machines" 2 "*TARGET must be a machine's file*" ferry cp web:/a web:/b
-says "two files of this host" 2 "*TARGET must be a machine's file*" ferry cp ./web:a /b
+says "two machines" 2 "*target must be a guest path*" ferry cp web:/a web:/b
+says "two files of this host" 2 "*target must be a guest path*" ferry cp ./web:a /b
 ferry ssh-config >"$work/ssh"
 printf '%s\n' 'Host *' 'ProxyJump 127.0.0.1:1' 'ControlPath /shared' >>"$work/ssh"
 says "machines don't share a control connection" 1 "" sh -c 'ssh -TGF "$0" web.ferry | grep /shared' "$work/ssh"
@@ -150,6 +150,6 @@ ssh-keygen -q -t ed25519 -N '' -f "$work/other"
 serve "$work/other"
 says "a server with another host key" 255 "*HOST IDENTIFICATION HAS CHANGED*" ferry ssh web true
 ferry kill web >/dev/null
-says "a machine that has ended" 1 "*isn't running (ferry start web)" ferry ssh web
-says "a machine that isn't there" 1 "*no machine named 'other' that ferry can log in to*" ferry ssh other
+says "a machine that has ended" 1 "*isn't running*ferry start web" ferry ssh web
+says "a machine that isn't there" 1 "*cannot log in to 'other': no such saved machine*" ferry ssh other
 finish

@@ -19,15 +19,15 @@ ferry rm fg
 says "power-off without --debug-exit" 0 "*result=pass*" ferry run --name fg --kernel "$GUEST" --append test=hello --memory 32M
 check "the name was used again" jq -e '.reason == "power-off" and .exit_status == 0' "$FERRY_RUNTIME_DIR/fg/exit.json"
 says "rm" 0 "" ferry rm fg
-says "rm twice" 1 "ferry: rm: there is no machine named 'fg'*" ferry rm fg
+says "rm twice" 1 "ferry: rm: machine 'fg' not found*" ferry rm fg
 says "a kernel that is none" 1 "ferry: run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh
 truncate -s 1099511627776 "$work/huge" # costs nothing until it is read
-says "an initrd larger than the guest's memory" 1 "ferry: run: *no space for the initrd (1 TiB)*--memory*" \
+says "an initrd larger than the guest's memory" 1 "ferry: run: *initrd (1 TiB) doesn't fit*--memory*" \
     ferry run --name fg --kernel "$GUEST" --initrd "$work/huge" --memory 32M
-says "a kernel that is larger than any" 1 "ferry: run: *kernel '*huge': the kernel's file has 1 TiB*" ferry run --name fg --kernel "$work/huge"
+says "a kernel that is larger than any" 1 "ferry: run: *kernel '*huge': *too large (1 TiB*" ferry run --name fg --kernel "$work/huge"
 says "a kernel that is none, with --debug-exit" 2 "ferry: run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh --debug-exit
 says "too much memory" 1 "*guest RAM*" prlimit --as=2000000000 ferry run --name fg --kernel "$GUEST" --memory 4G --detach
-says "failed starts leave nothing" 1 "*no machine named 'fg'*" ferry logs fg
+says "failed starts leave nothing" 1 "*machine 'fg' not found*" ferry logs fg
 if [ "$(ferry run --name g --kernel "$GUEST" --append test=hello --memory 32M | grep -c result=pass)" = 1 ]; then
     ok "the last bytes reach a pipe"
 else
@@ -81,7 +81,7 @@ says "a path that a start request can't carry is refused" 2 "*isn't valid UTF-8"
     ferry run --kernel "$GUEST" --disk "$work/new,base=$work/$(printf '\377')"
 check "ps as JSON" sh -c \
     'ferry ps --format json | jq -e ".[0] | .name == \"web\" and .state == \"running\" and .cpus == 2 and .memory == 33554432"'
-says "a second start of the name is refused" 1 "ferry: run: a machine named 'web' is running*" run web hello
+says "a second start of the name is refused" 1 "ferry: run: a machine named 'web' is already running*" run web hello
 says "rm of a running machine is refused" 1 "ferry: rm: 'web' is running*" ferry rm web
 check "inspect" sh -c 'ferry inspect web >"$1" && jq -e ".name == \"web\" and (.kernel | startswith(\"/\"))" "$1"' sh "$work/web.json"
 says "pause" 0 "web: paused" ferry pause web
@@ -172,12 +172,12 @@ says "a snapshot in the place of what is no file" 1 "ferry: snapshot: '*/fifo' e
     ferry snapshot place "$work/fifo"
 check "which stays" [ -p "$work/fifo" ]
 says "in that of a directory" 1 "ferry: snapshot: '$work' is a directory*" ferry snapshot place "$work"
-says "to a port that is none" 1 "ferry: migrate: *:65536': *a port from 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
+says "to a port that is none" 1 "ferry: migrate: *:65536': *port 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
 # shellcheck disable=SC2016
-says "a description to a full disk" 1 "*can't be written: *" sh -c 'ferry inspect place >/dev/full'
+says "a description to a full disk" 1 "*cannot write output: *" sh -c 'ferry inspect place >/dev/full'
 # Whoever ignores SIGPIPE: the commands that go on for ever end with their reader.
 # shellcheck disable=SC2016
-says "a watch whose reader has gone" 1 "*can't be written: *" \
+says "a watch whose reader has gone" 1 "*cannot write output: *" \
     sh -c 'trap "" PIPE; { timeout 100 ferry stats -w place; echo $? >"$1"; } | :; exit "$(cat "$1")"' - "$work/status"
 ferry kill place >/dev/null
 
@@ -210,23 +210,23 @@ pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 await is_state dead ended
 says "kill -9: ps shows it" 0 "*dead *stopped (died)*" ferry ps -a
-says "kill -9: wait reports it" 1 "ferry: wait: the process of 'dead' died without a message: it was killed*" ferry wait dead
+says "kill -9: wait reports it" 1 "ferry: wait: the process for 'dead' died without a message: *it was killed*" ferry wait dead
 says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -STOP "$pid"
-says "a hung process is killed all the same" 0 "*its process * was killed*dead: killed" ferry kill dead
+says "a hung process is killed all the same" 0 "*process * was killed*dead: killed" ferry kill dead
 says "kill -9: rm" 0 "" ferry rm dead
 run hidden idle >/dev/null
 rm "$FERRY_RUNTIME_DIR"/hidden/* # its sandbox allows that
 says "a process that plays dead doesn't run twice" 1 "*lost its lock*ferry kill hidden*" ferry start hidden
-says "and is killed" 0 "*its process * was killed*hidden: killed" ferry kill hidden
+says "and is killed" 0 "*process * was killed*hidden: killed" ferry kill hidden
 check "and then removed" ferry rm hidden
 run dead input --cpus 2 >/dev/null
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -SEGV "$pid"
 await is_state dead ended
-says "a fault: wait says which" 1 "ferry: wait: the process of 'dead' died: SIGSEGV was sent by process $$ of *" ferry wait dead
+says "a fault: wait says which" 1 "ferry: wait: the process for 'dead' died: received SIGSEGV from PID $$ (UID *" ferry wait dead
 ferry rm dead
 
 # Its disk is free at once, although requests were under way.

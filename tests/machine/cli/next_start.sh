@@ -34,7 +34,7 @@ says "with the next settings" 0 "$next" settings third
 require "the snapshot is restored" ferry restore web one --yes
 says "the changes still wait" 0 "$now / $next" both web
 require "they take effect, and a later one" eval 'ferry kill web && ferry set web --memory 96M && ferry start web'
-says "a restore says what it undoes" 0 "*again as at the snapshot: memory*" ferry restore web one --yes
+says "a restore says what it undoes" 0 "*reverted to their snapshot values: memory*" ferry restore web one --yes
 says "and gives both descriptions back" 0 "$now / $next" both web
 require "the snapshot is exported and imported" eval 'ferry snapshot export web one "$work/web.ova" && ferry snapshot import "$work/web.ova" --name imported'
 says "with the next settings" 0 "64M 2 test=power *" settings imported
@@ -54,10 +54,10 @@ says "a restore continues with the old connection" 0 "*$work/a*" ferry inspect w
 says "and keeps the new one" 0 "*$work/b*" ferry inspect wired --next
 
 # ---- what stays behind ----
-says "a file says what it lacks" 0 "*the file lacks these changes for the next start: *memory*" ferry snapshot web --file "$work/web.snap"
+says "a file says what it lacks" 0 "*the file doesn't include these pending changes: *memory*" ferry snapshot web --file "$work/web.snap"
 require "a disk is unplugged until the next start" live_change web --remove disk0 --force
 for command in "backup web --to $repository" "snapshot web two" "clone web"; do
     # shellcheck disable=SC2086 # several words
-    says "ferry ${command%% *} says that its copy lacks the disk" 0 "*only gets at its next start: disk0*" ferry $command
+    says "ferry ${command%% *} says that its copy lacks the disk" 0 "*doesn't include these pending changes: disk0*" ferry $command
 done
 finish

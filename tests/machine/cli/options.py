@@ -53,7 +53,7 @@ class Command:
         self.words, self.help = words, ferry(*words, "--help-all").stdout
         rows = re.findall(r"^  (?:-., |    )--([a-z-]+)(?: (\S+))?(.*(?:\n {30}.*)*)", self.help, re.M)
         self.options = {name: (value, " ".join(text.split())) for name, value, text in rows}
-        self.examples = re.findall(r"^  [^#].*", self.help.partition("\nExamples:\n")[2], re.M)
+        self.examples = re.findall(r"^  [^#].*", self.help.partition("\nExamples:\n")[2].replace("\\\n", ""), re.M)
         usage = self.help.splitlines()[0].split(" | ")[0]
         for _ in range(3):
             usage = re.sub(r"\[[^][]*\]|\.\.\.", "", usage)
@@ -79,20 +79,20 @@ class Command:
 
 def check_tables(commands):
     remote = [c for c in commands if c.options.get("cluster", [""])[0]]
-    refusals("--cluster is never ignored", [(c.line("--cluster", NOWHERE), f"{NOWHERE}|is a machine of a cluster: use|cluster machines can.t") for c in remote])
-    refusals("nor in the forms without a name", [([*c.words, form, "--cluster", NOWHERE], "no effect|name the cluster's|of this host")
+    refusals("--cluster is never ignored", [(c.line("--cluster", NOWHERE), f"{NOWHERE}|cannot commit cluster machine|not supported for cluster machines") for c in remote])
+    refusals("nor in the forms without a name", [([*c.words, form, "--cluster", NOWHERE], "no effect|name is required in a cluster|supported for cluster machines")
                                                  for c in remote for form in re.findall(r"\| (--\S+)", c.help.splitlines()[0])])
     refusals("options for this host are refused with a cluster", [
-        (c.line("--cluster", NOWHERE, *c.option(name)), f"--{name}") for c in remote for name in c.section("Not for clusters")])
+        (c.line("--cluster", NOWHERE, *c.option(name)), f"--{name}") for c in remote for name in c.section("Standalone options")])
     relations = [(c, name, kind, other) for c in commands for name, (_, text) in c.options.items()
-                 for kind, other in re.findall(r"; (needs|not with|implies) --([a-z-]+)(?=;|$)", text)]
+                 for kind, other in re.findall(r"; (requires|conflicts with|implies) --([a-z-]+)(?=;|$)", text)]
     report("relations name options of the same command", [f"{c.words} --{name}" for c, name, _, other in relations
                                                           if other not in c.options])
-    refusals("an option without the one that it needs", [(c.line(*c.option(name)), f"needs --{other}")
-                                                         for c, name, kind, other in relations if kind == "needs"])
-    refusals("options that exclude each other", [(c.line(*c.option(name), *c.option(other)), "no effect with|needs --")
-                                                 for c, name, kind, other in relations if kind == "not with"])
-    report("the help lists --cluster apart", [c.words for c in remote if c.words[0] != "vm" and "cluster" not in c.section("For clusters")])
+    refusals("an option without the one that it needs", [(c.line(*c.option(name)), f"requires --{other}")
+                                                         for c, name, kind, other in relations if kind == "requires"])
+    refusals("options that exclude each other", [(c.line(*c.option(name), *c.option(other)), "cannot be used together|no effect with|requires --")
+                                                 for c, name, kind, other in relations if kind == "conflicts with"])
+    report("the help lists --cluster apart", [c.words for c in remote if c.words[0] != "vm" and "cluster" not in c.section("Cluster options")])
 
 
 def check_examples(commands):
@@ -112,15 +112,15 @@ def check_forms():
     Path("debian").write_bytes(b"")
     Path("web").write_bytes(b"")
     refusals("options of another form", [(line.split(), pattern) for line, pattern in [
-        ("run --kernel k --user anna", "for images"), ("run --kernel k --disk-size 1G", "for images"),
-        ("run --kernel k --no-wait", "for images"), ("run --cpus 4 --config config.json", "put --config first"),
+        ("run --kernel k --user anna", "require an image"), ("run --kernel k --disk-size 1G", "requires an image"),
+        ("run --kernel k --no-wait", "image-based"), ("run --cpus 4 --config config.json", "Put --config first"),
         ("rm --all --keep-disks", "no effect"), ("ps -q --format json", "no effect"), ("ssh --stdio -t web", "only forwards"),
         (f"restore web first --preload --cluster {NOWHERE}", "no effect"),
-        ("vm ls --cluster . --certificates .", "needs --cluster tls")]])
+        ("vm ls --cluster . --certificates .", "requires --cluster tls")]])
     refusals("neither a dot nor a file changes what a word means", [(line.split(), pattern) for line, pattern in [
-        ("snapshot web v1.2", "not a name for a snapshot.*--file"), ("vm restore web v1.2", "not a name for a snapshot"),
+        ("snapshot web v1.2", "invalid snapshot name.*--file"), ("vm restore web v1.2", "invalid snapshot name"),
         ("vm snapshot import web.ova", "on this host"),
-        ("restore web first", "no machine named 'web'"), ("run debian --cpus 1 --boot disk7", "disk7")]])
+        ("restore web first", "machine 'web' not found"), ("run debian --cpus 1 --boot disk7", "disk7")]])
 
 
 with tempfile.TemporaryDirectory() as work:

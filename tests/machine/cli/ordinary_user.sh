@@ -58,14 +58,14 @@ check "a machine can be removed" on a sh -c 'ferry kill old && ferry rm old'
 
 says "the other host has no machines" 0 "" list b
 says "and explains why" 0 "*belong to another host*" on b ferry ps -a
-says "it can't start the first host's machine" 1 "*no machine named*" on b ferry start web
+says "it can't start the first host's machine" 1 "*machine 'web' not found*" on b ferry start web
 migrate() {
     on "$2" ferry receive --listen tcp://127.0.0.1:0 --token secret-of-this-test --detach >"$work/place" &&
         on "$1" ferry migrate web "$(sed -n 's/^listening at //p' "$work/place")" --token secret-of-this-test &&
         await lists "$2" web=running
 }
 check "the machine migrates" migrate a b
-says "its old host doesn't start it again" 1 "*has migrated*" on a ferry start web
+says "its old host doesn't start it again" 1 "*was migrated*" on a ferry start web
 check "it migrates back" migrate b a
 check "the other host removes its own copy" on b ferry rm web
 check "the machine ends" on a ferry kill web
@@ -76,7 +76,7 @@ check "a backup is restored" on a sh -c 'mkdir .local/share && tar -cC moved . |
 says "the second host keeps its part" 0 "" list b
 says "a new host adopts the machine" 0 web on c ferry ps -aq
 check "and starts it" on c ferry start web
-says "then the old host no longer has it" 1 "*no machine named*" on a ferry start web
+says "then the old host no longer has it" 1 "*machine 'web' not found*" on a ferry start web
 
 chown 0 "$work/b/ferry-$user"
 check "a machine starts although another user has taken the name in /tmp" start b db

@@ -27,9 +27,9 @@ check "a size gets a new volume's name" sh -c "
     jq -e '.description.disks | (.[0].path | test(\"^san:web-[0-9a-f]{8}\$\")) and .[0].size == 21474836480 and .[0].path != .[1].path'"
 check "another name stays" sh -c "
     ferry vm create web --kernel /k --dry-run --disk san:data,size=1G | jq -e '.description.disks[0].path == \"san:data\"'"
-says "two sizes" 1 "*new volume of that size*" dry_run --disk san:20G,size=30G
-says "a type that doesn't exist" 2 "*'tape:1' is not a valid location for a pool: give /DIRECTORY, *lvm:GROUP*" ferryd --host-pool san=tape:1
-says "a group that can't be one" 2 "*'a/b' is not the name of a volume group*" ferryd --host-pool san=lvm:a/b
+says "two sizes" 1 "*new volume*separate size*" dry_run --disk san:20G,size=30G
+says "a type that doesn't exist" 2 "*invalid pool location 'tape:1': expected /DIRECTORY, *lvm:GROUP*" ferryd --host-pool san=tape:1
+says "a group that can't be one" 2 "*invalid volume group name 'a/b'*" ferryd --host-pool san=lvm:a/b
 
 # ---- directories ----
 mkdir "$work/pool"
@@ -69,7 +69,7 @@ fi
 tags() { cat "$LVM_STAND_IN/$group/$1.tags"; }
 is_clear() { [ "$(head -c $size "/dev/$group/$1" | tr -d '\0' | wc -c)" = 0 ]; }
 pool="{\"name\": \"fast\", \"type\": \"lvm\", \"path\": \"/dev/$group\", \"shared\": false}"
-says "a volume of LVM says what it does" 0 "clears the new volume, 100 %" prepare "$pool" web-1f2e3d4c $size
+says "a volume of LVM says what it does" 0 "wiping the new volume, 100%" prepare "$pool" web-1f2e3d4c $size
 check "has nothing of older volumes" is_clear web-1f2e3d4c
 check "and is marked as the machine's" [ "$(tags web-1f2e3d4c)" = "ferry.machine=$uuid" ]
 echo data >"/dev/$group/web-1f2e3d4c"
@@ -82,7 +82,7 @@ check "is cleared" is_clear web-1f2e3d4c
 check "one whose name the user has chosen, of a size that LVM must round" prepare "$pool" mine $((size - 100))
 check "the free space" [ "$(space "$pool" free)" = $((72 << 20)) ]
 says "too large a volume" 1 "*insufficient free space*" prepare "$pool" web-00000000 $((1 << 30))
-says "an evil name" 1 "*is not a name for a logical volume*" prepare "$pool" ../../etc $size
+says "an evil name" 1 "*invalid logical volume name*" prepare "$pool" ../../etc $size
 check "a volume of this machine" prepare "$pool" web-11111111 $size
 check "and a detached one" prepare "$pool" web-22222222 $size
 check "its deletion" undo "$pool" $uuid "1f2e3d4c 11111111"
@@ -107,13 +107,13 @@ pool="{\"name\": \"san\", \"type\": \"lvm\", \"path\": \"/dev/$group\", \"shared
 SANLOCK_RUN_DIR=$work/sanlock SANLOCK_PRIVILEGED=0
 export SANLOCK_RUN_DIR SANLOCK_PRIVILEGED
 mkdir "$SANLOCK_RUN_DIR"
-says "without sanlock there is no volume" 1 "*sanlock's daemon doesn't run*" prepare "$pool" san-11111111 $size
+says "without sanlock there is no volume" 1 "*sanlock daemon isn't running*" prepare "$pool" san-11111111 $size
 sanlock daemon -w 0 -h 0 -l 0 -U "$(id -un)" -G "$(id -gn)" -e h1
 check "sanlock runs" await sanlock client status
 lvcreate --name ferry-lockspace --size $((16 << 20))b $group
 sanlock client init -s "san:0:/dev/$group/ferry-lockspace:0" -o 1 >/dev/null
 sanlock client init -r "san:metadata:/dev/$group/ferry-lockspace:$((8 << 20))" >/dev/null
-says "a host that hasn't joined" 1 "*has not joined the pool's lockspace*" prepare "$pool" san-11111111 $size
+says "a host that hasn't joined" 1 "*hasn't joined the pool's lockspace*" prepare "$pool" san-11111111 $size
 check "it joins when it reports its free space" [ "$(space "$pool" free)" -gt 0 ]
 check "a shared volume" prepare "$pool" san-11111111 $size
 check "is cleared" is_clear san-11111111

@@ -9,7 +9,7 @@ has_printed() { ferry logs "$1" | grep -q "$2"; }
 
 require "a guest crashes" run web "crash mode=panic" --disk "$work/disk,size=1M"
 await is_state web ended
-says "its first run has no previous one" 1 "*no logs of a previous run of 'web'" ferry logs --previous web
+says "its first run has no previous one" 1 "*no previous logs found for 'web'*" ferry logs --previous web
 mv "$work/disk" "$work/aside"
 check "a start fails" not ferry start web
 says "and leaves the console's log" 0 "*crash mode=panic*" ferry logs web
@@ -22,15 +22,15 @@ await has_printed web "power ready"
 check "with a new log" not has_printed web "crash mode=panic"
 says "--previous has the guest's last words" 0 "*crash mode=panic*" ferry logs --previous web
 says "and the crash report" 0 "*the guest crashed*" ferry logs --previous --vmm web
-says "ferry why names that end" 0 "*previous run has ended at *: crash*ferry logs --previous web*" ferry why web --interval 10ms
+says "ferry why names that end" 0 "*previous run ended at *: crash*ferry logs --previous web*" ferry why web --interval 10ms
 
 ferry set web --restart on-failure >/dev/null
 require "a restart applies a policy" ferry restart web
 await has_printed web "power ready"
 kill -KILL "$(ferry ps --format json | jq '.[0].pid')"
-await sh -c 'ferry logs --vmm web | grep -q "started again by its policy"'
+await sh -c 'ferry logs --vmm web | grep -q "restarted by the restart policy"'
 await is_state web running
-says "a process without a report is named, too" 0 "*previous run died without a message*" ferry why web --interval 10ms
+says "a process without a report is named, too" 0 "*previous run*died without a message*" ferry why web --interval 10ms
 ferry kill web >/dev/null
 check "ferry rm removes the machine" ferry rm web
 check "with the logs of both runs" [ ! -e "$FERRY_RUNTIME_DIR/web" ]
@@ -45,7 +45,7 @@ rm -r "$FERRY_RUNTIME_DIR"
 says "ps shows it without its runtime directory" 0 "*db *unreachable (runtime files deleted)*" ferry ps
 says "and doesn't call it ended" 0 unreachable state db
 for command in start restart stop rm; do
-    says "$command refuses" 1 "*'db' still runs*ferry kill db*" ferry $command db
+    says "$command refuses" 1 "*'db' *running*ferry kill db*" ferry $command db
 done
 check "ferry kill ends it" ferry kill db
 check "also the one without a name" ferry kill "$nameless"

@@ -16,14 +16,14 @@ require "it has a backup" ferry backup web --to "$repository"
 require "and a schedule" ferry backup schedule add web --to "$repository" --no-timer
 before=$(identity web)
 
-says "a name that is taken is rejected" 1 "*already a machine named 'copy'*" ferry rename web copy
-says "so is an invalid name" 1 "*a name has*" ferry rename web ../shop
-says "and an unknown machine" 1 "*no machine named 'nobody'*" ferry rename nobody shop
+says "a name that is taken is rejected" 1 "*machine 'copy' already exists*" ferry rename web copy
+says "so is an invalid name" 1 "*'../shop': expected 1 to 40*" ferry rename web ../shop
+says "and an unknown machine" 1 "*machine 'nobody' not found*" ferry rename nobody shop
 for lock in migration snapshots description.json.partial; do
     says "and a machine whose $lock is locked" 1 "*cannot rename 'web'*" flock "$machines/web/$lock" ferry rename web shop
 done
 ferry create "$GUEST" --name reader --disk "$machines/web/seed.iso,ro" >/dev/null
-says "and one whose file another machine uses" 1 "*'reader' needs*" ferry rename web shop
+says "and one whose file another machine uses" 1 "*'reader' depends on*" ferry rename web shop
 printf 'migrated \n' >"$machines/reader/migration"
 says "and one that migrated away" 1 "*migrated to another host*" ferry rename reader shop
 ferry rm --yes reader 2>/dev/null
@@ -38,7 +38,7 @@ check "its host key" grep -q '^shop.ferry ssh-' "$machines/shop/known_hosts"
 check "its backups" json_is 'length == 1' ferry backup ls shop
 check "and its schedule" json_is 'map(.machine) == ["shop"]' ferry backup schedule ls
 check "the inventory has no old paths" json_is 'all(.missing | not)' ferry disk ls
-says "its image is still in use" 1 "*base of the disk*ferry rm shop*" ferry image rm tiny
+says "its image is still in use" 1 "*in use by * machine*ferry rm shop*" ferry image rm tiny
 
 require "a new machine takes the old name" run web idle tiny --no-wait --disk-size 1M
 check "with another MAC address" [ "$(mac web)" != "$(mac shop)" ]

@@ -35,7 +35,7 @@ says "ferry wait still says how it has ended" 0 "brief: killed" cat "$work/waite
 run brief idle --rm >/dev/null
 kill -9 "$(pid_of brief)"
 check "nor does one whose process was killed" await no_trace brief
-says "a temporary machine isn't started again" 2 "*--rm removes the machine*" run brief idle --rm --restart always
+says "a temporary machine isn't started again" 2 "*--rm and --restart cannot be used together*" run brief idle --rm --restart always
 
 # ---- ferry restart ----
 check "a machine" run web idle
@@ -44,7 +44,7 @@ says "is restarted" 0 "*was killed*web" ferry restart web --timeout 1s
 check "in a new process" runs_again web "$pid"
 ferry kill web >/dev/null
 says "restart starts an ended machine" 0 web ferry restart web
-says "but no missing one" 1 "*no machine named 'nobody'*" ferry restart nobody
+says "but no missing one" 1 "*machine 'nobody' not found*" ferry restart nobody
 ferry kill web >/dev/null && ferry rm web
 
 cp "$GUEST" "$work/kernel"
@@ -53,35 +53,35 @@ require "a machine with files" ferry run -d --name needy --kernel "$work/kernel"
 pid=$(pid_of needy)
 for file in kernel data; do
     mv "$work/$file" "$work/away"
-    says "a restart needs the $file" 1 "*'needy' runs on*/$file'*: No such file*" ferry restart needy --timeout 1ms
+    says "a restart needs the $file" 1 "*'needy'*left running*/$file'*: No such file*" ferry restart needy --timeout 1ms
     mv "$work/away" "$work/$file"
 done
 # refuses REASON SETTING BACK: the setting is saved for the next start, which it would prevent.
 refuses() {
     # shellcheck disable=SC2086 # several words
     ferry set needy $2 >/dev/null 2>&1
-    says "a restart checks $2" 1 "*'needy' runs on*$1*" ferry restart needy --timeout 1ms
+    says "a restart checks $2" 1 "*'needy'*left running*$1*" ferry restart needy --timeout 1ms
     # shellcheck disable=SC2086
     ferry set needy $3 >/dev/null
 }
-refuses "no NUMA node 63" "--numa-node 63" "--remove numa-node"
+refuses "node 63 doesn't exist" "--numa-node 63" "--remove numa-node"
 ferry snapshot needy before >/dev/null && ferry set needy --numa-node 63 >/dev/null 2>&1
-says "so does a restore" 1 "*no NUMA node 63*" ferry restore needy before --yes
+says "so does a restore" 1 "*node 63 doesn't exist*" ferry restore needy before --yes
 ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before >/dev/null
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
-    refuses "none of the CPUs 255" "--io-affinity 255" "--remove io-affinity"
+    refuses "no CPU in '255'" "--io-affinity 255" "--remove io-affinity"
 fi
-refuses "are available" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
-refuses "needs the feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both
-refuses "not a kernel" "--kernel $work/data" "--kernel $work/kernel"
+refuses "low on memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
+refuses "doesn't support CPU feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both
+refuses "unsupported format" "--kernel $work/data" "--kernel $work/kernel"
 truncate -s 33M "$work/initrd"
-refuses "no space for the initrd" "--initrd $work/initrd" "--remove initrd"
+refuses "initrd*doesn't fit" "--initrd $work/initrd" "--remove initrd"
 if [ "$(cat /proc/sys/vm/overcommit_memory)" = 1 ]; then
     skip "a restart checks --memory 60T" "this kernel grants any amount of memory"
 else
-    refuses "choose less with --memory" "--memory 60T" "--memory 32M"
+    refuses "smaller --memory" "--memory 60T" "--memory 32M"
 fi
-refuses "is in use" "--vsock cid=6,socket=$work/kernel" "--remove vsock"
+refuses "is already in use" "--vsock cid=6,socket=$work/kernel" "--remove vsock"
 
 ferry snapshot needy before >/dev/null && mv "$work/data" "$work/away" && cp "$work/away" "$work/data"
 says "a restart doesn't drop a disk whose path another file has taken" 1 "*no longer the file*" ferry restart needy --timeout 1ms
@@ -95,11 +95,11 @@ truncate -s 1M "$work/backing" "$work/lent"
 qemu-img create -q -f qcow2 -b "$work/backing" -F raw "$work/top.qcow2"
 require "a machine with more disks" run layered disks --disk "$work/top.qcow2,backing=$work/backing" --disk "$work/lent"
 mv "$work/backing" "$work/away"
-says "a restart needs the backing file" 1 "*'layered' runs on*backing file*No such file*" ferry restart layered --timeout 1ms
+says "a restart needs the backing file" 1 "*'layered'*left running*backing file*No such file*" ferry restart layered --timeout 1ms
 mv "$work/away" "$work/backing"
 await grep -q 'disks ready' "$FERRY_RUNTIME_DIR/layered/console.log"
 live_change layered --remove disk1 && run borrower idle --disk "$work/lent" >/dev/null
-says "and a disk that was unplugged" 1 "*'layered' runs on*lent' is in use*" ferry restart layered --timeout 1ms
+says "and a disk that was unplugged" 1 "*'layered'*left running*lent' is in use*" ferry restart layered --timeout 1ms
 ferry rm --force layered borrower 2>/dev/null
 
 # ---- the program that starts a machine again ----
@@ -119,8 +119,8 @@ check "by the new version" test -e "$work/updated"
 ferry kill kept >/dev/null && ferry rm kept >/dev/null
 
 # ---- --restart ----
-says "a policy needs a name" 2 "*--restart needs a machine with a name*" ferry run --kernel "$GUEST" --detach --restart always
-says "and a machine in the background" 2 "*--restart needs --detach*" ferry run --kernel "$GUEST" --name web --restart always
+says "a policy needs a name" 2 "*--restart requires --name*" ferry run --kernel "$GUEST" --detach --restart always
+says "and a machine in the background" 2 "*--restart requires --detach*" ferry run --kernel "$GUEST" --name web --restart always
 run away idle --restart always >/dev/null
 ferry inspect away >"$work/away.json"
 FERRY_DATA_DIR=$work/far ferry receive --config "$work/away.json" --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --detach >"$work/receive" 2>&1
@@ -167,7 +167,7 @@ ferry kill unless >/dev/null
 ferry kill failure >/dev/null
 # A machine that always ends at once, until it is stopped while it has ended.
 check "a machine that fails" run crash "crash mode=triple" --restart on-failure
-crash_restarts() { grep -q "restart 2" "$FERRY_RUNTIME_DIR/crash/log"; }
+crash_restarts() { grep -q "restart policy (attempt 2" "$FERRY_RUNTIME_DIR/crash/log"; }
 check "is started again and again" await crash_restarts
 restarting() { ferry ps --format json | grep -q '"restarting"'; }
 check "which ferry ps shows" await restarting
@@ -190,9 +190,9 @@ for delay in 0 0.1 0.15 0.3; do
     done
 done
 check "one that may fail once more" run twice "crash mode=triple" --restart on-failure:1
-twice_stopped() { grep -q "restart 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
+twice_stopped() { grep -q "restart policy (attempt 1" "$FERRY_RUNTIME_DIR/twice/log" && no_supervisor; }
 check "is started once more" await twice_stopped
-check "and no more" sh -c '! grep -q "restart 2" "$1"' - "$FERRY_RUNTIME_DIR/twice/log"
+check "and no more" sh -c '! grep -q "restart policy (attempt 2" "$1"' - "$FERRY_RUNTIME_DIR/twice/log"
 says "no number makes no sense" 2 "*on-failure:N*" run never idle --restart on-failure:x
 says "a machine that ends well" 0 off run off hello --restart on-failure
 check "stays ended" await is_state off ended
@@ -213,12 +213,12 @@ check "the host is down" await host_is_down
 says "after a crash of the host both start" 0 "always
 unless" ferry start --at-boot
 check "and a temporary machine is removed" no_trace brief
-says "a name doesn't fit" 2 "*give names, or only --at-boot*" ferry start --at-boot always
+says "a name doesn't fit" 2 "*either machine names or --at-boot*" ferry start --at-boot always
 
 # ---- at shutdown ----
 run stopped idle --restart unless-stopped >/dev/null
 ferry stop stopped --timeout 1s >/dev/null
-says "a name doesn't fit there either" 2 "*give names, or only --at-shutdown*" ferry stop --at-shutdown always
+says "a name doesn't fit there either" 2 "*either machine names or --at-shutdown*" ferry stop --at-shutdown always
 says "at shutdown all end" 0 "*always*unless*" bash -o pipefail -c 'ferry stop --at-shutdown --timeout 1s | sort'
 check "and are not started again by their policies" [ "$(ferry ps --format json | jq length)" = 0 ]
 says "at boot, all come back but those that a user had stopped" 0 "always

@@ -62,7 +62,7 @@ check "a snapshot is written" ferry snapshot still "$work/snapshot"
 ferry kill still >/dev/null
 # The first run had a user of its own. A machine with control groups is root's, without capabilities.
 run still "idle seconds=0" --cpu-weight 50 >/dev/null
-check "with CPU time settings it has namespaces, too" sh -c '! grep "no namespaces of its own" "$1"' - "$FERRY_RUNTIME_DIR/still/log"
+check "with CPU time settings it has namespaces, too" sh -c '! grep "namespace isolation unavailable" "$1"' - "$FERRY_RUNTIME_DIR/still/log"
 ferry kill still >/dev/null
 check "and says how it has ended" jq -e '.reason == "killed"' "$FERRY_RUNTIME_DIR/still/exit.json"
 check "a restored machine runs" ferry restore "$work/snapshot" again --detach
@@ -99,5 +99,5 @@ if run group "idle seconds=0" --sandbox off --cpu-backend cgroup1 --cpu-weight 5
 else
     skip "control groups of version 1" "none can be made here"
 fi
-says "other words are refused" 2 "*sandbox*isn't one of: on, off*" ferry run --name x --kernel "$GUEST" --sandbox maybe
+says "other words are refused" 2 "*sandbox*expected one of on, off*" ferry run --name x --kernel "$GUEST" --sandbox maybe
 finish

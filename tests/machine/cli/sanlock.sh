@@ -50,7 +50,7 @@ done
 check "the lockspace is made" sanlock client init -s "pool:0:$storage/lockspace:0" -o 1
 check "and the disk's lease" sanlock client init -r "pool:disk:$storage/epoch:$((8 << 20))"
 host 1
-says "a host that hasn't joined the lockspace can't write" 1 "*this host has not joined*" run early idle --disk "$disk" --lease "$(lease 4 60000 ,new-disks)"
+says "a host that hasn't joined the lockspace can't write" 1 "*this host hasn't joined*" run early idle --disk "$disk" --lease "$(lease 4 60000 ,new-disks)"
 for i in 1 2; do
     host $i
     check "host $i joins" sanlock client add_lockspace -s "pool:$i:$storage/lockspace:0" -o 1
@@ -79,7 +79,7 @@ host 2
 ferry kill m >/dev/null
 host 1
 check "and is refused in the end" await stopped_as old failed
-check "because a later one has written" sh -c 'ferry logs --vmm old | grep "later owner (epoch 6"'
+check "because a later one has written" sh -c 'ferry logs --vmm old | grep "newer owner (disk epoch 6"'
 
 # The machine loses its own lease first, and gives the disk up by itself.
 check "a machine past its deadline" run m idle --disk "$disk" --lease "$(lease 7 4000)"

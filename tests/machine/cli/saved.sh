@@ -16,7 +16,7 @@ check "and a restart policy" ferry set web --restart always
 FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --disk disk0="$work/web.img" --detach >"$work/receive" 2>&1
 check "migrates" ferry migrate web "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 ferry kill web --runtime-dir "$work/other" >/dev/null # so that only the record speaks against a new one
-says "the same command makes no second machine" 1 "*'web' belongs to the old copy*ferry rm web*" create_web
+says "the same command makes no second machine" 1 "*'web' is in use by the old copy*ferry rm web*" create_web
 says "nor does a boot start it" 0 "" ferry start --at-boot
 check "after rm it makes a new one" ferry rm web
 check "with the same disk" create_web
@@ -24,16 +24,16 @@ check "which ends" ends web
 
 # ---- who can write there ----
 chmod 0777 "$machines/web"
-says "a directory that others can write to is refused" 1 "*other users can write to*/machines/web'*chmod go-w*" ferry start web
-says "also by rm" 1 "*other users can write to*" ferry rm web
+says "a directory that others can write to is refused" 1 "*/machines/web' is writable by other users*chmod go-w*" ferry start web
+says "also by rm" 1 "*writable by other users*" ferry rm web
 chmod 0700 "$machines/web"
 chmod 0777 "$machines"
-says "nor may they write above it" 1 "*other users can write to*/machines'*" ferry start web
-says "a new machine isn't put there" 1 "*other users can write to*" run new idle
+says "nor may they write above it" 1 "*/machines' is writable by other users*" ferry start web
+says "a new machine isn't put there" 1 "*writable by other users*" run new idle
 chmod 0700 "$machines"
 if [ "$(id -u)" = 0 ]; then
     chown 12345 "$machines/web"
-    says "nor may it belong to another user" 1 "*/machines/web' belongs to user 12345*" ferry start web
+    says "nor may it belong to another user" 1 "*/machines/web' is owned by another user (UID 12345)*" ferry start web
     chown 0 "$machines/web"
 else
     skip "nor may it belong to another user" "needs root"
@@ -42,7 +42,7 @@ fi
 # ---- a FIFO in place of a file ----
 mv "$machines/web/description.json" "$work/description.json"
 mkfifo "$machines/web/description.json"
-says "a FIFO as description is no description" 1 "*reading '*description.json'*" timeout 60 ferry start web
+says "a FIFO as description is no description" 1 "*read '*description.json'*" timeout 60 ferry start web
 check "ps doesn't wait for it" timeout 60 ferry ps -a
 mv "$work/description.json" "$machines/web/description.json"
 check "with the description it starts" ferry start web
@@ -68,14 +68,14 @@ GNUTLS_SYSTEM_PRIORITY_FILE=$work/gnutls ferry run small --name slow --kernel "$
     >"$work/slow" 2>&1 7>&- &
 creation=$!
 check "a machine is being created" await is_state slow creating
-says "rm leaves it alone" 1 "*'slow' is just being created*" ferry rm slow
+says "rm leaves it alone" 1 "*'slow' is being created*" ferry rm slow
 rm "$work/gnutls" && exec 7>&-
 if wait $creation; then ok "it is complete"; else not_ok "it is complete" "$(cat "$work/slow")"; fi
 check "it ends" ends slow
 check "it starts again" ferry start slow
 check "it ends again" ends slow
 check "rm removes it now" ferry rm slow
-says "a temporary machine from an image" 1 "*slow*ended before login was possible*" \
+says "a temporary machine from an image" 1 "*slow*stopped before it was ready for login*" \
     ferry run small --rm --name slow --kernel "$GUEST" --append test=hello --memory 64M --net none --detach
 check "leaves nothing" [ ! -e "$machines/slow" ]
 

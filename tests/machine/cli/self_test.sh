@@ -25,7 +25,7 @@ check "a signal removes its files" test ! -e "$directory"
 check "and its machines" await not pgrep -f "$own/"
 
 rm "$own/ferry-machine"
-says "a failure names no path" 1 "*bad *boot*neither in 'PATH' nor in 'PATH'*failed" self_test
+says "a failure names no path" 1 "*bad *boot*find ferry-machine*in 'PATH' or 'PATH'*failed" self_test
 
 # In the place of a machine: a guest whose clock jumps, and that reads wrong data afterwards.
 cat >"$own/ferry-machine" <<'END'
@@ -35,7 +35,7 @@ case $(/bin/cat "/dev/fd/$2") in *test=blk*) echo "ferry-guest: blk error sector
 printf 'ferry-guest: %s\n' "idle beat=1 ms=0" "idle beat=4 ms=900000" "gap ready" "result=pass"
 END
 chmod +x "$own/ferry-machine"
-says "faults of a guest are reported" 1 "*ok *boot*bad *time*ms ahead*bad *disk*sector=7*bad *network*has ended*" self_test
+says "faults of a guest are reported" 1 "*ok *boot*bad *time*ms ahead*bad *disk*sector=7*bad *network*machine stopped*" self_test
 verdict() { self_test --format json | jq -r '.findings[] | select(.subject == "self-test") | .verdict'; }
 says "also as JSON" 0 bad verdict
 finish

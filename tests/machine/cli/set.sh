@@ -17,11 +17,11 @@ await sh -c 'ferry balloon small --format json | jq -e .driver'
 says "with a driver, it comes at once" 0 "small: memory 28 MiB: now" ferry set small --memory 28M
 ferry rm --force small >/dev/null
 says "more than at the start doesn't" 0 "web: memory 48 MiB: at the next start" ferry set web --memory 48M
-says "but the guest gets back what the balloon has taken" 0 "*wanted: 32 MiB*" ferry balloon web
+says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" ferry balloon web
 says "CPU time" 0 "web: CPU time: now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
-    says "settings that the machine refuses" 1 "*'web': *none of the CPUs 255*" ferry set web --cpus 3 --cpu-affinity 255
+    says "settings that the machine refuses" 1 "*'web': *invalid affinity 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
 says "a disk" 0 "web: disk1 added: now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
@@ -79,22 +79,22 @@ check "and keeps its address and the port of ferry ssh" has web \
 check "its ports stay if the option has none" ferry set web --net net0=user
 check "all of them" has web '.nets[0].forward == ["tcp=127.0.0.1/20001:22", "tcp=9090:90"]'
 says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferry set web --net "net0=socket=$work/wire"
-says "a card that isn't there" 1 "*no device 'net3'*" ferry set web --net net3=user
+says "a card that isn't there" 1 "*device 'net3' not found*" ferry set web --net net3=user
 says "removing the NIC warns about its ports" 0 "*warning: *9090->90/tcp*warning: *ferry ssh*" ferry set web --remove net0
 
-says "a device that isn't there" 1 "*'web': it has no device 'disk7', only disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
+says "a device that isn't there" 1 "*'web': device 'disk7' not found. The machine has disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]
 says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M
 check "changes nothing either" has web '.memory == 50331648'
-says "an ID isn't mistaken for a new file" 1 "*no device 'disk5'*" ferry set web --disk disk5,size=1M
+says "an ID isn't mistaken for a new file" 1 "*device 'disk5' not found*" ferry set web --disk disk5,size=1M
 says "nor is a guest's device name" 2 "*such as disk0*" ferry set web --disk vda,size=2M
 says "nor Incus's name for the first disk" 2 "*such as disk0*" ferry set web --disk root,size=2M
 mkdir "$work/below"
 says "a relative path is recognized" 1 "*already attached as disk0*" env -C "$work/below" ferry set web --disk ./../first
 says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web --disk "$work/first,size=2M"
 require "a disk grows after a snapshot" eval 'ferry snapshot web small && ferry set web --disk-size +1M'
-says "a restore says that it undoes that" 0 "*disk0 is back to its earlier size of 1 MiB*" ferry restore web small --yes
-says "a size needs a unit" 2 "*needs a unit*" ferry set web --disk-size +1024
+says "a restore says that it undoes that" 0 "*disk0 reverted to its previous size of 1 MiB*" ferry restore web small --yes
+says "a size needs a unit" 2 "*missing a unit*" ferry set web --disk-size +1024
 says "a disk doesn't shrink" 1 "*cannot change 'web'*" ferry set web --disk-size 512K --cpus 4
 check "and the rest of that command isn't applied" has web '.cpus == 2'
 ferry create "$GUEST" --name sleeper --disk "$work/busy,size=1M" >/dev/null
@@ -113,9 +113,9 @@ unnamed=$(ferry run -d --kernel "$GUEST" --append test=disks --memory 32M 2>/dev
 says "an unnamed machine is changed live" 0 "*CPU time: now (not saved)*disk0 added: now (not saved)*" \
     ferry set "$unnamed" --cpu-weight 50 --disk "$work/loose,size=1M"
 says "and so are its disks" 0 "*disk0 size 2 MiB: now (not saved)*" ferry set "$unnamed" --disk-size +1M
-says "but it has no next start" 1 "*2 CPUs*needs a restart*" ferry set "$unnamed" --cpus 2 --remove disk0
+says "but it has no next start" 1 "*2 CPUs*requires a restart*" ferry set "$unnamed" --cpus 2 --remove disk0
 check "so that command changes nothing" has "$unnamed" '(.disks | length) == 1 and .cpu_time.weight == 50'
 
 says "no change" 2 "*nothing to change*" ferry set web
-says "no machine" 1 "*there is no machine named 'nobody'*" ferry set nobody --cpus 2
+says "no machine" 1 "*machine 'nobody' not found*" ferry set nobody --cpus 2
 finish

@@ -30,7 +30,7 @@ place='{"to":"tcp://127.0.0.1:1"}'
 answers "a machine can't connect by itself" '{"id":6,"method":"migrate.start","params":'"$place"'}' \
     '.error.code == "invalid-params" and (.error.message | contains("\"connector\""))'
 check "nor to an interface by its name" sh -c 'tests/machine/migrate/start_move.py "$0" "$1" |
-    jq -e ".error.message | contains(\"by its number\")"' "$socket" '{"to":"tcp://[fe80::1%lo]:1"}'
+    jq -e ".error.message | contains(\"numeric interface index\")"' "$socket" '{"to":"tcp://[fe80::1%lo]:1"}'
 check "with a connector it tries" sh -c 'tests/machine/migrate/start_move.py "$0" "$1" | jq -e ".result.phase"' "$socket" "$place"
 check "which ends" await sh -c 'ferry migrate m --status --format json | jq -e ".phase == \"failed\""'
 

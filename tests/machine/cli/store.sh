@@ -22,7 +22,7 @@ says "put" 0 "revision *" ferry cluster store put key value
 says "get" 0 "value" ferry cluster store get key
 says "get of nothing" 1 "*" ferry cluster store get nothing
 says "get of a range" 0 "first*1*key*value*" ferry cluster store get --prefix "" --limit 10
-says "a wrong key" 1 "ferry: cluster store put: not a valid request*" ferry cluster store put "" value
+says "a wrong key" 1 "ferry: cluster store put: invalid request*" ferry cluster store put "" value
 
 # txn NAME STATUS PATTERN JSON
 txn() {
@@ -38,16 +38,16 @@ for wrong in '{"compare":[],"then":[{"put":"key","value":"no"}]}' \
     '{"if":[{"key":"key","target":"version","is":"<","to":-1}],"then":[{"put":"key","value":"no"}]}' \
     '{"then":[{"put":"key","value":"no","lease":"7"}]}' '{"then":[{"get":"key","limit":-1}]}' \
     '{"then":[{"put":"key","vlaue":"no"}]}' '{"then":{"put":"key","value":"no"}}' '{"then":[{"put":7}]}' '[]' 'x'; do
-    txn "no transaction: $wrong" 0 "ferry: cluster store txn: the standard input is not a transaction*" "$wrong"
+    txn "no transaction: $wrong" 0 "ferry: cluster store txn: invalid transaction on standard input*" "$wrong"
 done
 says "none of these has done anything" 0 "new" ferry cluster store get key
 
 revision=$(ferry cluster store get key --format json | jq .revision)
-says "no revision" 2 "*'5x' is not a revision*" ferry cluster store compact 5x
-says "no lease" 2 "*'18446744073709551617' is not the number of a lease*" ferry cluster store lease revoke 18446744073709551617
+says "no revision" 2 "*invalid revision '5x'*" ferry cluster store compact 5x
+says "no lease" 2 "*invalid lease ID '18446744073709551617'*" ferry cluster store lease revoke 18446744073709551617
 check "compact" ferry cluster store compact "$revision"
-says "a compacted revision" 1 "*compacted away; the oldest revision is $revision" ferry cluster store get key --revision 2
-says "a watch of one" 1 "*compacted away; the oldest revision is $((revision + 1))" ferry cluster store watch key --revision 2
+says "a compacted revision" 1 "*compacted; the oldest revision is $revision" ferry cluster store get key --revision 2
+says "a watch of one" 1 "*compacted; the oldest revision is $((revision + 1))" ferry cluster store watch key --revision 2
 ferry cluster store watch key --revision $((revision + 1)) >"$work/events" &
 watch_pid=$!
 ferry cluster store put key later >/dev/null
@@ -60,7 +60,7 @@ says "renew" 0 "lease $lease ttl 60s" ferry cluster store lease renew "$lease"
 says "leases" 0 "*$lease*60*1*" ferry cluster store lease list
 check "revoke" ferry cluster store lease revoke "$lease"
 says "its key is gone" 1 "*" ferry cluster store get leased
-says "renew of none" 1 "*there is no such lease*" ferry cluster store lease renew "$lease"
+says "renew of none" 1 "*lease not found*" ferry cluster store lease renew "$lease"
 
 # ---- snapshots of a large store ----
 status() { ferry cluster store status --format json | jq "$1"; }
@@ -85,7 +85,7 @@ says "it isn't written again for a few small changes" 0 "$snapshot" status .snap
 fill 21 # the snapshot is a little larger than its values
 check "but when the log has grown by its size" await has_snapshot "$snapshot"
 
-says "check of a running member" 1 "*a member uses it*" ferry cluster store check "$work/data"
+says "check of a running member" 1 "*in use by a store member*" ferry cluster store check "$work/data"
 member_ends
 says "check" 0 "member *log_last *" ferry cluster store check "$work/data"
 segment=$(find "$work/data" -name 'wal-*' | head -n 1)
@@ -94,5 +94,5 @@ says "check of a damaged log" 1 "*$(basename "$segment")*offset 4096*" ferry clu
 says "check changes nothing" 1 "*offset 4096*" ferry cluster store check "$work/data"
 says "a member doesn't start on it" 1 "*offset 4096*" ferryd --store-only --data "$work/data" --name one \
     --listen-peer "unix:$work/peer" --listen-client "$FERRY_STORE" --bootstrap
-says "no member there" 1 "ferry: cluster store get: store: no connection to $FERRY_STORE*" ferry cluster store get key --timeout 1s
+says "no member there" 1 "ferry: cluster store get: cannot connect to the store at $FERRY_STORE*" ferry cluster store get key --timeout 1s
 finish

@@ -44,7 +44,7 @@ shows 'line="abc"' && ok "keys reach the guest" || not_ok "keys reach the guest"
 type_keys '\003x\r'
 shows 'length=2' && ok "Ctrl-C is the guest's" || not_ok "Ctrl-C is the guest's" "$(cat "$out")"
 type_keys '\035'
-shows 'k kill' && ok "Ctrl-] opens the menu" || not_ok "Ctrl-] opens the menu" "$(cat "$out")"
+shows 'k = kill' && ok "Ctrl-] opens the menu" || not_ok "Ctrl-] opens the menu" "$(cat "$out")"
 type_keys 's'
 await is_state t paused && ok "the menu pauses" || not_ok "the menu pauses" "$(cat "$out")"
 type_keys '\035s'

@@ -60,7 +60,7 @@ refuses() {
     obstacle=$1 reason=$2
     shift 2
     describe_host >"$work/before"
-    says "a restart notices $obstacle" 1 "*'web' runs on*$reason*" "$@" ferry restart web --timeout 1ms
+    says "a restart notices $obstacle" 1 "*'web'*left running*$reason*" "$@" ferry restart web --timeout 1ms
     says "so does a restore" 1 "*$reason*Nothing was changed*" "$@" ferry restore web before --yes
     describe_host >"$work/after"
     invariant "the process, the files, the packet filter and the ports are as they were" diff "$work/before" "$work/after"
@@ -82,18 +82,18 @@ release
 ferry set web --net net0=user,tcp=127.0.0.1/8080:7,tcp=127.0.0.1/8081:7 >/dev/null 2>&1
 refuses "a port of two cards" "port 8081 *published twice"
 ferry set web --net net0=user,tcp=127.0.0.1/8080:7 --vsock "cid=3,socket=$work/files/net" >/dev/null 2>&1
-refuses "a socket of two devices" "two devices would listen"
+refuses "a socket of two devices" "is used by two devices"
 ferry set web --vsock "cid=3,socket=$work/files/vsock" >/dev/null
-ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "name the ports"
+ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "specify a port number"
 ferry set web --net net0=user,tcp=0.0.0.0/8080:7 >/dev/null
 mv "$work/files/vsock" "$work/vsock" && : >"$work/files/vsock"
-refuses "a file in the place of its own socket" "files/vsock' is in use"
+refuses "a file in the place of its own socket" "files/vsock' is already in use"
 mv "$work/vsock" "$work/files/vsock"
 exec 3>&-
 
 # ---- the predecessor is no obstacle ----
 check "a restore succeeds, and gives the machine more addresses for its port" ferry restore web before --yes
-says "a restart succeeds, and says that it has cut the power" 0 "warning: 'web' was killed*web" ferry restart web --timeout 1ms
+says "a restart succeeds, and says that it has cut the power" 0 "warning: 'web' *was killed*web" ferry restart web --timeout 1ms
 check "no link to a staged file is left" [ -z "$(find "$FERRY_DATA_DIR" -name 'restoring*')" ]
 ferry kill web >/dev/null && ip link delete br-lan
 says "ferry set tries a stopped machine, too" 0 "*warning: *it is broken*" with_broken dnsmasq ferry set web --restart no
@@ -105,9 +105,9 @@ require "a machine with a tap and a shared folder" run other power --net tap=tap
 await grep -q "power ready" "$FERRY_RUNTIME_DIR/other/console.log"
 says "restarts" 0 other ferry restart other
 rmdir "$work/folder"
-says "but not without the folder" 1 "*'other' runs on*folder*" ferry restart other
+says "but not without the folder" 1 "*'other'*left running*folder*" ferry restart other
 mkdir "$work/folder" && ip link delete tap0
-says "or without the tap" 1 "*'other' runs on*no such interface*" ferry restart other
+says "or without the tap" 1 "*'other'*left running*tap 'tap0' not found*" ferry restart other
 ferry rm --force other >/dev/null
 
 truncate -s 1M "$work/served"
@@ -116,27 +116,27 @@ server=$!
 at_exit "kill $server"
 await [ -S "$work/nbd" ]
 require "a machine whose NBD server takes one client" run served idle --disk "nbd+unix:///?socket=$work/nbd"
-says "restarts, with a note" 0 "note: not tried*disk0*served" ferry restart served --timeout 1ms
+says "restarts, with a note" 0 "note: skipped in the trial start*disk0*served" ferry restart served --timeout 1ms
 server_has_answered() { ask served '{"id": 1, "method": "device.ping", "params": {"id": "disk0"}}' | grep -q '"answers": *[1-9]'; }
 ferry pause served >/dev/null
 check "a paused machine gets the server's answer, too" await server_has_answered
 ferry resume served >/dev/null
 kill -STOP "$server"
-says "but not if the server hangs" 1 "*'served' runs on*answers neither*" ferry restart served --timeout 1ms
+says "but not if the server hangs" 1 "*'served'*left running*isn't responding to new connections*" ferry restart served --timeout 1ms
 kill -CONT "$server"
-says "and again when it has recovered" 0 "note: not tried*disk0*served" ferry restart served --timeout 1ms
+says "and again when it has recovered" 0 "note: skipped in the trial start*disk0*served" ferry restart served --timeout 1ms
 mv "$work/nbd" "$work/nbd.gone"
-says "nor if the server refuses" 1 "*'served' runs on*can't be reached*" ferry restart served --timeout 1ms
+says "nor if the server refuses" 1 "*'served'*left running*server is unreachable*" ferry restart served --timeout 1ms
 ferry rm --force served >/dev/null
 
 require "a machine that will boot with UEFI" run uefi idle --disk "$work/uefi,size=1M"
 ferry set uefi --memory 128M --firmware uefi --firmware-vars "$work/variables" >/dev/null 2>&1
 check "the trial creates no file of variables" [ ! -e "$work/variables" ]
 echo damaged >"$work/variables"
-says "and notices a damaged one" 1 "*'uefi' runs on*size is wrong*" ferry restart uefi
+says "and notices a damaged one" 1 "*'uefi'*left running*wrong size*" ferry restart uefi
 rm "$work/variables"
 require "another machine takes that file" run rival idle --disk "$work/variables,size=1M"
-says "which the trial notices, too" 1 "*'uefi' runs on*in use by another machine*" ferry restart uefi
+says "which the trial notices, too" 1 "*'uefi'*left running*in use by another machine*" ferry restart uefi
 ferry rm --force uefi rival >/dev/null
 
 require "a temporary machine" run brief idle --rm --disk "$work/brief,size=1M"
@@ -153,7 +153,7 @@ printf '#!/bin/sh\n[ "$3" = trial ] || mv "%s" "%s"\nexec "%s" "$@"\n' "$work/la
 chmod +x "$work/bin/ferry-machine"
 require "a machine" run late idle --disk "$work/late,size=1M"
 ferry snapshot late before >/dev/null
-stopped="*'late' is stopped now*ferry start late*"
+stopped="*'late' *stopped*ferry start late*"
 says "a restart that fails after its stop says so" 1 "$stopped" "$work/bin/ferry" restart late --timeout 1ms
 mv "$work/away" "$work/late"
 check "that advice works" ferry start late

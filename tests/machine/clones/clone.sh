@@ -18,7 +18,7 @@ ferry pause web >/dev/null
 read_pages a web >"$work/original"
 
 # ---- a running machine ----
-says "it gets clones, and a warning without ferry's program" 0 "web-1?web-2*original's addresses*" ferry clone web -n 2
+says "it gets clones, and a warning without ferry's program" 0 "web-1?web-2*same addresses*" ferry clone web -n 2
 says "the next clone gets the next name" 0 '*"name":*"web-3"*' ferry clone web --preload --format json
 says "each has its own UUID" 0 4 distinct .uuid
 says "disk" 0 4 distinct '.disks[0].uuid'
@@ -31,9 +31,9 @@ check "a clone maps the template" maps_template web-2
 check "but not with --preload" not maps_template web-3
 check "nor does the original" not maps_template web
 says "which has no snapshot" 0 "" snapshot_names a web
-says "a name exists once" 1 "*already a machine named 'web-1'*" ferry clone web --name web-1
-says "an unknown machine" 1 "*no machine named 'nope'*" ferry clone nope
-says "an unknown snapshot" 1 "*no snapshot 'nope'*" ferry clone web/nope
+says "a name exists once" 1 "*'web-1' already exists*" ferry clone web --name web-1
+says "an unknown machine" 1 "*machine 'nope' not found*" ferry clone nope
+says "an unknown snapshot" 1 "*no snapshot named 'nope'*" ferry clone web/nope
 remove web-2 web-3 >/dev/null 2>&1
 
 if ferry inspect web-1 | jq -e '.disks[0].base' >/dev/null; then # with reflinks, no disk needs a template
@@ -69,7 +69,7 @@ check "a changed template isn't used" ferry clone web/ready --name t3
 check "but replaced" not test -e "$state"
 remove t3 >/dev/null 2>&1
 mkdir "$work/vsock.x-2"
-says "if one clone fails" 1 "*no clone was made: 'x-2'*" ferry clone web/ready --name x -n 3
+says "if one clone fails" 1 "*no clones were created: 'x-2'*" ferry clone web/ready --name x -n 3
 says "none is left" 0 web sh -c 'ferry ps -a --format json | jq -r ".[].name"'
 ferry snapshot rm web ready --wait >/dev/null
 says "the template goes with the snapshot" 0 0 templates length
@@ -79,11 +79,11 @@ check "which has the disk" cmp "$work/disk" "$(first_disk b t1)"
 
 # ---- a stopped machine ----
 ferry kill web >/dev/null
-says "a stopped machine has no memory to preload" 1 "*--preload needs memory*" ferry clone web --preload
+says "a stopped machine has no memory to preload" 1 "*--preload requires*memory*" ferry clone web --preload
 says "and the refusal leaves nothing" 0 0 templates length
 says "its clone boots" 0 "web-1?note*" ferry clone web
 check "from the beginning" find_parts a web-1
 ferry set web --net "socket=$work/wire,listen" >/dev/null 2>&1
-says "a socket can't be shared" 1 "*only one machine can use*" ferry clone web
+says "a socket can't be shared" 1 "*net0*can't be shared*" ferry clone web
 check "the original can go before its clone" ferry rm web
 finish

@@ -54,13 +54,13 @@ says "which isn't cached" 0 4 templates length
 setup='echo set up >&2; echo once >>count'
 says "--setup runs before the command" 0 "set up?once" job --rm --setup "$setup" cat count
 says "and not again" 0 "once" job --rm --setup "$setup" cat count
-says "a failed script is the end" 125 "*--setup 'exit 4' has failed with the status 4" job --rm --setup 'exit 4' echo never
+says "a failed script is the end" 125 "*--setup 'exit 4' failed with exit status 4" job --rm --setup 'exit 4' echo never
 says "and isn't cached" 0 5 templates length
 job --rm --name touched --setup ': >waits; until [ -e go ]; do sleep 0.05; done' true 2>"$work/errors" &
 await test -e "$guest_home/waits"
 ferry exec touched touch go
 check "a machine that another command has touched runs its command" wait $!
-says "but isn't cached" 0 "*isn't cached: another command has used 'touched'*" cat "$work/errors"
+says "but isn't cached" 0 "*failed to cache*another command accessed 'touched'*" cat "$work/errors"
 says "so there is no new template" 0 5 templates length
 says "the script gets the variables" 0 "one" job --rm -e N=one --setup 'echo $N >n' cat n
 says "so other values repeat it" 0 "two" job --rm -e N=two --setup 'echo $N >n' cat n
@@ -71,6 +71,6 @@ says "with a limit for one template" 0 cached start_of
 says "the others are deleted" 0 1 templates length
 says "and the last used one stays" 0 cached start_of
 FERRY_TEMPLATE_CACHE=much
-says "a wrong limit" 125 "*FERRY_TEMPLATE_CACHE*not a size*" start_of
+says "a wrong limit" 125 "*FERRY_TEMPLATE_CACHE*invalid size*" start_of
 check "the cache doesn't keep its image" ferry image rm tiny
 finish

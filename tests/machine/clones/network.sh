@@ -18,7 +18,7 @@ answers() {
 require "a network" ferry net create lan
 require "a router with a fixed address" run web "net ip=dhcp mode=echo" --net lan,ip=10.87.0.9,router
 await says_console web "net ready"
-says "its clone gets neither" 0 "*fixed IP address of net0 stays*only the original is a router*" ferry clone web
+says "its clone gets neither" 0 "*static IP address on net0*routers on net0*" ferry clone web
 says "in its description" 0 "null null" nic web-1 '"\(.ip) \(.router)"'
 check "it has another MAC address" [ "$(nic web .mac)" != "$(nic web-1 .mac)" ]
 ferry pause web-1 >/dev/null

@@ -45,7 +45,7 @@ for copy in restored backed-up; do
     check "$copy has the disk" cmp "$work/disk" "$(ferry inspect $copy | jq -r '.disks[0].path')"
     says "but can't take the original's port" 2 "*18080*in use*" ferry start $copy
     require "without the port" ferry set $copy --unpublish 18080
-    says "it can't take the socket" 2 "*another process listens there*" ferry start $copy
+    says "it can't take the socket" 2 "*socket*in use by another process*" ferry start $copy
 done
 says "which is still the original's" 0 "$socket" identify_socket
 require "without the original" ferry kill web

@@ -44,7 +44,7 @@ check "the machine leaves" await is_at a cut ended
 : >"$guest_home/linked"
 check "the source still records its output" await has_log a cut linked
 check "--status reports the handover" [ "$(ferry migrate cut --status --format json | jq -r .phase)" = handover ]
-says "ferry ps warns about it" 0 "*cut*still needs this host*" ferry ps
+says "ferry ps warns about it" 0 "*cut*still depends on this host*" ferry ps
 says "a shutdown waits for it" 124 "" timeout 1 ferry stop --at-shutdown
 check "the link breaks" kill -KILL "$(helpers a ferry-commands)"
 check "which lets the shutdown finish" ferry stop --at-shutdown

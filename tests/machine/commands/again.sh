@@ -34,20 +34,20 @@ check "with it" await has_printed web "run 3"
 ferry snapshot web saved >/dev/null
 require "memory from a run without the command is restored" ferry restore web repairs --yes
 says "without the command" 0 null command_of web
-says "other memory with it" 0 "*command starts again*" ferry restore web saved --yes
+says "other memory with it" 0 "*restarting the machine's command*" ferry restore web saved --yes
 check "which runs" await has_printed web "run 4"
 has_one_server() { [ "$(pgrep -fc "^sleep 900\\.$$\$")" = 1 ]; }
 check "in the place of the old one" await has_one_server
 ferry set web --agent off >/dev/null
-says "the command needs the agent" 1 "*needs ferry's agent*" ferry restart web --timeout 10ms
+says "the command needs the agent" 1 "*needs the guest agent*" ferry restart web --timeout 10ms
 check "so the machine runs on" is_state web running
 ferry set web --agent auto >/dev/null
 require "until the agent is back" ferry restart web --timeout 10ms
 check "and the command with it" await has_printed web "run 5"
 truncate -s 30 "$FERRY_RUNTIME_DIR/.machines/web/command"
-says "a damaged command is refused" 1 "*is damaged*--no-command*" ferry restart web
+says "a damaged command is refused" 1 "*is corrupt*--no-command*" ferry restart web
 check "before the stop" is_state web running
-says "but doesn't prevent a restore" 0 "*continues without its command*is damaged*" ferry restore web saved --yes
+says "but doesn't prevent a restore" 0 "*resuming 'web' without its command*is corrupt*" ferry restore web saved --yes
 check "the machines can be removed" ferry rm -f --yes twin web
 
 require "a job fails twice" ferry run $command_image -d --name job --restart on-failure sh -c "$counts"'; echo try $n; [ $n = 3 ]' /root/job
@@ -80,7 +80,7 @@ require "a value is an argument" ferry run $command_image -d --name keeper -e "K
 check "the command gets it" await has_printed keeper "$value"
 check "and no process shows it" not pgrep -f "KEY=$value"
 rm data && : >"$guest_home/done"
-check "the command's end doesn't lose a deleted disk" await has_printed keeper "stays paused"
+check "the command's end doesn't lose a deleted disk" await has_printed keeper "left paused"
 says "which a stop saves" 0 "*saved as '$work/here/data.rescued'*" ferry stop keeper
 
 echo input >file
@@ -90,14 +90,14 @@ rm file
 require "it starts again without that file" ferry start reader
 says "which is in the guest" 0 input ferry logs -f reader
 
-says "a script fails" 125 "*--setup 'false' has failed*" ferry run $command_image -d --name broken --restart always --setup false true
-says "a start says that it lacks the command" 0 "*boots without its command*" ferry start broken
+says "a script fails" 125 "*--setup 'false' failed*" ferry run $command_image -d --name broken --restart always --setup false true
+says "a start says that it lacks the command" 0 "*booting 'broken' without its command*" ferry start broken
 ferry kill broken >/dev/null
-says "and one with --attach is refused" 125 "*ended before --setup*--no-command*" ferry start --attach broken
+says "and one with --attach is refused" 125 "*stopped before --setup*--no-command*" ferry start --attach broken
 check "a command runs in the foreground" ferry run $command_image --name once true
 require "its machine starts" ferry start once
 says "without it" 0 null command_of once
-says "and takes no policy" 2 "*--restart needs --detach*" ferry run $command_image --restart always true
+says "and takes no policy" 2 "*--restart requires --detach*" ferry run $command_image --restart always true
 require "ferry create saves a command" ferry create $command_image --name later -e WORD=hush sh -c 'echo "$WORD"; exit 3'
 says "which the first start runs" 3 "*hush" ferry start --attach later
 finish

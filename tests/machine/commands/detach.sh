@@ -36,7 +36,7 @@ says "logs warns of the gap" 0 "warning: some output is missing*" sh -c 'ferry l
 
 says "commit makes an image" 0 "*mine" ferry commit job mine
 check "with the whole disk" cmp "$work/tiny.raw" "$(ferry image inspect mine | jq -r .path)"
-says "but not under a distribution's name" 1 "*choose another name" ferry commit job debian
+says "but not under a distribution's name" 1 "*'debian' is reserved*" ferry commit job debian
 require "the hint for export works" sh -c "$(ferry export job 2>&1 | cut -d'`' -f2 | sed 's/NAME/job/; s/FILE/whole.raw/')"
 check "and gives the whole disk" cmp "$work/tiny.raw" whole.raw
 require "a machine starts from the image" ferry run mine ${command_image#tiny} --name copy -d --no-wait
@@ -50,8 +50,8 @@ check "rm -f removes running machines, and ignores missing ones" ferry rm -f job
 says "so none is left" 0 "" ferry ps -aq
 
 says "a caller may ignore SIGCHLD" 4 "" env --ignore-signal=CHLD ferry run $command_image --rm sh -c 'exit 4'
-says "-d reports a failed start" 125 "*--setup 'false' has failed*" ferry run $command_image -d --rm --setup false true
-says "and a command that isn't found" 127 "ferry: the guest can't run 'missing': No such file*y" \
+says "-d reports a failed start" 125 "*--setup 'false' failed*" ferry run $command_image -d --rm --setup false true
+says "and a command that isn't found" 127 "ferry: cannot run 'missing' in the guest: No such file*y" \
     ferry run $command_image -d --name lost --restart always missing
 check "whose machine has ended" not is_state lost running
 says "or can't be executed" 126 "*Permission denied*" ferry run $command_image -dt --rm /etc

@@ -24,7 +24,7 @@ same 3 "" "docker run --rm tiny /bin/sh -c 'exit 3'"
 same 126 "*" 'docker run --rm tiny /etc'
 same 127 "*" 'docker run --rm tiny foo'
 same 0 hello 'echo hello | docker run --rm -i tiny cat'
-same 125 "*the input is not a terminal*leave out -t*" 'echo "tty; exit" | docker run -t -i --rm tiny bash'
+same 125 "*input is not a terminal*Omit -t*" 'echo "tty; exit" | docker run -t -i --rm tiny bash'
 says "-it without a command is a shell" 0 "*/dev/pts/*" sh -c \
     "echo 'tty; exit' | socat -t 100 - 'EXEC:ferry run -it --rm $command_image,pty,setsid,ctty'"
 same 0 /my/workdir 'docker run --rm -w /my/workdir tiny pwd'
@@ -48,8 +48,8 @@ same 0 env.list 'ferry run --rm --share "$PWD":/root -w /root tiny ls env.list'
 same 2 "*use --name NAME*" 'docker run --rm --hostname box tiny hostname'
 same 0 box 'ferry run --rm --name box tiny hostname'
 same 2 "*use --name*" 'docker run --rm -h box tiny hostname'
-same 125 "*port 8090 of the host would be published twice*" 'docker run --rm --net user -p 8090:7 -p 8090:8 tiny true'
+same 125 "*port 8090 would be published twice*" 'docker run --rm --net user -p 8090:7 -p 8090:8 tiny true'
 mkdir old new && touch old/data new/data
-same 125 "*would replace*old/data*" 'docker run --rm --in "$PWD/old/data" --in "$PWD/new/data" tiny true'
+same 125 "*would overwrite*old/data*" 'docker run --rm --in "$PWD/old/data" --in "$PWD/new/data" tiny true'
 same 2 "*unknown option --gpus*--help\`)" 'docker run -it --rm --gpus all tiny nvidia-smi'
 finish

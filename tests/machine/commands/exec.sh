@@ -10,10 +10,10 @@ says "and gets ready" 0 "web: ready" ferry wait --ready web
 
 says "a signal in the guest" 137 "" ferry exec web sh -c 'kill -KILL $$'
 says "a file that can't be executed" 126 "*Permission denied" ferry exec web /etc/passwd
-says "a missing directory" 125 "*changing to '/no'*" ferry exec -w /no web true
-says "a missing user" 125 "*no user 'eve'*" ferry exec -u eve web true
+says "a missing directory" 125 "*change directory to '/no'*" ferry exec -w /no web true
+says "a missing user" 125 "*user 'eve' not found*" ferry exec -u eve web true
 says "input needs -i" 0 "b" sh -c 'echo a | ferry exec web cat; echo b | ferry exec -i web cat'
-says "a terminal would damage a file" 2 "*the input is not a terminal*" sh -c 'ferry exec -it web cat </etc/passwd'
+says "a terminal would damage a file" 2 "*input is not a terminal*" sh -c 'ferry exec -it web cat </etc/passwd'
 says "unread input does no harm" 0 "y" sh -c 'yes | ferry exec -i web head -n 1'
 says "nor does unread output" 0 "y" sh -c 'ferry exec web yes | head -n 1'
 says "background processes aren't awaited" 0 "" ferry exec web sh -c 'sleep 1000 &'
@@ -23,8 +23,8 @@ says "a server starts in the background" 0 "" ferry exec web sh -c "($serve) &" 
 says "and another with -d" 0 "" ferry exec -d web sh -c "$serve" second
 : >"$guest_home/go"
 check "both survive their output" await ls "$guest_home/first" "$guest_home/second"
-says "-d reports a missing command" 127 "*can't run 'missing'*" ferry exec -d web missing
-says "a missing group" 125 "*no group 'staff'*" ferry exec -u 0:staff web true
+says "-d reports a missing command" 127 "*cannot run 'missing'*" ferry exec -d web missing
+says "a missing group" 125 "*group 'staff' not found*" ferry exec -u 0:staff web true
 says "a terminal has its size" 0 "* 57" on_terminal_of 57 ferry exec -t web stty size
 says "without -t, the guest can't control the terminal" 0 "ab" on_terminal_of 80 ferry exec web printf 'a\033]0;title\007b'
 
@@ -37,7 +37,7 @@ filters() { sed -n 's/^Seccomp_filters:.//p' "/proc/$1"/task/*/status | sort -u;
 check "each thread of the client has a system call filter" [ "$(filters $!)" -gt "$(filters $$)" ]
 kill -KILL $!
 check "a command ends with its client" await not is_locked
-says "the timeout beats a stalled reader and ignored signals" 124 "*timeout has expired" \
+says "the timeout beats a stalled reader and ignored signals" 124 "*timed out" \
     sh -c "ferry exec --timeout 500ms web sh -c 'trap \"\" TERM; flock lock yes' 1<>stalled"
 check "and ends the command" await not is_locked
 list_syncs() { # LeakSanitizer fails under strace
@@ -51,7 +51,7 @@ wait $!
 says "results are copied after a timeout" 0 "124 half" echo $? "$(cat partial)"
 
 # ---- cp ----
-says "a pipe is refused, with the command for it" 1 "*'/dev/stdin' is a pipe*ferry exec -i*" sh -c 'echo a | ferry cp /dev/stdin web:f'
+says "a pipe is refused, with the command for it" 1 "*'/dev/stdin'*a pipe*ferry exec -i*" sh -c 'echo a | ferry cp /dev/stdin web:f'
 says "docker's - is no file's name" 2 "*ferry exec NAME tar*" ferry cp web:/etc/passwd -
 mkdir -p tree/sub/empty && head -c 200000 /dev/urandom >tree/data && : >tree/sub/tool && chmod 4755 tree/sub/tool
 ln -s ../data tree/sub/link
@@ -79,15 +79,15 @@ says "or has stalled" 124 "" timeout -k 60 0.3 ferry cp web:tree/data stalled 3<
 for side in . "$guest_home"; do
     mkdir -p "$side/deep/a/$(seq -s / 100)" "$side/deep/b/$(seq -s / 100)"
 done
-says "an entry that can't be sent is skipped" 1 "*too many directories*skipped" ferry cp web:deep rest
-says "in both directions" 1 "*too many directories*skipped" ferry cp deep web:rest
+says "an entry that can't be sent is skipped" 1 "*skipped*nested too deeply" ferry cp web:deep rest
+says "in both directions" 1 "*skipped*nested too deeply" ferry cp deep web:rest
 check "and the others arrive" ls -d rest/a/1 rest/b/1 "$guest_home/rest/a/1" "$guest_home/rest/b/1"
 says "the guest's errors arrive" 1 "*in the guest*Read-only*" ferry cp tree/data web:/usr/
 ln -s /etc "$guest_home/tree/escape"
-says "links out of the copy are refused" 1 "*'escape' leads out*" ferry cp web:tree/. back
+says "links out of the copy are refused" 1 "*'escape' points outside*" ferry cp web:tree/. back
 check "and not created" test ! -L back/escape
 ln -s /etc back/own && ln -sfn own/passwd "$guest_home/tree/escape"
-says "nor may links lead through the user's own" 1 "*could lead out*" ferry cp web:tree/. back
+says "nor may links lead through the user's own" 1 "*could escape*" ferry cp web:tree/. back
 check "so there is none" test ! -L back/escape
 
 # ---- snapshots ----

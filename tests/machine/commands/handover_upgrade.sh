@@ -9,19 +9,19 @@ export FERRY_RUNTIME_DIR="$work/a" FERRY_IMAGE_DIR="$work/a/.images"
 mkdir -m 700 "$work/a" "$work/b" "$work/c"
 start_guest_programs "$work/a" "$work/b" "$work/c"
 job='echo early; until rm go 2>/dev/null; do sleep 0.1; done; echo late; exit 5'
-warning="*depends on this host*0.4.0*"
+warning="*shutting down this host*0.4.0*"
 
 require "the previous release starts a command" "$old/ferry" run $command_image -d --name old -- sh -c "$job"
 says "the plan warns" 0 "$warning" ferry migrate old b --disks copy --dry-run
 says "so does the migration" 0 "$warning" ferry migrate old b --disks copy --downtime 30s
 says "and ferry rm" 0 "$warning" ferry rm old
-next_host_warns() { at b ferry migrate old c --disks copy --dry-run 2>&1 | grep -q "depends on this host"; }
+next_host_warns() { at b ferry migrate old c --disks copy --dry-run 2>&1 | grep -q "shutting down this host"; }
 check "and the plan on the next host" await next_host_warns
 says "and its migration" 0 "$warning" at b ferry migrate old c --disks copy --downtime 30s
 says "and its ferry rm" 0 "$warning" at b ferry rm old
 : >"$guest_home/go"
 check "the machine still stops when its command exits" await is_at c old ended
-says "its last host says where the exit status is" 125 "*earlier host*" at c ferry wait old
+says "its last host says where the exit status is" 125 "*host where the command ran*" at c ferry wait old
 
 require "this release starts a command" ferry run $command_image -d --name new --report "$work/report" -- sh -c "$job"
 says "the plan warns about an old target" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --dry-run

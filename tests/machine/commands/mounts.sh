@@ -51,8 +51,8 @@ says "folders are mounted inside each other, and over mounts" 0 "inner?lock" fer
     --share ../inner:/srv/inner --share ../lock:/srv --share ../lock:/run/lock --share .:/root ./build
 says "the working directory has no new files" 0 "$files" ls -Ai
 says "a folder that can't be mounted prevents the command" 125 \
-    "guest: /etc/hostname: *guest: /tmp: *would delete your files*can't mount a shared folder*create" \
+    "guest: /etc/hostname: *guest: /tmp: *would delete your files*cannot mount a shared folder*created" \
     ferry run $debian_image --rm --share .:/etc/hostname --share .:/var/../tmp echo the command
-says "docker's options are no part of the path" 2 "*':z' is an option of docker*" ferry run $debian_image --share .:/src:z
+says "docker's options are no part of the path" 2 "*Docker's ':z' option*" ferry run $debian_image --share .:/src:z
 says "guests would clean up /tmp" 2 "*would delete your files*" ferry run $debian_image --share .:/tmp/
 finish

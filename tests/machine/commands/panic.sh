@@ -28,7 +28,7 @@ for line in "Kernel panic - not syncing: from an old log" second third; do
     round_trip healthy "$line"
 done
 ferry reset healthy >/dev/null
-says "a panic message is ignored if the guest still responds" 0 "*third*the guest was reset*status 123" result_of healthy
+says "a panic message is ignored if the guest still responds" 0 "*third*the guest*was reset*status 123" result_of healthy
 exec 3>&-
 
 # With the relay stopped, ferry-guest is as unresponsive as it is after a real panic.

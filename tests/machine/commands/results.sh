@@ -22,7 +22,7 @@ migration=$!
 require "it arrives" await is_at c slow paused
 sleep 25 & # longer than the target waits for a silent source
 silence=$!
-check "ferry migrate says what it's waiting for" await grep -q "handing over" "$work/migration"
+check "ferry migrate says what it's waiting for" await grep -q "transferring the command" "$work/migration"
 kill $migration
 wait $migration
 check "an unfinished handover isn't a success" [ $? = 1 ]

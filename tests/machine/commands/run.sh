@@ -17,16 +17,16 @@ check "and so are input and output" cmp input output
 check "nothing is left" nothing_is_left
 says "-e and -w work" 0 "a b,own,,/var/new" env OWN=own OTHER=x $once -i -e 'A=a b' -e OWN -w /var/new -- sh -c 'echo "$A,$OWN,$OTHER,$PWD"'
 says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
-says "-u chooses the user" 125 "*no user 'anna'*" $once -u anna -- true
-says "a missing command" 127 "*can't run 'missing'*" $once -- missing
-says "a crashed guest" 123 "*the guest has crashed*" $once --append "test=crash mode=triple" -- true
+says "-u chooses the user" 125 "*user 'anna' not found*" $once -u anna -- true
+says "a missing command" 127 "*cannot run 'missing'*" $once -- missing
+says "a crashed guest" 123 "*the guest crashed*" $once --append "test=crash mode=triple" -- true
 says "a failure of ferry" 125 "*--in: 'missing'*" $once --in missing -- true
-says "a kernel alone is refused" 125 "*needs an image with cloud-init*" ferry run "$GUEST" -- true
-says "options of commands need one" 2 "*--out needs a command*" $once --out x
+says "a kernel alone is refused" 125 "*require an image with cloud-init*" ferry run "$GUEST" -- true
+says "options of commands need one" 2 "*--out requires a command*" $once --out x
 says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
-says "dashes without a command are refused" 2 "*the command after -- is missing*" $once --
+says "dashes without a command are refused" 2 "*missing command after --*" $once --
 says "only -i reads the input" 0 "rest" sh -c "echo rest | { $once cat; cat; }"
-says "-i isn't --initrd" 125 "*-i doesn't mean --initrd" ferry run "$GUEST" -i input
+says "-i isn't --initrd" 125 "*-i isn't short for --initrd" ferry run "$GUEST" -i input
 
 # ---- files ----
 mkdir jobs && echo job >jobs/a
@@ -80,7 +80,7 @@ done
 check "Ctrl-C during the start leaves nothing" nothing_is_left
 
 # ---- the boot ----
-says "the timeout includes the boot" 124 "*timeout has expired*" $once --append test=idle --timeout 200ms -- true
+says "the timeout includes the boot" 124 "*timed out*" $once --append test=idle --timeout 200ms -- true
 check "and leaves nothing" nothing_is_left
 cp "$GUEST" vmlinux
 ferry run $command_image --kernel vmlinux --name kept -- true
@@ -88,8 +88,8 @@ says "Linux gets its root file system" 0 "*panic=-1 root=/dev/vda console=ttyS0 
 check "without --rm, the machine stays, stopped" is_state kept ended
 says "with its command and its status" 0 "*kept *stopped (exited 0) * true" ferry ps -a
 run idle idle >/dev/null
-says "wait has a timeout" 124 "*'idle' hasn't ended*" ferry wait --timeout 100ms idle
-says "and so has run without a command" 124 "*timeout has expired*" ferry run "$GUEST" --append test=idle -m 32M --timeout 100ms
+says "wait has a timeout" 124 "*timed out*'idle' to stop*" ferry wait --timeout 100ms idle
+says "and so has run without a command" 124 "*timed out*" ferry run "$GUEST" --append test=idle -m 32M --timeout 100ms
 run limited idle --timeout 100ms >/dev/null
 says "also in the background" 124 "limited: killed" ferry wait limited
 booted_with() { # CONSOLE_LINE
@@ -101,5 +101,5 @@ booted_with "plain login: "
 says "an image without cloud-init is refused" 1 "*booted without cloud-init*" ferry wait --ready other
 ferry kill other >/dev/null
 booted_with "Kernel panic - not syncing: VFS"
-says "a kernel that can't boot is noticed" 1 "*VFS*has panicked*" ferry wait --ready other
+says "a kernel that can't boot is noticed" 1 "*VFS*kernel panicked*" ferry wait --ready other
 finish

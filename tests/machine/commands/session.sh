@@ -35,9 +35,9 @@ says "a terminal belongs to the user" 0 "anna*" ferry exec -t -u anna web sh -c 
 says "a signal" 143 "" ferry exec web sh -c 'kill $$'
 says "a command starts in the background" 0 "" ferry exec -d web sh -c 'until [ -e go ]; do sleep 0.1; done; echo; touch done'
 says "and outlives its session" 0 "" ferry exec --timeout 2m web sh -c 'touch go; until [ -e done ]; do sleep 0.1; done'
-says "the end of a session is reported" 125 "*login session was ended" \
+says "the end of a session is reported" 125 "*login session was terminated" \
     ferry exec web sh -c 'loginctl terminate-session $XDG_SESSION_ID; sleep 1000'
-says "a broken PAM doesn't prevent repairs" 0 "warning: the command has no login session*su: *" sh -c '
+says "a broken PAM doesn't prevent repairs" 0 "warning: *without a login session*su: *" sh -c '
     ferry exec web sed -i "1i session required pam_deny.so" /etc/pam.d/su && ferry exec web sed -i 1d /etc/pam.d/su'
 
 # ---- the kernel's events ----
@@ -62,7 +62,7 @@ says "each event is named" 0 "warning: *(warning):?  | WARNING: CPU*(oops)*(oops
     ferry exec -u anna --in "$work/records" --report "$work/report" web sh -c 'cat records >/dev/kmsg'
 says "and reported with its lines" 0 "warning 3?oops 2?oops 1?out-of-memory 1?oops 1" \
     jq -r '.kernel_events[] | "\(.kind) \(.lines | length)"' "$work/report"
-says "a flood is counted" 0 "*has reported 900 more events" ferry exec web sh -c 'seq -f "4,1,1,-;WARNING: %g" 1000 >log; dd if=log of=/dev/kmsg bs=64K status=none'
+says "a flood is counted" 0 "* 900 more guest kernel events not shown" ferry exec web sh -c 'seq -f "4,1,1,-;WARNING: %g" 1000 >log; dd if=log of=/dev/kmsg bs=64K status=none'
 ferry exec web rm /dev/kmsg # systemd would wait for a reader
 
 # ---- signals ----

@@ -9,10 +9,10 @@ config() { printf '%s\n' '#cloud-config' "$@" >user-data; }
 start() { ferry run $debian_image --user anna --user-data user-data "$@"; }
 
 config 'runcmd: ["echo the reason; exit 1"]'
-says "an error of cloud-init fails a run before its command" 125 "cloud-init: error: *runcmd*| the reason*cloud-init has failed*details" \
+says "an error of cloud-init fails a run before its command" 125 "cloud-init: error: *runcmd*| the reason*cloud-init failed*/var/log/cloud-init.log in the guest" \
     start --rm -- echo the command
-says "and one without a command" 1 "*cloud-init has failed in 'broken'*ferry exec -it broken sh*" start --name broken -d
-says "and wait --ready" 1 "*cloud-init has failed*" ferry wait --ready broken
+says "and one without a command" 1 "*cloud-init failed in 'broken'*ferry exec -it broken sh*" start --name broken -d
+says "and wait --ready" 1 "*cloud-init failed*" ferry wait --ready broken
 says "exec works for a look" 0 "the reason" ferry exec broken grep -x 'the reason' /var/log/cloud-init-output.log
 # As if the user data had rebooted the guest before anyone saw the error.
 ferry exec broken sh -c 'rm /var/lib/cloud/instance/ferry-errors-reported; reboot' >/dev/null 2>&1

@@ -49,10 +49,10 @@ exec 8>&-
 
 # ---- serial numbers ----
 long=serial=postgres-production
-says "two disks can't have one serial number" 2 "*'postgres-production-' for both*" \
+says "two disks can't have one serial number" 2 "*duplicate serial number 'postgres-production-'*" \
     run twins idle --disk "$work/a.img,size=1M,$long-data" --disk "$work/b.img,size=1M,$long-wal"
 require "a machine has a disk" run one idle --disk "$work/a.img,size=1M"
-says "nor can a new disk have another's ID as its number" 1 "*'disk0' for both*" ferry set one --disk "$work/b.img,size=1M,serial=disk0"
+says "nor can a new disk have another's ID as its number" 1 "*duplicate serial number 'disk0'*" ferry set one --disk "$work/b.img,size=1M,serial=disk0"
 check "which leaves no file" not test -e "$work/b.img"
 
 # ---- a deleted tap ----
@@ -61,11 +61,11 @@ ip tuntap add tap0 mode tap && ip link set tap0 up
 require "a machine has a tap" run web net --net tap=tap0
 await has_printed web ready
 ip link delete tap0
-check "its deletion is reported" await sh -c 'ferry info web | grep "net0 .*not connected: its tap was deleted"'
-says "also by ferry why" 0 "*net0 isn't connected*" ferry why web
+check "its deletion is reported" await sh -c 'ferry info web | grep "net0 .*not connected: the tap device was deleted"'
+says "also by ferry why" 0 "*net0 is disconnected*" ferry why web
 ip tuntap add tap1 mode tap multi_queue
 require "a guest has no driver for its tap" run blind idle --net tap=tap1,queues=2
 says "which is there, although it is down" 1 "" sh -c 'ferry info blind | grep "not connected"'
 ip link delete tap1
-says "its deletion is reported, too" 0 "*not connected: its tap was deleted*" ferry info blind
+says "its deletion is reported, too" 0 "*not connected: the tap device was deleted*" ferry info blind
 finish

@@ -20,12 +20,12 @@ passed() { ferry logs "$1" | grep -q 'test=blk .*result=pass'; }
 # The guest writes 2 MiB, flushes, and compares them.
 run one "blk size=2M" --disk "$small/disk" >/dev/null </dev/null
 check "a machine is paused when its host has no space for a disk" await is_state one paused
-says "ferry ps says why" 0 "*paused (no space for a disk)*" ferry ps
-says "ferry why names the disk" 0 "*there is no space for disk '$small/disk'*" ferry why one
-says "it can't be resumed yet" 1 "*there is no space for disk*" ferry resume one
+says "ferry ps says why" 0 "*paused (out of disk space)*" ferry ps
+says "ferry why names the disk" 0 "*no space left for disk '$small/disk'*" ferry why one
+says "it can't be resumed yet" 1 "*no space left for disk*" ferry resume one
 says "nor restarted, which would lose its writes" 1 "*waiting for disk space*" ferry restart one
-says "nor saved" 1 "*there is no space for disk*" ferry snapshot one "$work/snapshot"
-check "the log has it once" [ "$(ferry logs --vmm one | grep -c 'the machine is paused: there is no space')" = 1 ]
+says "nor saved" 1 "*no space left for disk*" ferry snapshot one "$work/snapshot"
+check "the log has it once" [ "$(ferry logs --vmm one | grep -c 'machine paused: no space left')" = 1 ]
 resize 8M
 check "with space it continues by itself, and the guest has lost nothing" await passed one
 
@@ -35,7 +35,7 @@ run two "blk size=2M" --disk "$small/disk,base=$work/base" >/dev/null </dev/null
 check "the same for a disk with a base" await is_state two paused
 check "a user pauses it, too" ferry pause two
 resize 8M
-says "then it isn't why it is paused" 0 "*it is paused*" ferry why two
+says "then it isn't why it is paused" 0 "*state: paused*" ferry why two
 check "and the user resumes it" ferry resume two
 check "with all of its data" await passed two
 
@@ -46,9 +46,9 @@ run three "blk size=2M" --disk "$small/disk" >/dev/null </dev/null
 check "a third one waits" await is_state three paused
 check "it can be reset" ferry reset three
 # The machine stays paused until its next attempt to write. Only then does the guest boot, and fill the disk again.
-waits_again() { [ "$(ferry logs --vmm three | grep -c "the machine is paused: there is no space")" = 2 ]; }
+waits_again() { [ "$(ferry logs --vmm three | grep -c "machine paused: no space left")" = 2 ]; }
 check "and waits again" await waits_again
-says "ferry stop ends it after the timeout" 0 "*couldn't shut down, because this host has no space*three*killed*" \
+says "ferry stop ends it after the timeout" 0 "*couldn't shut down*out of disk space*three*killed*" \
     ferry stop three --timeout 100ms
 # A cluster's machine keeps its lease meanwhile.
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab

@@ -41,7 +41,7 @@ else
         "$(grep -a ferry "$work/out" | cut -c1-300 | tail -20)" "$(tail -20 "$FERRY_RUNTIME_DIR/hostile/log")"
 fi
 check "ferry says what it found wrong, but not without end" \
-    sh -c 'grep -q "needs a reset" "$0" && [ "$(wc -l <"$0")" -lt 200 ]' "$FERRY_RUNTIME_DIR/hostile/log"
+    sh -c 'grep -q "must reset the device" "$0" && [ "$(wc -l <"$0")" -lt 200 ]' "$FERRY_RUNTIME_DIR/hostile/log"
 before=$(neighbour_requests)
 neighbour_goes_on() { [ "$(neighbour_requests)" -gt "$before" ]; }
 check "the machine beside it goes on" await neighbour_goes_on

@@ -42,7 +42,7 @@ says "no other machine gets the image" 1 "*" ferry run --name other --kernel "$G
 says "nor this machine twice" 1 "*already attached as disk0*" ferry set plug --disk "$work/a.img"
 says "it is made larger" 0 "plug: disk0 size 16 MiB*" ferry set plug --disk disk0,size=16M
 check "the guest hears of it" await says_console plug "hotplug sectors=32768"
-says "but not smaller" 1 "*only be made larger*" ferry set plug --disk disk0,size=8M
+says "but not smaller" 1 "*shrinking isn't supported*" ferry set plug --disk disk0,size=8M
 truncate -s 24M "$work/a.img"
 says "a size that was changed outside is read" 0 "plug: disk0 size 24 MiB*" ferry set plug --disk disk0,size=auto
 check "the guest hears of that too" await says_console plug "hotplug sectors=49152"
@@ -62,9 +62,9 @@ says "it goes again" 0 "*: disk0 removed: now*" ferry set plug --remove disk0
 says "a third one" 0 "*: disk0 added: now*" ferry set plug --disk "$work/b.img"
 check "comes" await second 3
 says "and is taken away without asking" 0 "*: disk0 removed: now*" ferry set plug --remove disk0 --force
-says "console, entropy and unknown ones stay" 0 "*other devices can't be added or removed*" \
+says "console, entropy and unknown ones stay" 0 "*isn't hot-pluggable*" \
     ask plug '{"id": 1, "method": "device.remove", "params": {"id": "rng0"}}'
-says "what isn't there can't go" 1 "*no device 'disk7'*" ferry set plug --remove disk7
+says "what isn't there can't go" 1 "*device 'disk7' not found*" ferry set plug --remove disk7
 says "a missing file is reported" 1 "*No such file*" ferry set plug --disk "$work/nowhere"
 check "the machine lives on" json info plug '.devices | length == 2'
 ferry kill plug >/dev/null

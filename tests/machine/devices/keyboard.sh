@@ -15,7 +15,7 @@ require "a machine with a keyboard" run pc keyboard --screen
 await last_byte_is a 0xfa
 ferry screen pc --socket "$work/vnc" >"$work/screen.log" 2>&1 &
 echo $! >>"$work/receivers"
-await grep -q "is at $work/vnc" "$work/screen.log"
+await grep -q "on $work/vnc" "$work/screen.log"
 subtests tests/machine/devices/keyboard_tables.py "$work/vnc" "$work/a/pc/console.log"
 
 hold_control

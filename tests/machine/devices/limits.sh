@@ -45,7 +45,7 @@ truncate -s 16M "$work/full"
     ferry run --name full --kernel "$GUEST" --memory 64M --debug-exit --append "test=blk" --disk "$work/full" </dev/null >"$work/out" 2>&1
 )
 check "a write that the host refuses is an error of the guest's" grep -aq "blk error operation=1 .*status=1" "$work/out"
-check "and in the log, once" [ "$(ferry logs --vmm full | grep -c "error disk 'disk0': writing .*File too large")" = 1 ]
+check "and in the log, once" [ "$(ferry logs --vmm full | grep -c "error disk 'disk0': error writing .*File too large")" = 1 ]
 
 # ---- while it runs ----
 now() { sed "s/ .*//; s/\\.//" /proc/uptime; } # hundredths of a second
@@ -78,11 +78,11 @@ check "a reset while requests wait" ferry reset m
 check "no limit any more" ferry set m --disk disk0,iops=0,bps=0
 now=$(requests)
 check "is fast" await more_than "$((now + 1000))"
-says "a disk that isn't there" 1 "*no device 'disk9'*" ferry set m --disk disk9,iops=1
-says "a device that has no limits" 0 "*no disk or network 'rng0'*" ask m '{"id": 1, "method": "device.set", "params": {"id": "rng0"}}'
-says "something else than a limit" 2 "*cannot change 'speed' of disk0*" ferry set m --disk disk0,speed=9
-says "a limit that is no number" 2 "*iops: 'many' is not a number*" ferry run --name x --disk "$work/disk,iops=many"
-says "a burst that is too short" 2 "*burst: must be a time from 1ms*" ferry run --name x --disk "$work/disk,burst=1us"
+says "a disk that isn't there" 1 "*device 'disk9' not found*" ferry set m --disk disk9,iops=1
+says "a device that has no limits" 0 "*disk or NIC 'rng0' not found*" ask m '{"id": 1, "method": "device.set", "params": {"id": "rng0"}}'
+says "something else than a limit" 2 "*cannot change 'speed' on disk0*" ferry set m --disk disk0,speed=9
+says "a limit that is no number" 2 "*invalid iops value 'many'*" ferry run --name x --disk "$work/disk,iops=many"
+says "a burst that is too short" 2 "*burst: must be between 1ms*" ferry run --name x --disk "$work/disk,burst=1us"
 kill $listener
 check "each change is an event" sh -c '[ "$(grep -c device-changed "$0")" = 2 ]' "$work/events"
 ferry kill m >/dev/null

@@ -22,8 +22,8 @@ passed() { [ "$(ferry logs "$1" | grep -c 'test=blk .*result=pass')" -ge "$2" ];
 failed() { ferry logs "$1" | grep -q 'test=blk .*result=fail'; }
 says_log() { ferry logs --vmm "$1" | grep -q "$2"; }
 
-says "no server" 1 "*can't be reached*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk "$disk"
-says "no such host" 1 "*can't be reached: Name or service not known*" \
+says "no server" 1 "*reach the server*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk "$disk"
+says "no such host" 1 "*reach the server: Name or service not known*" \
     ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk nbd://no..name/
 says "no address" 2 "*nbd://HOST*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk nbd://:1:2/
 
@@ -31,19 +31,19 @@ check "a server" serve memory 32M
 check "a machine with its disk, whose requests don't wait" run remote "blk exit=none" --disk "$disk,reconnect-delay=0"
 check "what it writes it reads again" await passed remote 1
 check "the server ends" end_server
-check "which is noticed" await says_log remote "requests fail until the server is back"
+check "which is noticed" await says_log remote "I/O will fail until"
 says "and shown with the disk" 0 "*disk0 *not connected: *" ferry info remote
-says "by ferry ps, too" 0 "*remote *running (disk0 is lost)*" ferry ps
-says "and by ferry why" 0 "*Its disk disk0 has lost its server: *" ferry why remote --interval 100ms
+says "by ferry ps, too" 0 "*remote *running (disk0 lost)*" ferry ps
+says "and by ferry why" 0 "*server for disk 'disk0' disconnected: *" ferry why remote --interval 100ms
 ferry reset remote >/dev/null
 check "the guest gets errors, and goes on" await failed remote
 check "the server comes back" serve memory 32M
-check "and is found" await says_log remote "connected again"
+check "and is found" await says_log remote ": reconnected"
 connected_is() { ferry info "$1" --format json | jq -e '.devices[] | select(.id == "disk0") | .connected'; }
 check "and shown" connected_is remote
 ferry reset remote >/dev/null
 check "then the disk works as before" await passed remote 2
-says "ferry can't copy such a disk" 1 "*is not a file*" ferry snapshot remote named
+says "ferry can't copy such a disk" 1 "*not a regular file*" ferry snapshot remote named
 check "a snapshot with such a disk" ferry snapshot remote "$work/snapshot"
 ferry kill remote >/dev/null
 ferry rm remote >/dev/null 2>&1
@@ -74,7 +74,7 @@ end_server
 socat "UNIX-LISTEN:$work/silent,fork" SYSTEM:'cat >/dev/null' &
 helpers="$helpers $!"
 await [ -S "$work/silent" ]
-says "a silent server isn't waited for for ever" 1 "*sends nothing*" \
+says "a silent server isn't waited for for ever" 1 "*no response from the server*" \
     ferry set plugged --disk "nbd+unix:///?socket=$work/silent"
 without() { ferry info plugged --format json | jq -e '[.devices[] | select(.disk)] == []'; }
 check "nothing of it is left" without
@@ -102,7 +102,7 @@ check "a server that runs out of space in a flush" serve eval get_size='echo 1M'
     flush="cd $work; [ -e full ] || exec cp cached durable; cp durable cached; echo ENOSPC full >&2; exit 1"
 run full "blk size=64K exit=none" --disk "$disk" >/dev/null </dev/null
 check "pauses the machine" await is_state full paused
-says "until there is space" 1 "*no space for disk*on its server*" ferry resume full
+says "until there is space" 1 "*no space left for disk*on its server*" ferry resume full
 rm "$work/full"
 check "and then receives the dropped writes again" await passed full 1
 ferry kill full >/dev/null
@@ -131,18 +131,18 @@ check "a machine that writes and checks" run patient "blk mode=loop size=4M seco
 for round in 1 2 3; do
     check "it works ($round)" loops_on patient
     check "its server is killed" end_server
-    check "the guest's requests wait" await says_log patient "requests wait until the server is back"
+    check "the guest's requests wait" await says_log patient "I/O is on hold"
     check "for the server, which returns" serve_forgetful
-    connections() { [ "$(ferry logs --vmm patient | grep -c 'connected again')" = "$round" ]; }
+    connections() { [ "$(ferry logs --vmm patient | grep -c ': reconnected')" = "$round" ]; }
     check "and has a new connection" await connections
 done
 check "the guest goes on" loops_on patient
 check "and has noticed nothing" eval '! failed patient'
 end_server
 says "without the server it can be paused" 0 "*" ferry pause patient
-says "a snapshot isn't possible then" 1 "*no connection to its server*" ferry snapshot patient "$work/snapshot2"
+says "a snapshot isn't possible then" 1 "*disconnected from its server*" ferry snapshot patient "$work/snapshot2"
 says "it resumes" 0 "*" ferry resume patient
-says "nor is it while it runs" 1 "*no connection to its server*" ferry snapshot patient "$work/snapshot2"
+says "nor is it while it runs" 1 "*disconnected from its server*" ferry snapshot patient "$work/snapshot2"
 ferry pause patient >/dev/null
 check "the server returns during the pause" serve_forgetful
 check "which is noticed" await connected_is patient
@@ -172,7 +172,7 @@ mv "$work/nbd" "$work/first"
 mv "$work/nbd.pid" "$work/first.pid"
 check "another server takes its address" serve memory 32M
 receive_elsewhere
-says "whose disk isn't the machine's" 1 "*has different contents on the target*" \
+says "whose disk isn't the machine's" 1 "*has different contents on the destination*" \
     ferry migrate mover "$(sed -n 's/^listening at //p' "$work/heard")" --downtime 3s
 wait "$receiver" # it has refused the machine, but still has its name
 end_server

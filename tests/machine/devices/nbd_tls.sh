@@ -38,16 +38,16 @@ check "a server with TLS" serve_tls
 check "a machine with its disk" run secure "blk mode=loop size=4M seconds=0 exit=none" --disk "$disk/pki"
 check "uses it" await more_loops secure
 check "the server is killed" end_server
-check "which is noticed" await says_log secure "requests wait until the server is back"
+check "which is noticed" await says_log secure "I/O is on hold"
 check "the server returns" serve_tls
-check "the machine has a new connection" await says_log secure "connected again"
+check "the machine has a new connection" await says_log secure ": reconnected"
 before=$(loop_count secure)
 check "and its guest goes on" await more_loops secure "$before"
 check "without an error" eval '! ferry logs secure | grep -q result=fail'
 ferry kill secure >/dev/null
 says "another CA's server is refused" 1 "*TLS: *certificate*" start "$disk/other"
 says "a client without a certificate is refused" 1 "*TLS: *certificate*" start "$disk/anonymous"
-says "a directory without certificates" 1 "*TLS: '$work/none/ca-cert.pem'*No such file*" start "$disk/none"
+says "a directory without certificates" 1 "*TLS: *read '$work/none/ca-cert.pem'*No such file*" start "$disk/none"
 says "a relative path" 2 "*nbds://HOST*" start "nbds://127.0.0.1/?tls-certificates=pki"
 says "a server needs TLS for all" 1 "*" start "nbd://127.0.0.1:$port/"
 end_server
@@ -62,7 +62,7 @@ if command -v qemu-nbd >/dev/null; then
 fi
 
 check "a server without TLS" serve
-says "isn't used with it" 1 "*TLS: its server doesn't offer it (use nbd://)*" start "$disk/pki"
+says "isn't used with it" 1 "*doesn't support TLS*nbd://*" start "$disk/pki"
 end_server
 
 echo "alice:$(openssl rand -hex 32)" >"$work/keys"
@@ -76,5 +76,5 @@ check "its process has the name of the key's file" [ "$(in_machine - "$work/keys
 check "but not the key" [ "$(in_machine "$secret") $(in_machine - "$secret")" = "0 0" ]
 ferry kill keyed >/dev/null
 says "another key is refused" 1 "*TLS: *" start "nbds://127.0.0.1:$port/?tls-psk-file=$work/wrong-keys"
-says "another user has none" 1 "*no key of the user bob*" start "nbds://bob@127.0.0.1:$port/?tls-psk-file=$work/keys"
+says "another user has none" 1 "*no key for user bob*" start "nbds://bob@127.0.0.1:$port/?tls-psk-file=$work/keys"
 finish

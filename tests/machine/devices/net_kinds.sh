@@ -26,7 +26,7 @@ fi
 check "a machine comes again" net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire"
 ferry wait near >/dev/null 2>&1
 check "and is served like the first" says_console near "test=net .*result=pass"
-lost() { ferry info far | grep -q "net0 .*not connected: the other end hung up"; }
+lost() { ferry info far | grep -q "net0 .*not connected: connection closed by peer"; }
 check "a lost connection is reported" await lost
 
 has_mac() { ferry info far --format json | jq -r '.devices[] | select(.id == "net0") | .mac' | grep -Eq '^(..:){5}..$'; }
@@ -62,7 +62,7 @@ check "until it's plugged in" ferry set far --net net0,link=up
 net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire" >/dev/null
 ferry wait near >/dev/null 2>&1
 check "and answers again" says_console near "test=net .*result=pass"
-says "disks have no cable" 2 "*cannot change 'link' of disk0*" ferry set far --disk disk0,link=up
+says "disks have no cable" 2 "*cannot change 'link' on disk0*" ferry set far --disk disk0,link=up
 says "a cable is in or out" 2 "*must be up or down*" ferry set far --net net0,link=loose
 socat -u "UNIX:$work/wire" "CREATE:$work/frames" &
 announced() { od -An -v -tx1 "$work/frames" | tr -d ' \n' | grep -Eq 'f{12}.{12}8035'; }
@@ -75,9 +75,9 @@ port=$((20000 + $$ % 20000))
 check "a machine with the network user" net user "mode=echo port=$port" "user,udp=$port"
 check "it is connected" await says_log user "net0: connected"
 check "the guest is ready" await says_console user "net ready"
-says "a second machine can't have its port" 2 "*UDP port $port of this host is already in use*" net second "mode=echo" "user,udp=$port"
+says "a second machine can't have its port" 2 "*UDP port $port is already in use*" net second "mode=echo" "user,udp=$port"
 check "nor a card that is plugged in" run plugged idle
-says "which is refused with the reason" 1 "*UDP port $port of this host is already in use*" \
+says "which is refused with the reason" 1 "*UDP port $port is already in use*" \
     ferry set plugged --net "user,udp=$port"
 ferry kill plugged >/dev/null
 engine_of_port() { # The relay has the port, and the engine has the same parent.
@@ -91,7 +91,7 @@ ferry events user >"$work/events" &
 listener=$!
 check "a client follows the events" await sh -c 'ferry set user --net net0,iops=0 >/dev/null && grep -q device-changed "$0"' "$work/events"
 check "its engine dies" kill -KILL "$engine"
-check "which is an event, with the reason" await grep -q 'device-disconnected .*"net0".*ferry-slirp was ended by signal 9' "$work/events"
+check "which is an event, with the reason" await grep -q 'device-disconnected .*"net0".*ferry-slirp was killed by signal 9' "$work/events"
 check "its return too" await grep -q 'device-connected .*"net0"' "$work/events"
 kill $listener
 again() { [ "$(ferry logs --vmm user | grep -c "net0: connected")" -ge 2 ]; }
@@ -119,8 +119,8 @@ gone() { ! kill -0 "$engine" 2>/dev/null; }
 check "the engine ends with the machine" await gone
 # What a guest reaches and what not: user_net.sh.
 net ask "mode=rtt peer=127.0.0.1 port=$port seconds=1 lost=1000" user >/dev/null
-refused() { says_log ask "may not reach 127.0.0.1"; }
+refused() { says_log ask "blocked guest access to 127.0.0.1"; }
 check "a guest can't reach the host's loopback address" await refused
 ferry kill ask >/dev/null
-says "a rule must be one" 2 "*'lan' is not a network*" net none "mode=echo" user,allow=lan
+says "a rule must be one" 2 "*invalid network 'lan'*" net none "mode=echo" user,allow=lan
 finish

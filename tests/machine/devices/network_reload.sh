@@ -47,7 +47,7 @@ done
 # shellcheck disable=SC2046
 kill -STOP $(helpers ferry-firewall) && kill -KILL $(helpers ferry-firewall)
 await has_helpers ferry-firewall 0
-says "the loss of both is reported" 0 "*ferry-firewall doesn't run*ferry net up*" ferry net ls
+says "the loss of both is reported" 0 "*ferry-firewall isn't running*ferry net up*" ferry net ls
 check "and repaired" ferry net up lan
 
 # ---- saved rule sets ----
@@ -89,11 +89,11 @@ if grep -q 4294967295 /proc/self/uid_map; then # only root may change a packet's
     check "the ports return after a flush of their chain" await echoes tcp:192.168.4.10:8007
     tap=$(ip -j link show master br-lan | jq -r '.[0].ifname')
     ip link set "$tap" down && ip link set "$tap" up
-    says "a tap that was down is reported" 0 "*ports of the machine 'web' answer only at localhost*ferry net up*" ferry net ls
+    says "a tap that was down is reported" 0 "*'web' are only reachable on localhost*ferry net up*" ferry net ls
     check "and repaired" ferry net up lan
     check "so the ports answer" await echoes tcp:192.168.4.10:8007
     ip route flush dev br-lan
-    says "a lost route is reported" 0 "*br-lan has lost its route*ferry net up*" ferry net ls
+    says "a lost route is reported" 0 "*route for bridge br-lan is missing*ferry net up*" ferry net ls
     check "and repaired, too" ferry net up lan
     check "so the guest answers" await echoes tcp:10.5.0.1:8007
 

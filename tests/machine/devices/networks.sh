@@ -20,12 +20,12 @@ has_no_server() { ! ps -eo args | grep -q "^dnsmasq .*$work"; }
 
 # The system's own server, as Debian configures it.
 dnsmasq --conf-file=/dev/null --pid-file="$work/system.pid"
-says "a network that doesn't exist" 2 "*no network named 'lan'*ferry net create lan*" guest none mode=echo lan
+says "a network that doesn't exist" 2 "*network 'lan' not found*ferry net create lan*" guest none mode=echo lan
 check "a network" ferry net create lan
-says "exists once" 1 "*exists already*" ferry net create lan
-says "its name is a word of its own" 2 "*'user' can't be the name*" ferry net create user
-says "others have other addresses" 1 "*10.87.0.0/25 is in use*" ferry net create more --subnet 10.87.0.0/25
-says "users without rights learn what to do" 1 "*need root*sudo*--net user*" setpriv --reuid 1000 --clear-groups \
+says "exists once" 1 "*already exists*" ferry net create lan
+says "its name is a word of its own" 2 "*invalid network name 'user'*" ferry net create user
+says "others have other addresses" 1 "*10.87.0.0/25 overlaps*" ferry net create more --subnet 10.87.0.0/25
+says "users without rights learn what to do" 1 "*require root*sudo*--net user*" setpriv --reuid 1000 --clear-groups \
     "$(command -v ferry)" net ls
 
 check "a machine" guest web.1 mode=echo lan
@@ -35,18 +35,18 @@ ferry wait ignore >/dev/null 2>&1
 check "reaches it by its name" says_console ignore "test=net .*result=pass"
 check "the network knows both names and addresses" [ "$(address_of web.1)" ]
 says "the list shows it" 0 "*lan *up *br-lan *10.87.0.0/24 *1*" ferry net ls
-says "a network in use stays" 1 "*'web.1' uses*stop it*" ferry net rm lan
+says "a network in use stays" 1 "*'web.1' is still using*Stop*" ferry net rm lan
 
 check "a second card" ferry set web.1 --net lan
 check "has a name, too" [ "$(inspect lan '[.machines[].name] | join(" ")')" = "web.1 web.1" ]
 
 # ---- each address has one owner ----
 check "a snapshot of a machine" ferry snapshot web.1 "$work/snapshot"
-says "its copy doesn't take over its traffic" 2 "*'web.1' has the address * in the network 'lan' already*" \
+says "its copy doesn't take over its traffic" 2 "*'web.1' is already using MAC address * on network 'lan'*" \
     ferry restore "$work/snapshot" copy --detach --net net0=lan --net net1=lan
 mac=$(inspect lan '.machines[0].mac')
-says "nor does a machine with the same address" 2 "*'web.1' has the address $mac*" guest thief mode=echo "lan,mac=$mac"
-says "nor a new card" 1 "*'web.1' has the address $mac*" live_change web.1 --net "lan,mac=$mac"
+says "nor does a machine with the same address" 2 "*'web.1' is already using MAC address $mac*" guest thief mode=echo "lan,mac=$mac"
+says "nor a new card" 1 "*'web.1' is already using MAC address $mac*" live_change web.1 --net "lan,mac=$mac"
 far() { FERRY_RUNTIME_DIR=$work/far FERRY_DATA_DIR=$work/far-data "$@"; }
 check "another host" far run web.1 idle --net user
 mac_of() { ferry inspect web.1 | jq -r '.nets[0].mac'; }

@@ -28,11 +28,11 @@ check "and finds that again" guest "blk mode=check seed=8 size=1M" disk.img,base
 check "everything works behind the base's end, too" guest "blk mode=verify" disk.img,base=base.img
 check "the base has not changed" cmp base.img copy.img
 
-says "without its base it is refused" 1 "*name that with ',base=IMAGE'*" ferry run "$GUEST" --name x --disk disk.img
-says "a base has no base" 1 "*can't be a base*" ferry run "$GUEST" --name x --disk more.img,base=disk.img
+says "without its base it is refused" 1 "*is an overlay*',base=IMAGE'*" ferry run "$GUEST" --name x --disk disk.img
+says "a base has no base" 1 "*as a backing file*overlay*" ferry run "$GUEST" --name x --disk more.img,base=disk.img
 check "nothing is left of that" [ ! -e more.img ]
-says "an image of another kind has none either" 1 "*was not made from a base*" ferry run "$GUEST" --name x --disk copy.img,base=base.img
-says "a new disk isn't smaller than its base" 1 "*smaller than its base*" ferry run "$GUEST" --name x --disk more.img,base=base.img,size=1M
+says "an image of another kind has none either" 1 "*isn't an overlay*" ferry run "$GUEST" --name x --disk copy.img,base=base.img
+says "a new disk isn't smaller than its base" 1 "*at least as large as its backing file*" ferry run "$GUEST" --name x --disk more.img,base=base.img,size=1M
 cp base.img same.img && mv same.img base.img
 check "a copy of the base, with another inode and time, is accepted" guest "blk mode=verify" disk.img,base=base.img
 touch -r base.img copy.img
@@ -46,7 +46,7 @@ check "another disk is made" guest "blk mode=write seed=8 size=1M" old.img,base=
 dd if=/dev/zero of=old.img.map bs=512 seek=1 count=1 conv=notrunc status=none
 touch -r base.img copy.img
 touch -d 2001-01-01 base.img
-says "without a digest, the time counts" 1 "*another modification time*" ferry run "$GUEST" --name x --disk old.img,base=base.img
+says "without a digest, the time counts" 1 "*modification time changed*" ferry run "$GUEST" --name x --disk old.img,base=base.img
 touch -d "@$(stat -c %Y copy.img)" base.img
 check "whole seconds are enough" guest "blk mode=check seed=8 size=1M" old.img,base=base.img
 touch -d 2001-01-01 base.img
@@ -67,7 +67,7 @@ ferry set one --remove disk1 --force >/dev/null
 
 # ---- snapshots and migrations ----
 ferry pause one >/dev/null # so that the disk stays as it is in the snapshot
-says "a snapshot" 0 "*written" ferry snapshot one "$work/snap"
+says "a snapshot" 0 "*written*" ferry snapshot one "$work/snap"
 ferry kill one >/dev/null
 says "may use the base only if the user allows it" 1 "*--disk disk0=*one.img,base=*base.img*" ferry restore --detach "$work/snap"
 says "is restored with disk and base" 0 one ferry restore --detach --disk "disk0=$work/one.img,base=$work/base.img" "$work/snap"
@@ -80,14 +80,14 @@ check "without an error" sh -c "! grep -q 'blk error' '$work/b/one/console.log'"
 at b ferry kill one >/dev/null
 
 at a ferry kill two >/dev/null
-says "the base of a stopped machine stays protected" 1 "*would destroy the disk*" at a run writer idle --disk base.img
+says "the base of a stopped machine stays protected" 1 "*would corrupt disk*" at a run writer idle --disk base.img
 check "but can be read" at a run reader idle --disk base.img,ro
 cp base.img golden.img
 run thin idle --disk thin.img,base=golden.img >/dev/null
 require "a snapshot outlives its overlay" sh -c \
     'ferry kill thin && ferry snapshot thin first && ferry set thin --remove disk0 && ferry disk rm thin/thin.img'
-says "and protects the base" 1 "*would destroy the snapshot 'thin@first'*" run writer idle --disk golden.img
+says "and protects the base" 1 "*would corrupt snapshot 'thin@first'*" run writer idle --disk golden.img
 touch "$work/a/.machines/thin/snapshots/first/removed" # as after `ferry snapshot rm`, before the merge in the background
-says "a machine can't write to its own base" 1 "*leave one of them out*" ferry set thin --disk new.img,base=golden.img --disk golden.img
+says "a machine can't write to its own base" 1 "*omit one of the disks*" ferry set thin --disk new.img,base=golden.img --disk golden.img
 check "without overlays, the file is free" run writer idle --disk golden.img
 finish

@@ -43,16 +43,16 @@ check "a machine with it" at a run one "blk mode=write exit=none" --disk "$disk"
 check "writes to it" passed a one
 check "and has its lock" [ -n "$(lockers one)" ]
 check "the process that serves it filters system calls" grep -q "^Seccomp:.*2" "/proc/$(helpers)/status"
-says "so that no other machine gets it" 1 "*has the image's lock*" at b run two hello --disk "$disk"
+says "so that no other machine gets it" 1 "*image is locked by*" at b run two hello --disk "$disk"
 ferry kill --runtime-dir "$work/a" one >/dev/null
 check "which ends with the machine" await no_helpers
 check "the next one" at a run two "blk mode=check exit=none" --disk "$disk"
 check "finds the data" passed a two
 ferry kill --runtime-dir "$work/a" two >/dev/null
 await no_helpers
-says "no such image" 1 "*can't be opened: No such file*" at a run none hello --disk "${disk}2"
+says "no such image" 1 "*open the image: No such file*" at a run none hello --disk "${disk}2"
 says "no such pool" 1 "*pool 'none': No such file*" at a run none hello --disk rbd:ferry@none/one
-says "no such user" 1 "*client.nobody can't connect*" at a run none hello --disk rbd:nobody@test/one
+says "no such user" 1 "*connect to Ceph as client.nobody*" at a run none hello --disk rbd:nobody@test/one
 
 check "a machine without disks" at a run plugged "hotplug exit=none"
 check "is given the image" at a ferry set plugged --disk "$disk"
@@ -71,12 +71,12 @@ check "without an entry on the blocklist" [ "$(blocked)" = 0 ]
 ferry kill --runtime-dir "$work/b" moved >/dev/null
 await no_helpers
 
-says "a cluster's machine: the image isn't its own" 1 "*belongs to no machine yet*" at a run m hello --disk "$disk" --lease "$(lease 5)"
+says "a cluster's machine: the image isn't its own" 1 "*isn't assigned to a machine*" at a run m hello --disk "$disk" --lease "$(lease 5)"
 check "but from its first start" at a run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 ,new-disks)"
 await loops a m
 says "then it is no other's" 1 "*belongs to another machine*" at b run other hello --disk "$disk" \
     --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-000000000000,epoch=9,deadline=none"
-says "nor that of a machine without a cluster" 1 "*belongs to a cluster's machine*" at b run other hello --disk "$disk"
+says "nor that of a machine without a cluster" 1 "*belongs to cluster machine*" at b run other hello --disk "$disk"
 
 # The process that writes stops first, so that requests of the guest are on their way.
 old=$(helpers)
@@ -88,7 +88,7 @@ check "and writes" passed b m
 check "the old client is on the blocklist" [ "$(blocked)" = 1 ]
 rbd export test/one "$work/before" >/dev/null 2>&1
 kill -CONT "$old" "$stopped"
-refused() { grep -q "Ceph refuses its writes" "$work/a/m/log" || ! tail -q -n 5 "$work/a/m/log" "$work/a/m/console.log"; }
+refused() { grep -q "Ceph rejected writes" "$work/a/m/log" || ! tail -q -n 5 "$work/a/m/log" "$work/a/m/console.log"; }
 check "the old owner goes on, and Ceph refuses it" await refused
 failed() { grep -q "blk error\|result=fail" "$work/a/m/console.log"; }
 check "its guest gets errors" await failed
@@ -97,5 +97,5 @@ check "nothing of its writes has reached the image" cmp "$work/before" "$work/af
 ferry kill --runtime-dir "$work/a" m >/dev/null 2>&1
 ferry kill --runtime-dir "$work/b" m >/dev/null 2>&1
 await no_helpers
-says "its epoch is over" 1 "*later owner (epoch 6*" at a run m hello --disk "$disk" --lease "$(lease 5)"
+says "its epoch is over" 1 "*newer owner (epoch 6*" at a run m hello --disk "$disk" --lease "$(lease 5)"
 finish

@@ -21,7 +21,7 @@ says "no keys" 1 "*has no screen*" ferry type plain a
 says "no viewer" 1 "*has no screen*" ferry screen plain
 check "its description doesn't mention a screen, which older versions would refuse" \
     [ "$(ferry inspect plain | jq 'has("screen")')" = false ]
-says "a wrong key is found before anything is typed" 2 "*character 3 of the text: no key has the name*" ferry type plain 'ab{Entre}'
+says "a wrong key is found before anything is typed" 2 "*character 3: unknown key name*" ferry type plain 'ab{Entre}'
 says "a text that looks like an option gets a hint" 2 "*unknown option -l*ferry type NAME -- TEXT*" ferry type plain -la
 
 # ---- the picture ----
@@ -34,7 +34,7 @@ check "it has the blue text area" pixel_is "$work/empty.ppm" 1024 639 399 0000aa
 check "and black beside it" pixel_is "$work/empty.ppm" 1024 640 399 000000
 check "a PNG of 1024 x 768 pixels" \
     [ "$(ferry screenshot pc - | od -An -tx1 -N 24 | tr -d ' \n')" = 89504e470d0a1a0a0000000d494844520000040000000300 ]
-says "a full disk is reported" 1 "*writing '/dev/full': No space*" ferry screenshot pc /dev/full
+says "a full disk is reported" 1 "*write '/dev/full': No space*" ferry screenshot pc /dev/full
 
 # ---- keys ----
 text='The BIOS keeps 15 keys: "none" of these (~50) is lost!'
@@ -47,14 +47,14 @@ check "with a brace and two keys together" await shows a pc 'lost!{X'
 check "a text that begins with a dash" ferry type pc -- -l
 check "arrives, too" await shows a pc 'lost!{X-l'
 ferry pause pc >/dev/null
-says "a paused guest takes no keys" 1 "*takes no keys, after 0 characters*" ferry type --timeout 1 pc a
+says "a paused guest takes no keys" 1 "*stopped accepting input after 0 characters*" ferry type --timeout 1 pc a
 ferry screenshot pc "$work/paused.ppm"
 
 # ---- VNC ----
 ferry screen pc --socket "$work/vnc" >"$work/screen.log" 2>&1 &
 screen=$!
 echo $screen >>"$work/receivers"
-check "ferry screen says where it is" await grep -q "is at $work/vnc" "$work/screen.log"
+check "ferry screen says where it is" await grep -q "on $work/vnc" "$work/screen.log"
 says "a viewer learns the name and the size" 0 "pc 1024 768" viewer picture="$work/vnc.ppm"
 check "it gets the same picture" cmp "$work/vnc.ppm" "$work/paused.ppm"
 ferry resume pc >/dev/null

@@ -15,7 +15,7 @@ serve() { # NAME OPTION...: $port is where it listens, $work/NAME.log what it sa
     ferry screen pc "$@" >"$log" 2>&1 &
     echo $! >>"$work/receivers"
     await grep -q 'Ctrl-C' "$log"
-    port=$(sed -n 's/.* is at [^ ]*:\([0-9]*\)[, ].*/\1/p' "$log")
+    port=$(sed -n 's/^Serving .* on [^ ]*:\([0-9]*\)[., ].*/\1/p' "$log")
 }
 servers() { # all of this test
     for pid in $(pgrep -x ferry-vnc); do
@@ -27,36 +27,36 @@ no_servers() { [ -z "$(servers)" ]; }
 # ---- a screen that comes later ----
 run pc agent >/dev/null
 ferry wait pc >/dev/null 2>&1 # the guest finds no port
-says "ferry set adds a screen" 0 "pc: a screen: at the next start" ferry set pc --screen
-says "and removes it" 0 "pc: no screen: at the next start" ferry set pc --no-screen
+says "ferry set adds a screen" 0 "pc: screen on: at the next start" ferry set pc --screen
+says "and removes it" 0 "pc: screen off: at the next start" ferry set pc --no-screen
 check "from the description" [ "$(ferry inspect pc | jq 'has("screen")')" = false ]
-says "but not both at once" 2 "*--no-screen has no effect with --screen*" ferry set pc --screen --no-screen
+says "but not both at once" 2 "*--no-screen and --screen cannot be used together*" ferry set pc --screen --no-screen
 ferry set pc --screen >/dev/null
 await ferry start pc
 check "the machine has it after its next start" ferry screenshot pc "$work/black.ppm"
-says "no PNG gets the name of another format" 2 "*can't write .JPG files*" ferry screenshot pc "$work/x.JPG"
-says "doctor knows the libraries" 0 "*libraries for VNC and PNG are installed*" sh -c 'ferry doctor; true'
+says "no PNG gets the name of another format" 2 "*unsupported file type '.JPG'*" ferry screenshot pc "$work/x.JPG"
+says "doctor knows the libraries" 0 "*VNC and PNG libraries are installed*" sh -c 'ferry doctor; true'
 
 # ---- TCP ----
 says "a port is no socket" 2 "*use --listen 5900*" ferry screen pc --socket 5900
-says "other addresses than loopback need TLS" 2 "*add --tls-cert*" ferry screen pc --listen '*:0'
+says "other addresses than loopback need TLS" 2 "*without TLS*--tls-cert*" ferry screen pc --listen '*:0'
 echo secret >"$work/password"
-says "a short password is refused" 1 "*must have 8 characters*" ferry screen pc --listen 0 --password-file "$work/password"
+says "a short password is refused" 1 "*exactly 8 characters*" ferry screen pc --listen 0 --password-file "$work/password"
 mkdir "$work/folder" && ferry run "$GUEST" --append test=hello --memory 32M --share "$work/folder" >/dev/null && ln -s ../password "$work/folder/link"
 says "and so is a guest's link" 1 "*symbolic link in a shared folder*" ferry screen pc --listen 0 --password-file "$work/folder/link"
 serve plain --listen 0
-await grep -q 'password is ........$' "$log"
-password=$(sed -n 's/^Its password is //p' "$log")
+await grep -q '^Password: ........$' "$log"
+password=$(sed -n 's/^Password: //p' "$log")
 says "a viewer with the printed password" 0 "pc 640 480" env VNC_PASSWORD="$password" $viewer "$port" picture="$work/tcp.ppm"
 check "gets the picture" cmp "$work/tcp.ppm" "$work/black.ppm"
 says "one with another password doesn't" 1 "wrong password" env VNC_PASSWORD=12345678 $viewer "$port"
-check "which is reported" await grep -q 'viewer at tcp://127.0.0.1:.*wrong password' "$log"
+check "which is reported" await grep -q 'viewer tcp://127.0.0.1:.*wrong password' "$log"
 says "nor one without a password" 1 "*has closed*" $viewer "$port"
 
 make_ca ca
 make_certificate screen ca
 echo 'My word!' >"$work/password"
-says "a certificate that is missing has that name" 1 "*TLS: certificate '$work/none.pem'*" \
+says "a certificate that is missing has that name" 1 "*TLS certificate '$work/none.pem'*" \
     ferry screen pc --listen 0 --tls-cert "$work/none.pem" --tls-key "$work/screen.key"
 serve tls --listen 0 --password-file "$work/password" --tls-cert "$work/screen.pem" --tls-key "$work/screen.key"
 says "a viewer with TLS and the file's password" 0 "pc 640 480" \
@@ -98,7 +98,7 @@ ferry rm pc >/dev/null 2>&1
 run pc screen --screen >/dev/null
 check "a guest with a driver chooses the first size" await has_size "1280 800"
 serve size
-socket=$(sed -n 's/.* is at \(.*\), until.*/\1/p' "$log")
+socket=$(sed -n 's/^Serving .* on \(.*\)\. Press.*/\1/p' "$log")
 check "a socket with a random path comes with a hint" grep -q -- '--socket PATH' "$log"
 $viewer "$socket" picture="$work/other.ppm" size=1601x901 picture="$work/other.ppm" >"$work/other.log" &
 other=$!

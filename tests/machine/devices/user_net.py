@@ -205,7 +205,7 @@ def run_default():
     expect("other ports of the DNS server don't exist", reach(wire, server), "refused")
     expect("it also answers by TCP", reach(wire, server, TCP, 53), "connected")
     said = wire.close()
-    expect("the log names the first address that was refused", "may not reach 127.0.0.1" in said, True)
+    expect("the log names the first address that was refused", "blocked guest access to 127.0.0.1" in said, True)
 
 
 def run_rules():

@@ -317,7 +317,7 @@ def limit_of_connections():
         status = (guest.helpers()["ferry-slirp"] / "status").read_text()
         expect("a quiet connection takes less than 32 KiB", int(re.search(r"RssAnon:\s+(\d+)", status)[1]) < 100 * 32)
         expect("a connection beyond the limit is refused", failure_of(guest.connect, PUBLIC, 7), ConnectionRefusedError)
-        expect("the log says why", b"limit of TCP connections" in guest.process.stderr.read(200))
+        expect("the log says why", b"TCP connection limit" in guest.process.stderr.read(200))
         clients.pop().close()
         expect("and there is space again later", eventually(lambda: not failure_of(guest.connect, PUBLIC, 7)))
 

@@ -29,7 +29,7 @@ check "3 MB come back as they were" echoed "$work/large"
 check "and again" echoed "$work/small"
 check "pause and resume" sh -c "ferry pause vs && ferry resume vs"
 check "lose nothing" echoed "$work/small"
-says "an address that is the host's" 2 "*cid*" ferry run --name other --kernel "$GUEST" --memory 32M --vsock "cid=2,socket=$sock"
+says "an address that is the host's" 2 "*invalid CID '2'*" ferry run --name other --kernel "$GUEST" --memory 32M --vsock "cid=2,socket=$sock"
 says "a client that says nonsense is hung up" 0 "" sh -c "printf 'nonsense\n' | socat -t 10 - 'UNIX-CONNECT:$sock'"
 check "it gets the order to end" sh -c "printf 'CONNECT 8\n' | socat -t 10 - 'UNIX-CONNECT:$sock'"
 ferry wait vs >/dev/null 2>&1

@@ -37,7 +37,7 @@ mishap() {
     case $2:$3 in *backing=*) ;; *:*one.map* | *:*base*) [ "$(stat -c %b one)" -lt 1024 ] || { ferry rm -f --yes web >/dev/null && return; } ;; esac # a reflink copy
     eval "$3"
     writes web disk0 expected
-    says "$1: ferry ps says so" 0 "*running (disk0 is deleted)*" ferry ps
+    says "$1: ferry ps says so" 0 "*running (disk0 deleted)*" ferry ps
     check "$1: an export has the data" is_exported web/disk0
     [ -z "${4:-}" ] || check "$1: so has a backup" is_backed_up web
     writes web disk0 expected
@@ -64,36 +64,36 @@ ferry set web --disk one,format=raw >/dev/null
 rm one.kept && mv one.moved one.elsewhere
 says "files that have another name aren't deleted" 0 "*web *running  *" ferry ps
 rm one
-says "ferry why names a deleted disk" 0 "It has the only copy of disk2 ('$work/one')*ferry disk export web/disk2*" ferry why web --interval 10ms
-says "it isn't unplugged" 1 "*has the only copy*" ferry set web --remove disk2
+says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*only copy*ferry disk export web/disk2*" ferry why web --interval 10ms
+says "it isn't unplugged" 1 "*holds the only copy*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
-says "nor dropped by a restart" 1 "*'web' runs on*only copy*" ferry restart web --timeout 0
-says "nor dropped by a restore" 1 "*only copy*isn't part of the snapshot*" ferry restore web before --yes
-says "ferry kill says what is lost" 0 "*the data of disk2 is lost*" ferry kill web
+says "nor dropped by a restart" 1 "*'web' (left running)*only copy*" ferry restart web --timeout 0
+says "nor dropped by a restore" 1 "*only copy*isn't in the snapshot*" ferry restore web before --yes
+says "ferry kill says what is lost" 0 "*the data on disk2 was lost*" ferry kill web
 
 fresh && cp base one && cp base one.2 && cp base one.3 && ln -sf one.3 link
 boot moved disks --disk one,format=raw --disk one.2,format=raw --disk link,format=raw
 mv one one.old && cp one.old one && ln one.2 one.link && cp base new && mv new one.2
-says "a stop warns of files that have displaced the disks" 0 "*place of '$work/one',*place of '$work/one.2',*next start?moved: killed" ferry stop moved --timeout 0
+says "a stop warns of files that have displaced the disks" 0 "*'$work/one' was replaced*'$work/one.2' was replaced*start the machine again?moved: killed" ferry stop moved --timeout 0
 ferry start moved >/dev/null && mv one one.old && cp one.old one
-says "and so does a kill" 0 "*place of '$work/one',*" ferry kill moved
+says "and so does a kill" 0 "*'$work/one' was replaced*" ferry kill moved
 
 fresh && qemu-img create -q -f qcow2 -b base -F raw one
 boot plugged power --disk other,size=1M,serial=S0,iops=500
 ferry set plugged --disk one,format=qcow2,backing=base >/dev/null
 rm base other
-says "a disk that was plugged in shows its deleted backing file" 0 "*only copy of disk1*" ferry why plugged --interval 10ms
+says "a disk that was plugged in shows its deleted backing file" 0 "*disk1 (*only copy*" ferry why plugged --interval 10ms
 says "a stop saves it, and its advice keeps a disk's options" 0 "*other.rescued,format=raw,serial=S0,iops=500*'$work/one.rescued'*" ferry stop plugged
 check "completely" cmp one.rescued expected
 
 # ---- the guest's end, and the host's ----
-has_stopped() { ferry ps | grep -q "paused (guest ended, disk0 is deleted)"; }
+has_stopped() { ferry ps | grep -q "paused (guest stopped, disk0 deleted)"; }
 fresh && mkdir folder && cp base folder/one
 boot off power --disk folder/one,format=raw --restart always
 rm -r folder
 require "a guest shuts down" ask off '{"id": 1, "method": "power-button"}'
 check "its machine stays" await has_stopped
-says "but doesn't continue" 1 "*the guest has ended*" ferry resume off
+says "but doesn't continue" 1 "*the guest has stopped*" ferry resume off
 check "an export has the data" is_exported off/disk0
 says "without the disk's directory, a stop uses the machine's" 0 "*saved as '$machines/off/disk0.rescued'*" ferry stop off
 check "the copy is complete" cmp "$machines/off/disk0.rescued" expected
@@ -111,7 +111,7 @@ await is_ready "$name" power
 rm -r folder
 rescued=${machines%machines}rescued
 : >"$rescued"
-says "without a place for the disk, a stop fails" 1 "*keeps the only copy*ferry disk export*" ferry stop "$name"
+says "without a place for the disk, a stop fails" 1 "*holds the only copy*ferry disk export*" ferry stop "$name"
 check "and the data is still there" is_exported "$name/disk0"
 rm "$rescued"
 says "a machine needs no data directory for that" 0 "*saved as '$rescued/$name-disk0.rescued'*" ferry stop "$name"
@@ -123,5 +123,5 @@ ask layered '{"id": 1, "method": "power-button"}' >/dev/null
 check "a deleted backing file keeps the machine, too" await has_stopped
 kill -QUIT "$(ferry ps --format json | jq '.[] | select(.name == "layered") | .pid')"
 await is_state layered ended
-says "a signal gives the disk up, and the log says so" 0 "*gives up '$work/one'*" ferry logs --vmm layered
+says "a signal gives the disk up, and the log says so" 0 "*discarding disk '$work/one'*" ferry logs --vmm layered
 finish

@@ -28,12 +28,12 @@ ferry start web >/dev/null && live_change web --remove disk0 --force
 says "also by hot plug" 0 "web: disk1 added: now*" ferry set web --disk "$work/log"
 
 # ---- ferry disk move ----
-says "a running machine's disk doesn't move" 1 "*stop it first*" ferry disk move web/disk0 "$work/moved"
+says "a running machine's disk doesn't move" 1 "*ferry stop web*" ferry disk move web/disk0 "$work/moved"
 stop web >/dev/null
 cp "$work/system" "$work/then" && ferry snapshot web good >/dev/null
-says "no file is replaced" 1 "*another disk*" ferry disk move web/disk0 "$work/log"
+says "no file is replaced" 1 "*already a disk*" ferry disk move web/disk0 "$work/log"
 says "not even a foreign one" 1 "*exists*" ferry disk move web/disk0 "$work/base"
-says "no disk moves to where \`ferry rm\` deletes it" 1 "*ferry deletes*" ferry disk move web/disk0 "$FERRY_RUNTIME_DIR/web"
+says "no disk moves to where \`ferry rm\` deletes it" 1 "*deleted automatically*" ferry disk move web/disk0 "$FERRY_RUNTIME_DIR/web"
 echo notes >"$work/moved.map"
 says "nor is one taken for a map" 1 "*moved.map*" ferry disk move web/disk0 "$work/moved"
 mv "$work/moved.map" "$work/log.map"
@@ -50,7 +50,7 @@ says "it is the same disk" 0 "$uuid 3" field web '.disks[0] | "\(.uuid) \(.slot)
 says "and the former paths are forgotten" 0 4 sh -c 'ferry disk ls --format json | jq length'
 random spare && run former idle --disk "$work/spare" >/dev/null && stop former >/dev/null && ferry set former --remove disk0 >/dev/null
 mv "$work/ssd" "$work/away"
-says "another machine's detached disk can't become this one" 1 "*another disk of 'former'*" ferry disk move web/disk0 "$work/spare"
+says "another machine's detached disk can't become this one" 1 "*already a disk*'former'*" ferry disk move web/disk0 "$work/spare"
 mv "$work/away" "$work/spare"
 check "but the file that has replaced it can" ferry disk move web/disk0 "$work/spare"
 ferry rm former >/dev/null
@@ -74,7 +74,7 @@ says "and is changed by that ID" 0 "plug: disk3 I/O limits: now" ferry set plug 
 saved_limits() { ferry inspect plug --next | jq -r '[.disks[] | "\(.id)=\(.limits.operations_per_second // 0)"] | join(" ")'; }
 says "a live-only disk is removed" 0 "plug: disk2 removed: now (not saved)" ferry set plug --remove disk2
 says "only the matching saved disk changed" 0 "disk0=0 disk1=0 disk2=7" saved_limits
-says "its saved ID doesn't address it" 1 "*no device 'disk2'*" ferry set plug --remove disk2
+says "its saved ID doesn't address it" 1 "*device 'disk2' not found*" ferry set plug --remove disk2
 live_change plug --remove disk3
 says "until it is unplugged" 0 "plug: disk2 removed: at the next start" ferry set plug --remove disk2
 says "a live-only NIC is changed" 0 "plug: net0 link down: now (not saved)" ferry set plug --net net0,link=down
@@ -95,20 +95,20 @@ check "an overlay is detached, moved and attached without its base" sh -c \
     "ferry set thin --remove disk0 && ferry disk move $work/a $work/c && ferry set thin --disk $work/c && ferry disk check"
 says "and has its base again" 0 "$work/base" field thin '.disks[0].base'
 mv "$work/ssd" "$work/aside"
-says "a base can't become another disk" 1 "*'thin' needs*" ferry disk move web/disk0 "$work/base"
+says "a base can't become another disk" 1 "*'thin' depends on*" ferry disk move web/disk0 "$work/base"
 mv "$work/aside" "$work/ssd"
 cp "$work/c" "$work/copy"
 says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
-says "and is no image" 1 "*only the changes*" ferry image import "$work/copy"
+says "and is no image" 1 "*only changed blocks*" ferry image import "$work/copy"
 cp "$work/b" "$work/c"
-says "another overlay in its place is refused" 1 "*of another disk than its map*" ferry start thin
+says "another overlay in its place is refused" 1 "*map file*different disks*" ferry start thin
 cp "$work/then" "$work/c"
 says "and so is a whole image" 1 "*truncated or replaced*" ferry start thin
 says "also for a snapshot" 1 "*truncated or replaced*" ferry snapshot thin mixed
 says "and a clone" 1 "*truncated or replaced*" ferry clone thin
 cp "$work/copy" "$work/c"
 check "the right file runs" ferry start thin
-says "an import respects the lock" 1 "*being written*" sh -c "ferry start web && ferry image import $work/ssd"
+says "an import respects the lock" 1 "*another process is writing*" sh -c "ferry start web && ferry image import $work/ssd"
 
 # ---- secrets ----
 RESTIC_PASSWORD=secret run quiet idle >/dev/null

@@ -49,7 +49,7 @@ ln "$work/linked.img" "$work/link"
 new db --disk "$work/linked.img"
 uuid=$(field a db/disk0 uuid)
 says "a disk is listed" 0 "DISK*db/disk0 *current *1 MiB*user *db *$work/db.img*" at a ferry disk ls
-says "a machine's disk can't be removed" 1 "*'db' needs*" at a ferry disk rm "$uuid"
+says "a machine's disk can't be removed" 1 "*'db' depends on*" at a ferry disk rm "$uuid"
 require "the machine migrates" move a db
 says "the disk keeps its UUID" 0 "$uuid" field b db/disk0 uuid
 says "the source has an old copy, and knows where the disk went" 0 "old $place" field a db/disk0 'state + " " + .moved_to'
@@ -63,21 +63,21 @@ check "the target of the symbolic link has the new contents" cmp "$work/real.img
 says "and its mode" 0 640 stat -c %a "$work/real.img"
 check "so has a hard link" cmp "$work/link" "$b/db/disk1"
 says "the user's file is the current disk again" 0 "current $work/db.img" field a db/disk0 'state + " " + .path'
-says "an old copy isn't pruned without proof" 0 "*nothing proves that a newer copy*" at b ferry prune disks --yes
+says "an old copy isn't pruned without proof" 0 "*no newer copy is known*" at b ferry prune disks --yes
 says "unless the user says so" 0 "*db/disk0*db/disk1*Freed*" at b ferry prune disks --yes --old
 says "then nothing is listed" 0 "[[]]" at b ferry disk ls --format json
 
 require "it leaves again" move a db
 cp "$a/db/migration" "$work/record"
 truncate -s 40 "$a/db/migration"
-says "a damaged record of the departure proves nothing" 1 "*db.img*nothing proves*" move b db
+says "a damaged record of the departure proves nothing" 1 "*db.img*isn't known to be an old copy*" move b db
 cp "$work/record" "$a/db/migration"
 touch -r "$work/real.img" "$work/time"
 write "$work/real.img" edited
 says "an edited file has diverged" 1 "db/disk0: *diverged*" at a ferry disk check
 says "and isn't overwritten" 1 "*diverged*ferry disk outdate db/disk0*" move b db
 touch -r "$work/time" "$work/real.img"
-says "nor with its old time" 1 "*nothing proves*" move b db
+says "nor with its old time" 1 "*isn't known to be an old copy*" move b db
 check "the user chooses the other copy" at a ferry disk outdate db/disk0
 check "the file is as it was" grep -q edited "$work/real.img"
 FERRY_FAILURE_POINT=target-before-loaded:stop PATH=$DEFECTS:$PATH take a
@@ -87,13 +87,13 @@ says "a copy that is arriving isn't pruned" 0 "*'db' is migrating*" at a ferry p
 write "$work/real.img" meanwhile
 kill -CONT "$receiver"
 wait $!
-check "a change during the migration ends it" grep "changed during the migration" "$work/sent"
+check "a change during the migration ends it" grep "modified.*during the migration" "$work/sent"
 check "and stays" grep -q meanwhile "$work/real.img"
 kill -KILL "$receiver"
 await gone "$receiver"
 staged_is_gone() { ! ls "$work"/*.incoming-*; }
 check "the unused copy is deleted" await staged_is_gone
-says "a file that was partly overwritten doesn't start" 1 "*linked.img*incomplete*" at a ferry start --force db
+says "a file that was partly overwritten doesn't start" 1 "*linked.img*partial copy*" at a ferry start --force db
 at a ferry disk outdate db/disk0 >/dev/null
 require "the machine comes back at last" move b db
 check "with its contents" cmp "$work/real.img" "$b/db/disk"
@@ -133,14 +133,14 @@ mv "$work/disks.json" "$b/db/disks.json"
 at b run reader idle --disk "$b/db/disk1,ro" --disk "$work/reader.img,size=1M" >/dev/null
 at b ferry snapshot reader first --disks-only >/dev/null
 ends b reader
-says "a stopped machine keeps the disk" 1 "*machine 'reader' needs*" at b ferry disk rm "$uuid"
-says "and the disk's machine" 1 "*machine 'reader' needs*" at b ferry rm db --yes
+says "a stopped machine keeps the disk" 1 "*machine 'reader' depends on*" at b ferry disk rm "$uuid"
+says "and the disk's machine" 1 "*machine 'reader' depends on*" at b ferry rm db --yes
 at b ferry set reader --remove disk0 >/dev/null
-says "so does a snapshot" 1 "*snapshot 'reader@first' needs*" at b ferry rm db --yes
+says "so does a snapshot" 1 "*snapshot 'reader@first' depends on*" at b ferry rm db --yes
 echo damaged >"$b/reader/snapshots/first/snapshot.json"
-says "also one that can't be read" 1 "*isn't known which files*'reader'*" at b ferry rm db --yes
+says "also one that can't be read" 1 "*determine which files*'reader'*" at b ferry rm db --yes
 answer() { echo "$1" | at b script -qc "ferry rm reader" /dev/null; }
-says "a terminal is asked about snapshots" 0 "*deleting the snapshot first*Continue?*nothing was deleted*" answer n
+says "a terminal is asked about snapshots" 0 "*deleting snapshot first*Continue?*nothing was deleted*" answer n
 says "and can agree" 0 "*Continue?*" answer y
 at b ferry set db --disk "$b/db/disk1" >/dev/null
 says "a disk that is added again is the same disk" 0 "$uuid" field b db/disk1 uuid
@@ -151,8 +151,8 @@ tar -C "$work/b" -c .machines | tar -C "$work/c" -x
 check "a machine starts from a copy of the data directory" at c ferry start db
 says "with the disks there" 0 "*\"$work/c/.machines/db/disk\"*" at c ferry inspect db
 ends c db
-says "a disk that has migrated from a user's file doesn't go unasked" 1 "*latest data*--yes*" at c ferry rm db
-says "ferry rm says what it deletes" 0 "db: deleting the disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db --yes
+says "a disk that has migrated from a user's file doesn't go unasked" 1 "*newer data*--yes*" at c ferry rm db
+says "ferry rm says what it deletes" 0 "db: deleting disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db --yes
 check "and leaves the original" [ -e "$b/db/disk" ]
 
 # ---- a number that is used again ----
@@ -171,7 +171,7 @@ check "and so does an old copy that another machine needs" grep -q "first on b" 
 at b ferry rm reader
 cp "$b/db/description.json" "$work/description.json"
 : >"$b/db/description.json"
-says "nothing is pruned while a description is damaged" 1 "*isn't known*" at b ferry prune disks --yes --old
+says "nothing is pruned while a description is damaged" 1 "*determine which files*" at b ferry prune disks --yes --old
 cp "$work/description.json" "$b/db/description.json"
 says "the old copy is pruned when nobody needs it" 0 "*db/disk?Deleting*Freed*" at b ferry prune disks --yes
 says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db --yes
@@ -183,7 +183,7 @@ check "a machine takes its files along" send b db --disks shared
 await is_at b db ended
 ends a db
 at b ferry disk rm "$uuid" >/dev/null
-says "they aren't old copies, also while it is stopped" 1 "*still uses the file*" at b ferry rm db
+says "they aren't old copies, also while it is stopped" 1 "*still using*only copy*" at b ferry rm db
 
 # ---- a restore doesn't turn the history back ----
 new back
@@ -228,10 +228,10 @@ ends a doubt
 
 # ---- other files of the user ----
 echo mine | tee "$work/fresh.img.new" "$work/fresh.img.map" >"$a/back/disk.bak"
-says "a new disk doesn't replace a file with the name of its map" 1 "*move*fresh.img.map*" \
+says "a new disk doesn't replace a file with the name of its map" 1 "*fresh.img.map*Move*" \
     at a ferry set back --disk "$work/fresh.img,size=1M"
 check "nor one with a similar name" grep -q mine "$work/fresh.img.new"
-says "a file in the machine's directory isn't deleted" 1 "*has not made*disk.bak*" at a ferry rm back --yes
+says "a file in the machine's directory isn't deleted" 1 "*disk.bak*wasn't created by ferry*" at a ferry rm back --yes
 random "$work/small.img"
 says "a change that fails" 1 "*nowhere*" at a ferry set back --disk "$work/small.img,size=2M" --disk "$work/nowhere/x,size=1M"
 says "enlarges no file" 0 1048576 stat -c %s "$work/small.img"
@@ -263,7 +263,7 @@ require "and comes back" move_stopped b
 check "the user's file has its variables" grep -q "set on b" "$work/variables"
 require "it leaves again" move_stopped a
 write "$work/variables" edited
-says "variables that were edited meanwhile aren't overwritten" 1 "*variables'*move that file away*" move_stopped b
+says "variables that were edited meanwhile aren't overwritten" 1 "*variables'*Move it aside*" move_stopped b
 rm "$work/variables"
 require "without that file, the machine comes back" move_stopped b
 check "to the same path" grep -q "set on b" "$work/variables"
@@ -281,15 +281,15 @@ lose_power() { # FROM NAME
 }
 new half
 lose_power a half
-says "half a copy doesn't start" 1 "*incomplete*" at b ferry start half
-says "nor with force" 1 "*incomplete*" at b ferry start --force half
-says "nor as another machine" 1 "*incomplete*" at b run second idle --disk "$b/half/disk" --force
+says "half a copy doesn't start" 1 "*finish*Retry the migration*" at b ferry start half
+says "nor with force" 1 "*finish*Retry the migration*" at b ferry start --force half
+says "nor as another machine" 1 "*partial copy*" at b run second idle --disk "$b/half/disk" --force
 cp "$b/half/migration" "$work/record"
 echo damaged >"$b/half/migration"
-says "nor with a damaged record" 1 "*incomplete*" at b ferry start --force half
+says "nor with a damaged record" 1 "*finish*Retry the migration*" at b ferry start --force half
 cp "$work/record" "$b/half/migration"
 rm "$b/half/disks.json"
-says "nor without the inventory" 1 "*incomplete*" at b ferry start --force half
+says "nor without the inventory" 1 "*finish*Retry the migration*" at b ferry start --force half
 require "the next attempt replaces it" move a half
 says "at the same path" 0 "current $b/half/disk" field b half/disk0 'state + " " + .path'
 lose_power b half
@@ -310,10 +310,10 @@ base=$(ferry image inspect debian:12 | jq -r .path)
 at a run layer idle --disk "$work/layer.img,base=$base" >/dev/null
 ends a layer
 if [ "$(field a layer/disk0 base)" != null ]; then # a reflink copy needs none
-    says "the base of a user's overlay can't be removed" 1 "*'layer' needs*" at a ferry image rm debian:12
+    says "the base of a user's overlay can't be removed" 1 "*'layer' depends on*" at a ferry image rm debian:12
     says "nor pruned" 0 "Nothing to prune" at a ferry prune images --yes
     at a ferry rm layer
-    says "also when only the file is left" 1 "*base of the disk '$work/layer.img'*" at a ferry image rm debian:12
+    says "also when only the file is left" 1 "*in use by disk '$work/layer.img'*" at a ferry image rm debian:12
 fi
 rm "$work/layer.img"
 check "without the overlay, the image can go" at a ferry image rm debian:12
@@ -347,7 +347,7 @@ LC_ALL=C sed 's/ferry 0\.4\.0/ferry 0.3.0/g' "$old/ferry-machine" >"$work/older/
 chmod +x "$work/older/ferry-machine"
 PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
-says "but gets no snapshot" 1 "*older than ferry 0.4.0: restart the machine*" at a ferry snapshot outdated one
+says "but gets no snapshot" 1 "*older than ferry 0.4.0*ferry restart*" at a ferry snapshot outdated one
 says "and no disk" 1 "*older than ferry 0.4.0*" at a ferry set outdated --disk "$work/brief.iso,ro"
 check "it can be stopped" at a ferry stop outdated --timeout 1s
 check "and starts with this version" at a ferry start outdated
@@ -391,7 +391,7 @@ require "a machine's disk is ferry's" move a moved
 ends b moved
 require "and moves among the user's files" at b ferry disk move moved/disk0 "$work/taken.img"
 random "$work/foreign.img" && mv "$work/taken.img" "$work/aside.img" && cp "$work/foreign.img" "$work/taken.img"
-says "ferry rm doesn't take another file for that disk" 1 "*another file has taken*" at b ferry rm moved --yes
+says "ferry rm doesn't take another file for that disk" 1 "*taken.img' was replaced*" at b ferry rm moved --yes
 check "which stays" cmp "$work/foreign.img" "$work/taken.img"
 mv "$work/aside.img" "$work/taken.img"
 check "the disk itself goes" at b ferry rm moved --yes

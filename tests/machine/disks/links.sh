@@ -25,7 +25,7 @@ mv "$work/real" "$work/real.moved" && ln -s private "$work/real"
 says "a link that wasn't there is refused" 1 "$refused" ferry start own
 rm "$work/real" && mv "$work/real.moved" "$work/real"
 
-says "sharing ferry's own directory gets a warning" 0 "*warning:*contains ferry's own directory*" run wide idle --share "$work,ro"
+says "sharing ferry's own directory gets a warning" 0 "*warning:*contains the ferry directory*" run wide idle --share "$work,ro"
 ferry rm --force wide >/dev/null
 
 # ---- the folder of another machine ----
@@ -90,5 +90,5 @@ says "and not if a migration's source has named it" 1 "$refused" ferry start sen
 mkdir "$work/race"
 check "each command has run while its files were exchanged with links" eval '/usr/bin/python3 tests/machine/disks/links.py "$GUEST" "$work/race" >"$work/touched"'
 says "none has read or changed a file outside" 1 "" grep -v ': untouched$' "$work/touched"
-says "a repository can't be in a shared folder" 1 "*shared folder of 'web'*" ferry backup own --to "$work/race/share/repository"
+says "a repository can't be in a shared folder" 1 "*folder shared with 'web'*" ferry backup own --to "$work/race/share/repository"
 finish

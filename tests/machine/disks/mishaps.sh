@@ -33,11 +33,11 @@ check "which is still the machine's disk" ferry restore db good --yes
 mv "$work/db" "$work/away" && cp "$work/foreign" "$work/db" && touch "$work/db.map"
 check "a start with another file fails" not ferry start db
 rm "$work/db.map"
-says "and doesn't make that file the disk" 1 "*is another file*" ferry restore db good --yes
+says "and doesn't make that file the disk" 1 "*isn't the file*" ferry restore db good --yes
 mv "$work/away" "$work/db" && ferry start db >/dev/null
 mv "$work/db" "$work/away" && cp "$work/foreign" "$work/db"
 ferry snapshot db running >/dev/null && stop db
-says "nor does a snapshot of the running machine" 1 "*is another file*" ferry restore db running --yes
+says "nor does a snapshot of the running machine" 1 "*isn't the file*" ferry restore db running --yes
 mv "$work/away" "$work/db"
 
 require "a machine from an image" from_image copied
@@ -45,7 +45,7 @@ ferry snapshot copied good >/dev/null
 cp -r "$machines/copied" "$work/copied" && rm -r "$machines/copied" && mv "$work/copied" "$machines"
 check "a copy of its directory is restored" ferry restore copied good --yes
 cp "$machines/copied/disk" "$work/copied" && mv "$work/copied" "$machines/copied/disk"
-says "but not another file in that directory" 1 "*is another file*" ferry restore copied good --yes
+says "but not another file in that directory" 1 "*isn't the file*" ferry restore copied good --yes
 ferry rm copied --yes >/dev/null 2>&1
 
 # ---- copies ----
@@ -77,7 +77,7 @@ survives_each_kill() {
     until FERRY_DEBUG_KILL_AT_STEP=$step LD_PRELOAD="$build/tests/machine/disks/kill_at_step.so ${LD_PRELOAD:-}" \
         ferry backup restore thin --disk disk0; do
         echo "killed at step $step"
-        has_its_data && ferry backup restore thin --disk disk0 2>&1 | grep "restored to '$work/thin'" && has_its_data || return
+        has_its_data && ferry backup restore thin --disk disk0 2>&1 | grep "restored disk0 to '$work/thin'" && has_its_data || return
         [ "$(echo "$work"/thin*)" = "$work/thin" ] && [ $((step += 1)) -lt 200 ] || return
         cp -a "$work/before/thin" "$work/before/thin.map" "$work" && rm -r "$machines/thin" && cp -a "$work/before/machine" "$machines/thin"
     done
@@ -93,12 +93,12 @@ ferry rm thin --yes >/dev/null 2>&1
 require "a machine from an image" from_image web
 mkdir "$work/ssd" && mv "$machines/web" "$work/ssd" && ln -s "$work/ssd/web" "$machines/web"
 mv "$work/ssd" "$work/unmounted"
-says "its image stays while the link leads nowhere" 1 "*leads to no machine*" ferry image rm tiny
-says "a check reports that" 1 "*leads to no machine*" ferry disk check
-says "and the machine isn't removed" 1 "*leads to no machine*" ferry rm web --yes
+says "its image stays while the link leads nowhere" 1 "*doesn't point to a machine*" ferry image rm tiny
+says "a check reports that" 1 "*doesn't point to a machine*" ferry disk check
+says "and the machine isn't removed" 1 "*doesn't point to a machine*" ferry rm web --yes
 mv "$work/unmounted" "$work/ssd"
 echo notes >"$work/ssd/web/notes"
-says "nor while a file of the user is there" 1 "*has not made*notes*" ferry rm web --yes
+says "nor while a file of the user is there" 1 "*notes*wasn't created by ferry*" ferry rm web --yes
 rm "$work/ssd/web/notes"
 check "otherwise it is removed" ferry rm web --yes
 says "with the link and its target" 0 "" find "$machines" "$work/ssd" -name web
@@ -109,14 +109,14 @@ attach() { mount --bind "$work/volume" "$work/ssd"; }
 detach() { umount --lazy "$work/ssd"; }
 attach && from_image web >/dev/null && ferry disk move web/disk0 "$work/ssd" >/dev/null && detach
 says "a machine isn't removed without its disk" 1 "*ssd' isn't mounted*--yes*" ferry rm web
-says "unless the user says so" 0 "*warning: web: the disk */ssd/disk stays*" ferry rm web --yes
+says "unless the user says so" 0 "*warning: web: not deleting disk */ssd/disk *" ferry rm web --yes
 
 attach && random ssd/raw && qemu-img create -q -f qcow2 "$work/ssd/db.qcow2" 1M
 require "a machine on that storage" stopped db idle --disk "$work/ssd/raw" --disk "$work/ssd/db.qcow2"
 detach && cp "$work/volume/raw" "$work/volume/db.qcow2" "$work/ssd"
-says "an older copy in the mount point isn't exported" 1 "*may be an older copy*" ferry disk export db/disk0 "$work/exports/db"
-says "or moved" 1 "*may be an older copy*" ferry disk move db/disk0 "$work/moved"
-says "or converted" 1 "*may be an older copy*" ferry disk convert db
+says "an older copy in the mount point isn't exported" 1 "*may be an outdated copy*" ferry disk export db/disk0 "$work/exports/db"
+says "or moved" 1 "*may be an outdated copy*" ferry disk move db/disk0 "$work/moved"
+says "or converted" 1 "*may be an outdated copy*" ferry disk convert db
 from_image web >/dev/null
 says "and no disk moves beside it" 1 "*isn't mounted*" ferry disk move web/disk0 "$work/ssd"
 
@@ -125,8 +125,8 @@ mkdir "$work/small" && mount -t tmpfs -o size=2M none "$work/small" && at_exit "
 random full
 require "a machine with a small data directory" stopped full idle --disk "$work/full"
 head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
-says "a move that can't be recorded fails" 1 "*stays where it was*No space*" ferry disk move full/disk0 "$work/moved"
-says "also to another file system" 1 "*stays where it was*" ferry disk move full/disk0 "$other"
+says "a move that can't be recorded fails" 1 "*cannot move the disk*No space*" ferry disk move full/disk0 "$work/moved"
+says "also to another file system" 1 "*cannot move the disk*" ferry disk move full/disk0 "$other"
 check "and leaves the disk in its place" test -e "$work/full" -a ! -e "$work/moved" -a ! -e "$other/full"
 rm "$work/small/filler"
 require "an image-based machine has its disk there" from_image inside
@@ -137,7 +137,7 @@ rm "$work/small/filler"
 require "another disk is there" from_image held
 exec 8<"$(ferry inspect held | jq -r '.disks[0].path')" 9<"$(ferry inspect held | jq -r '.disks[0].path').map"
 head -c 3M /dev/zero >"$work/small/filler" 2>/dev/null
-says "a move that frees no space reports where the disk is" 1 "*moved the disk to*repeat*" ferry disk move held/disk0 "$work/later"
+says "a move that frees no space reports where the disk is" 1 "*moved the disk to*rerun*" ferry disk move held/disk0 "$work/later"
 exec 8<&- 9<&-
 rm "$work/small/filler"
 check "repeating it completes the move" ferry disk move held/disk0 "$work/later"

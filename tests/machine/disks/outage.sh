@@ -39,7 +39,7 @@ touch -d yesterday "$work/real/fails.raw"
 serve fails
 says "a restart rejects an older version of the disk" 1 "*no longer the file*" ferry restart fails --timeout 0
 touch "$work/fails/fails.raw"
-says "a restart accepts the remounted disk" 0 "warning: 'fails' was killed*" ferry restart fails --timeout 0
+says "a restart accepts the remounted disk" 0 "warning: 'fails'*was killed*" ferry restart fails --timeout 0
 await has_logged fails "disks ready"
 guest_writes fails
 check "the guest can write again" await has_logged fails "tag=1 errors=0"

@@ -36,24 +36,24 @@ ferry rm --force private >/dev/null
 says "a backing file must be allowed" 2 "*add ,backing=$work/middle.qcow2*" run web idle --disk web.qcow2
 says "at each level" 2 "*add ,backing=$work/base.img*" run web idle --disk web.qcow2,backing=middle.qcow2
 cp web.qcow2 header.img
-says "contents don't choose the format" 2 "*add ,format=qcow2 or ,format=raw*" run web idle --disk header.img
+says "contents don't choose the format" 2 "*,format=qcow2*,format=raw*" run web idle --disk header.img
 cp base.img raw.qcow2
-says "nor do they overrule the name" 2 "*not in the qcow2 format*" run web idle --disk raw.qcow2
+says "nor do they overrule the name" 2 "*not in qcow2 format*" run web idle --disk raw.qcow2
 require "format=raw does" run raw idle --disk raw.qcow2,format=raw
 ferry kill raw >/dev/null
 dd if=middle.qcow2 of=raw.qcow2 conv=notrunc status=none
 check "that disk starts again with a qcow2 header" ferry start raw
 check "and is still raw" not holder qemu-nbd raw.qcow2
 create -u -b base.img -F vmdk other.qcow2 1M
-says "a backing file needs a known format" 2 "*doesn't guess*" run web idle --disk other.qcow2,backing=base.img
+says "a backing file needs a known format" 2 "*supported backing format*" run web idle --disk other.qcow2,backing=base.img
 create -o data_file=data.raw other.qcow2 1M
 says "an external data file is refused" 2 "*external data file*" run web idle --disk other.qcow2
 create -u -b ./other.qcow2 -F qcow2 other.qcow2 1M
-says "and so is a loop" 2 "*form a loop*" run web idle --disk other.qcow2,backing=other.qcow2
+says "and so is a loop" 2 "*contains a loop*" run web idle --disk other.qcow2,backing=other.qcow2
 create other.qcow2 1M
 printf '\77' | dd of=other.qcow2 bs=1 seek=23 conv=notrunc status=none
 says "QEMU's reason for a refusal is shown" 1 "*other.qcow2*cluster size*" run web idle --disk other.qcow2
-says "size= would damage the file" 2 "*for raw disks*" run web idle --disk "web.qcow2,size=1G,$backing"
+says "size= would damage the file" 2 "*only apply to raw disks*" run web idle --disk "web.qcow2,size=1G,$backing"
 
 # ---- a running machine ----
 require "a machine starts" run web "blk mode=loop size=1M seconds=0 exit=none" --disk "web.qcow2,$backing,iops=300"
@@ -73,12 +73,12 @@ says "a second machine can't have the disk" 1 "*in use by*" run two idle --disk 
 says "or write to a backing file" 1 "*in use by*" elsewhere run two idle --disk base.img
 says "the inventory has the disk" 0 '*"format": "qcow2"*"size_bytes": 33554432*middle.qcow2*' ferry disk inspect web/disk0
 check "the machine's own descriptor can't write" not test -n "$(find "/proc/$(ferry ps --format json | jq '.[] | select(.name == "web").pid')/fd" -lname "$work/web.qcow2" -perm -200 2>/dev/null)"
-says "a conversion needs a stopped machine" 1 "*stop it first*" ferry disk convert web
+says "a conversion needs a stopped machine" 1 "*ferry stop web*" ferry disk convert web
 ferry kill web >/dev/null
 invariant "after the machine's end, the file is free and sound" qemu-img check web.qcow2
 ln base.img link.img
 for disk in link.img middle.qcow2,backing=base.img; do
-    says "its backing files stay protected: $disk" 1 "*would destroy the disk 'web/disk0'*" run two idle --disk $disk
+    says "its backing files stay protected: $disk" 1 "*would corrupt disk 'web/disk0'*" run two idle --disk $disk
 done
 
 # ---- killed helpers ----
@@ -86,7 +86,7 @@ require "the machine starts again" ferry start web
 check "and works" keeps_working
 kill -KILL "$(holder qemu-nbd web.qcow2)"
 says "the lock outlasts a killed server" 1 "*lock*" qemu-io -c 'write 0 512' web.qcow2
-check "a new server takes over" await sh -c "ferry logs --vmm web | grep -q 'connected again'"
+check "a new server takes over" await sh -c "ferry logs --vmm web | grep -q reconnected"
 check "and the guest has lost nothing" keeps_working
 kill -KILL "$(holder ferry-qcow2 web.qcow2)"
 check "the guest survives the server's supervisor, too" keeps_working
@@ -108,7 +108,7 @@ END
 
 # ---- QEMU comes first ----
 qemu-nbd --fork --pid-file qemu.pid --socket "$work/socket" -f qcow2 middle.qcow2
-says "ferry doesn't read a file that QEMU writes" 1 "*middle.qcow2*being written*" ferry start web
+says "ferry doesn't read a file that QEMU writes" 1 "*another process is writing*middle.qcow2*" ferry start web
 says "and doesn't write to it" 1 "*in use by*qemu-nbd*" elsewhere run two idle --disk middle.qcow2,backing=base.img
 kill "$(cat qemu.pid)"
 
@@ -131,17 +131,17 @@ fi
 # ---- the conversion ----
 cp web.qcow2 web.before
 echo other >web.img
-says "the conversion replaces no file" 0 "disk0 is now '$work/web-2.img'*" ferry disk convert web
+says "the conversion replaces no file" 0 "disk0 now uses '$work/web-2.img'*" ferry disk convert web
 invariant "the copy has the same contents" qemu-img compare -F raw web.qcow2 web-2.img
 check "the qcow2 file is unchanged" cmp web.qcow2 web.before
 check "and so is the backing file" cmp base.img base.before
 check "a detached qcow2 disk can be exported" ferry disk export "$work/web.qcow2" export.img
 check "as its guest saw it" cmp export.img web-2.img
 rm second.qcow2
-says "and protects its backing file" 1 "*(ferry disk rm web/web.qcow2)*" ferry set plugged --disk base.img
+says "and protects its backing file" 1 "*ferry disk rm web/web.qcow2*" ferry set plugged --disk base.img
 ferry disk rm web/web.qcow2 >/dev/null
 check "until the user gives the disk up" ferry set plugged --disk base.img
-says "a file that is being written can't become a backing file" 1 "*being written*" ferry set web --disk "web.qcow2,$backing"
+says "a file that is being written can't become a backing file" 1 "*another process is writing*" ferry set web --disk "web.qcow2,$backing"
 create old.qcow2 1M && create -b old.qcow2 -F qcow2 flat.qcow2
 require "a machine gets an overlay" ferry set web --disk flat.qcow2,backing=old.qcow2
 qemu-img rebase -b '' flat.qcow2

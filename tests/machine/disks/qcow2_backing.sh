@@ -83,5 +83,5 @@ rebase_later() { qemu-img rebase -u -F qcow2 -b v2.qcow2 moved.qcow2 && [ -n "$(
 await rebase_later
 says "a rebase that keeps the name only causes a warning" 0 "*warning: *v2.qcow2' differs*" starts
 truncate -s 100 moved.qcow2.ferry-backing
-says "a damaged record isn't ignored" 1 "*damaged*accept-backing*" ferry start web
+says "a damaged record isn't ignored" 1 "*unreadable, corrupt*accept-backing*" ferry start web
 finish

@@ -38,7 +38,7 @@ check "a clone" at a ferry clone web --name twin
 says "has the contents" 0 "$second" seen a twin
 check "the running disk grows" at a ferry set web --disk disk0,size=3M
 check "and the guest can use that" write a 6000 3
-says "it doesn't shrink" 1 "*only be made larger*" at a ferry set web --disk disk0,size=1M
+says "it doesn't shrink" 1 "*shrinking isn't supported*" at a ferry set web --disk disk0,size=1M
 require "the running machine is restored" at a ferry restore web one --yes
 says "with the contents and the size of that time" 0 "$first" seen a
 stop a
@@ -53,14 +53,14 @@ check "with its contents" restic_has three.raw
 at a ferry start web >/dev/null && boots a && write a 2500 4
 check "a running one incrementally" json_is .incremental at a ferry backup web --to "$repository"
 backed_up=$(seen a) && write a 10 5 && stop a
-says "its disk is restored to the file" 0 "*restored to '$work/web.qcow2'*" at a ferry backup restore web --from "$repository" --disk disk0
+says "its disk is restored to the file" 0 "*restored disk0 to '$work/web.qcow2'*" at a ferry backup restore web --from "$repository" --disk disk0
 invariant "which is intact" is_intact
 at a ferry start web >/dev/null && boots a
 says "and has the contents" 0 "$backed_up" seen a
 
 # ---- a copy, and its return ----
 require "the machine migrates with a copy" move a b copy --allow-images
-says "its old copy isn't converted" 1 "*has migrated*" at a ferry disk convert web
+says "its old copy isn't converted" 1 "*was migrated*" at a ferry disk convert web
 says "the new copy is raw" 0 "raw $work/b/*" disk_on b
 says "and has the contents" 0 "$backed_up" seen b
 at b ferry set web --disk disk0,size=4M >/dev/null && write b 7000 6 && write b 200 0 && away=$(seen b)
@@ -69,7 +69,7 @@ says "to its file" 0 "qcow2 $work/web.qcow2" disk_on a
 says "with the new contents" 0 "$away" seen a
 
 # ---- shared storage ----
-says "a target that takes the file for raw is refused" 1 "*add ,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
+says "a target that takes the file for raw is refused" 1 "*qcow2 header*,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
 check "the machine continues" write a 300 7
 shared=$(seen a)
 require "it migrates on shared storage" move a c shared

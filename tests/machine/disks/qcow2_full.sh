@@ -16,8 +16,8 @@ for cache in writeback writethrough; do
     qemu-img create -q -f qcow2 "$small/disk.qcow2" 4M
     run $cache "blk mode=write size=1536K" --disk "$small/disk.qcow2,cache=$cache" >/dev/null </dev/null
     check "$cache: the machine pauses" await is_state $cache paused
-    says "and can't resume" 1 "*there is no space for disk '$small/disk.qcow2'*" ferry resume $cache
-    [ $cache = writethrough ] || says "a snapshot would miss the held writes" 1 "*there is no space for disk*" ferry snapshot $cache one
+    says "and can't resume" 1 "*no space left for disk '$small/disk.qcow2'*" ferry resume $cache
+    [ $cache = writethrough ] || says "a snapshot would miss the held writes" 1 "*no space left for disk*" ferry snapshot $cache one
     check "the disk can be resized" ferry set $cache --disk disk0,size=5M
     resize 8M
     check "the guest continues without an error" await passed $cache

@@ -12,10 +12,10 @@ check "virt-install --cloud-init" /usr/bin/python3 /usr/bin/virt-install --name 
     --import --disk "$work/disk.qcow2,size=1,backing_store=$work/cloud.qcow2" --cloud-init disable=on --network none --boot "kernel=$root/$GUEST,kernel_args=test=idle"
 check "the guest has the seed" described web '.disks[1].read_only'
 says "whose file, with its passwords, is gone" 0 "" ls /var/lib/libvirt/boot
-says "memory that couldn't continue isn't saved" 1 "*is gone: eject*sda*" virsh managedsave web
+says "memory that couldn't continue isn't saved" 1 "*no longer exists*Eject*sda*" virsh managedsave web
 virsh -q snapshot-create-as web first
 check "the next start doesn't need it" virsh 'destroy web; start web'
-says "a snapshot's memory does" 1 "*is gone: --force*" virsh snapshot-revert web first
-says "so --force boots the guest" 0 "*running*has booted the guest*" virsh 'snapshot-revert web first --force; dominfo web'
+says "a snapshot's memory does" 1 "*is missing*--force*" virsh snapshot-revert web first
+says "so --force boots the guest" 0 "*running*rebooted on revert*" virsh 'snapshot-revert web first --force; dominfo web'
 check "which can be repeated" virsh 'destroy web; start web'
 finish

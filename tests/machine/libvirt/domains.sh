@@ -6,7 +6,7 @@ libvirt_serve
 truncate -s 1M "$work/a" "$work/b" "$work/c"
 
 # ---- the server ----
-says "a socket that is in use stays" 1 "*libvirtd or another server listens*" ferry libvirt serve
+says "a socket that is in use stays" 1 "*in use by libvirtd or another server*" ferry libvirt serve
 says "the host" 0 "*QEMU 7.2*x86_64*<domain type='kvm'/>*<value>efi<*" virsh 'version; nodeinfo; capabilities; domcapabilities'
 says "other procedures" 1 "*not supported*virConnect*Secrets*" virsh secret-list
 python3 -c 'import os, socket, sys
@@ -23,13 +23,13 @@ says "an unknown domain" 1 "*failed to get domain*" virsh domstate nobody
 
 # ---- XML ----
 says "a host device is refused" 1 "*unsupported configuration: <hostdev*" virsh define "$(domain_xml web idle '<hostdev/>')"
-says "and a TPM" 1 "*<tpm*no TPM*" virsh define "$(domain_xml web idle '<tpm/>')"
+says "and a TPM" 1 "*<tpm*TPM*aren't supported*" virsh define "$(domain_xml web idle '<tpm/>')"
 says "and a packet filter" 1 "*<filterref*" virsh define "$(domain_xml web idle "<interface type='user'><filterref/></interface>")"
 says "a transient domain that can't start" 1 "*missing*No such file*" virsh create "$(domain_xml web idle "$(disk_xml missing vda)")"
 mkfifo "$work/pipe"
-says "a pipe is no disk" 1 "*neither a file*" virsh define "$(domain_xml web idle "$(disk_xml pipe vda)")"
+says "a pipe is no disk" 1 "*is not a regular file*" virsh define "$(domain_xml web idle "$(disk_xml pipe vda)")"
 truncate -s 1M "$work/raw.qcow2"
-says "contents don't choose a format" 1 "*not in the qcow2*" virsh create "$(domain_xml web idle "$(disk_xml raw.qcow2 vda)")"
+says "contents don't choose a format" 1 "*not in qcow2*" virsh create "$(domain_xml web idle "$(disk_xml raw.qcow2 vda)")"
 says "they leave nothing behind" 0 "" ls "$FERRY_DATA_DIR/machines"
 require "define" virsh define "$(domain_xml web "power exit=s5" "$(disk_xml b vdc)$(disk_xml a vda)<controller type='usb'/>" \
     "<title>A &amp; B</title><metadata><app:x  y='1'/></metadata>")"
@@ -92,13 +92,13 @@ says "snapshots" 0 "*Cold 1.0*shutoff*warm*running*Cold 1.0*" \
     virsh 'snapshot-create-as web "Cold 1.0" why; start web; snapshot-create-as web warm; snapshot-list web --parent'
 says "with their details" 0 "*Children: *1*<description>why<*" virsh 'snapshot-info web "Cold 1.0"; snapshot-dumpxml web "Cold 1.0"'
 says "are ferry's" 0 "*cold-1-0*warm*" ferry snapshot ls web
-says "an external one is refused" 1 "*no external snapshots*" virsh snapshot-create-as web outer --disk-only
+says "an external one is refused" 1 "*external snapshots aren't supported*" virsh snapshot-create-as web outer --disk-only
 virsh destroy web >/dev/null
 echo changed | dd of="$work/a" conv=notrunc status=none
 says "revert" 0 "*running*warm*" virsh 'snapshot-revert web warm; domstate web; snapshot-current web --name'
 check "brings the disk back" cmp "$work/a" "$work/c"
 says "to a stopped state" 0 "*shut off*" virsh 'snapshot-revert web "Cold 1.0"; domstate web'
-says "undefine spares snapshots" 1 "*has snapshots*" virsh undefine web
+says "undefine spares snapshots" 1 "*snapshots would be lost*" virsh undefine web
 check "delete" virsh snapshot-delete web "Cold 1.0" --children
 
 # ---- undefine, and transient domains ----
@@ -130,7 +130,7 @@ check "it stays after its end" await domain_is setup "shut off"
 uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ab
 run $uuid idle --lease "uuid=$uuid,epoch=1,deadline=$(($(cut -d. -f1 /proc/uptime) + 600))000000000,name=shop" >/dev/null
 says "a cluster's machine is listed" 0 "*shop*running*<name>shop<*" virsh 'list; dumpxml shop'
-says "but can't be changed" 1 "*belongs to a cluster*" virsh destroy shop
+says "but can't be changed" 1 "*managed by a cluster*" virsh destroy shop
 says "or replaced" 1 "*'shop' is already defined*" virsh define "$(domain_xml shop idle)"
 
 virsh start setup >/dev/null

@@ -45,9 +45,9 @@ virsh define "$(domain_xml web idle "$(disk_xml disks/own vda)")" >/dev/null
 require "a domain" virsh start web
 virsh setvcpus web 2 --config >/dev/null
 
-says "a card with ports is refused" 1 "*net0 asks for user,tcp=4443:443*ferry migrate*" \
+says "a card with ports is refused" 1 "*net0 requires user,tcp=4443:443*ferry migrate*" \
     migrate_with '.description.nets = [{kind: "user", forward: ["tcp=4443:443"]}]'
-says "and so is one without a filter, in a network of ferry" 1 "*net0 asks for own,router*" \
+says "and so is one without a filter, in a network of ferry" 1 "*net0 requires own,router*" \
     migrate_with '.description.nets = [{kind: "named", network: "own", router: true}]'
 # shellcheck disable=SC2016 # jq's variable
 require "the other lies don't stop the migration" migrate_with '.new_disks = $private
@@ -60,5 +60,5 @@ for when in "" --next; do
         (.shares // .restart // .cpu_time // .temporary | not) and .nets == [] and (.disks[0].path | contains(\"data-b\"))'"
 done
 check "the guest's hardware for the next start arrives" eval 'on_b ferry inspect --next web | jq -e ".cpus == 2"'
-check "the target logs what it has dropped" grep -q "stay behind.*cpu_time, restart" "$work/b.log"
+check "the target logs what it has dropped" grep -q "aren't migrated.*cpu_time, restart" "$work/b.log"
 finish

@@ -27,7 +27,7 @@ virsh define "$(domain_xml Web "pattern size=16M rate=1 fill=random" "$(disk_xml
 require "a domain" virsh start Web
 await has_printed web 'pattern ready'
 
-says "its own host is no target" 1 "*on the target*" virsh migrate --live Web "$a" $to
+says "its own host is no target" 1 "*on the destination*" virsh migrate --live Web "$a" $to
 says "a target that can't be reached" 1 "*192.0.2.1*" virsh migrate --live Web "$b" tcp://192.0.2.1
 virsh migrate --live Web "$b" $to --bandwidth 1 --verbose >/dev/null 2>&1 &
 migration=$!
@@ -40,7 +40,7 @@ await not test -e "$work/b/web/lock"
 require "migrate" virsh migrate --live Web "$b" $to
 says "the target runs it" 0 "*Web*running*shop*vda*/shared*vdd*/data-b/*" virsh -c "$b" 'list --title; domblklist Web'
 check "with a copy of the disk that it doesn't reach" cmp "$work/disks/own" "$work/data-b/machines/web/disk1"
-says "the source can't run it again" 1 "*shut off (migrated)*has migrated to*" virsh 'domstate Web --reason; start Web'
+says "the source can't run it again" 1 "*shut off (migrated)*was migrated to*" virsh 'domstate Web --reason; start Web'
 require "the source loses its exit status, as in a reboot" await rm "$FERRY_RUNTIME_DIR/web/exit.json"
 says "and still knows that the domain migrated" 0 "*shut off (migrated)*" virsh domstate Web --reason
 says "undefine spares the copy" 1 "*would be deleted*" virsh -c "$b" undefine Web
@@ -53,17 +53,17 @@ virsh -q define "$(domain_xml second idle)"
 says "attach-disk warns of the old copy" 0 "*Messages*/own' is an old copy*" \
     virsh "attach-disk second $work/disks/own vda --config; dominfo second"
 virsh -q undefine second
-says "whose stale file can't be defined again" 1 "*old copies*" virsh define "$work/Web.xml"
+says "whose stale file can't be defined again" 1 "*disks here are out of date*" virsh define "$work/Web.xml"
 check "it returns" virsh -c "$b" migrate --live Web "$a" $to --undefinesource
 says "to that file" 0 "*vdd*$work/disks/own*" virsh domblklist Web
 
 truncate -s 1M "$work/later" "$work/live" "$work/disks/live"
 virsh -q "define $(domain_xml plugged disks); start plugged; attach-disk plugged $work/later vda --config"
 await has_printed plugged 'disks ready'
-says "a disk that only the saved definition has would be lost" 1 "*would lose*/later*" virsh migrate --live plugged "$b" $to
+says "a disk that only the saved definition has would be lost" 1 "*would drop*/later*" virsh migrate --live plugged "$b" $to
 virsh -q "attach-disk plugged $work/later vda; attach-disk plugged $work/live vdc; attach-disk plugged $work/disks/live vde"
 virsh -q attach-interface plugged network default --mac 52:54:00:00:00:07 --config
-says "and so would such a card" 1 "*would lose*52:54:00:00:00:07*" virsh migrate --live plugged "$b" $to
+says "and so would such a card" 1 "*would drop*52:54:00:00:00:07*" virsh migrate --live plugged "$b" $to
 virsh -q detach-interface plugged network --config
 check "disks that were attached with --live migrate" virsh migrate --live plugged "$b" $to
 says "with their targets" 0 "*vda*/later*vdc*/live*vde*/data-b/*" virsh -c "$b" domblklist plugged
@@ -74,8 +74,8 @@ says "to their files" 0 "*vdc*$work/live*vde*$work/disks/live*" virsh domblklist
 says "and the shared one isn't saved there either" 0 "vda vde " saved_targets "$a"
 virsh -q dumpxml plugged --inactive >"$work/saved.xml"
 with_edit() { sed "$1" "$work/saved.xml" | virsh -q define /dev/stdin && virsh migrate --live plugged "$b" $to; }
-says "an edit of a disk would be lost" 1 "*would lose the change of vda*" with_edit "/'vda'/a <readonly/>"
-says "and so would another order" 1 "*would lose the change of vd*" with_edit "s/'vda'/'vdf'/; /<address/d"
+says "an edit of a disk would be lost" 1 "*would discard*change to vda*" with_edit "/'vda'/a <readonly/>"
+says "and so would another order" 1 "*would discard*change to vd*" with_edit "s/'vda'/'vdf'/; /<address/d"
 virsh destroy plugged >/dev/null
 
 ip link add br0 up type bridge
@@ -84,7 +84,7 @@ for host in "$a" "$b"; do virsh -c "$host" net-define "$work/lan.xml" >/dev/null
 if virsh create "$(domain_xml open idle "<interface type='network'><source network='lan'/></interface>")" >/dev/null; then
     virsh dumpxml open >"$work/saved.xml"
     sed "/<source network/a <filterref filter='clean-traffic'/>" "$work/saved.xml" | virsh -q define /dev/stdin
-    says "an edit of a card would be lost" 1 "*would lose the change of ??:*" virsh migrate --live open "$b" $to
+    says "an edit of a card would be lost" 1 "*would discard*change to ??:*" virsh migrate --live open "$b" $to
     virsh -q "define $work/saved.xml; attach-interface open network lan --live"
     check "a card without a filter migrates into a network of libvirt" virsh migrate --live open "$b" $to
     check "one that was attached with --live isn't saved" on_b sh -c 'ferry inspect --next open | jq -e ".nets | length == 1"'
@@ -107,7 +107,7 @@ check "--undefinesource" virsh migrate --live short "$b" $to --undefinesource
 check "removes it here" not ferry inspect short
 check "and it runs there" on_b is_state short running
 touch "$work/data-b/machines/short/notes"
-says "a source that can't be undefined" 1 "*has migrated, but stays defined*notes*" \
+says "a source that can't be undefined" 1 "*migrated, but is still defined*notes*" \
     virsh -c "$b" migrate --live short "$a" $to --undefinesource
 check "doesn't harm the domain" domain_is short running
 

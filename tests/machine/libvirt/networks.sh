@@ -16,7 +16,7 @@ check "but isn't made for that" not ferry net inspect default
 require "a domain that uses it starts" start_in default
 check "and gets a lease" await has_lease default 192.168.122.
 says "at libvirt's usual bridge" 0 "*192.168.122.1/24*" ip address show virbr0
-says "a network with machines stays up" 1 "*'web' uses*" virsh net-destroy default
+says "a network with machines stays up" 1 "*'web' is still using*" virsh net-destroy default
 virsh destroy web >/dev/null
 
 says "PXE is refused by name" 1 "*<bootp file='x'> in <dhcp>*" virsh net-define "$(network_xml lan "<bootp file='x'/>")"
@@ -24,7 +24,7 @@ says "and so is a foreign address" 1 "*10.6.0.9*" virsh net-define "$(network_xm
 require "a network can have a long name" virsh net-define --validate "$(network_xml Long_Network "<host mac='$mac' ip='10.5.0.9'/>")"
 says "it isn't up yet" 0 "*Active: *no*" virsh net-info Long_Network
 says "ferry knows it" 0 "*long-*10.5.0.0/24*" ferry net ls
-says "its subnet is taken" 1 "*in use*" virsh net-define "$(network_xml lan)"
+says "its subnet is taken" 1 "*subnet*overlaps*" virsh net-define "$(network_xml lan)"
 require "a domain joins it" start_in Long_Network
 says "by that name" 0 "*network *Long_Network*" virsh domiflist web
 check "and gets its reserved address" await has_lease Long_Network 10.5.0.9
@@ -36,7 +36,7 @@ check "its card has no filter" described web '.nets[0].router'
 virsh net-dumpxml Long_Network >"$work/net.xml"
 check "the network accepts its own XML" virsh net-define "$work/net.xml"
 sed -i 's/10\.5\./10.7./g' "$work/net.xml"
-says "another subnet has to wait" 1 "*stop it*" virsh net-define "$work/net.xml"
+says "another subnet has to wait" 1 "*Stop it*" virsh net-define "$work/net.xml"
 check "until the network is down" virsh "destroy web; net-destroy Long_Network; net-define $work/net.xml; net-start Long_Network"
 says "then the host has that address" 0 "*10.7.0.1/24*" ip address
 says "an undefined network is transient" 0 "*Long_Network*active*" virsh -q "net-undefine Long_Network; net-list --transient"
@@ -73,7 +73,7 @@ virsh net-dumpxml out >"$work/net.xml"
 check "and ends" virsh net-destroy out
 virsh net-define "$work/net.xml" >/dev/null
 sed "s/outer/other/" "$work/net.xml" >"$work/other.xml"
-says "a defined network doesn't start with other settings" 1 "*other settings*" virsh net-create "$work/other.xml"
+says "a defined network doesn't start with other settings" 1 "*different settings*" virsh net-create "$work/other.xml"
 says "but with its own" 0 "*Active: *yes*Persistent: *yes*" virsh "net-create $work/net.xml; net-info out"
 virsh 'net-destroy out; net-undefine out' >/dev/null
 check "the bridge stays" ip link show outer

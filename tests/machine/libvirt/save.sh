@@ -40,7 +40,7 @@ has_continued() {
 virsh attach-disk web "$work/b" vdb >/dev/null
 says "managedsave" 0 "*shut off (saved)*Managed save: *yes*" virsh 'managedsave web; domstate web --reason; dominfo web'
 says "undefine spares the memory" 1 "*managed save*" virsh undefine web
-says "and the deletion of a disk that only the memory needs" 1 "*'web' needs*" virsh "pool-create-as here dir --target $work; vol-delete b here"
+says "and the deletion of a disk that only the memory needs" 1 "*'web' depends on*" virsh "pool-create-as here dir --target $work; vol-delete b here"
 says "and so does a start that would boot" 1 "*saved memory*" ferry start --attach web
 for change in "disk convert web" "disk move web/disk0 $work/moved" "set web --remove disk0"; do
     # shellcheck disable=SC2086 # several arguments

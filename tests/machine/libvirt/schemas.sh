@@ -24,7 +24,7 @@ refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='v
 refuses "a limit" "<quota>" "" "<cputune><quota>1000</quota></cputune>"
 refuses "a second serial port" "one serial port" "<serial type='pty'/><serial type='pty'/>"
 refuses "a second screen without the password" "one <graphics" "<graphics type='vnc' passwd='secret'/><graphics type='vnc'/>"
-says "an optional medium and an open tray get messages" 0 "*start without*can read the medium*" virsh "define $(domain_xml optional idle \
+says "an optional medium and an open tray get messages" 0 "*won't start if*tray is treated as closed*" virsh "define $(domain_xml optional idle \
     "<disk device='cdrom'><source file='$work/seed.iso' startupPolicy='optional'/><target dev='sda' tray='open'/></disk>"); dominfo optional"
 check "a read-only disk may have settings for writes" virsh define "$(domain_xml reader idle \
     "$(disk_with "<driver cache='writethrough'/><readonly/><shareable/>")")"
@@ -55,7 +55,7 @@ virsh dumpxml ports | virsh -q define /dev/stdin
 check "QEMU's hostfwd publishes ports, which survive an edit" described ports '.nets[0].forward == ["tcp=8080:80", "udp=127.0.0.1/5353:53"]'
 changes "a QEMU NIC that precedes its -netdev" "user,mac=52:54:00:00:00:07,tcp=2222:22" "" \
     "<commandline>$(printf "<arg value='%s'/>" -device e1000,netdev=n.0,mac=52:54:00:00:00:07 -netdev user,id=n.0,hostfwd=tcp::2222-:22)</commandline>"
-says "a name conflict is listed with the other obstacles" 1 "*2 obstacles*TPM*already exists*" virsh define "$(domain_xml ports idle "<tpm/>")"
+says "a name conflict is listed with the other obstacles" 1 "*2 problems*TPM*already exists*" virsh define "$(domain_xml ports idle "<tpm/>")"
 refuses "any other -netdev option" "'restrict=on'" "" "$(qemu_nic restrict=on,hostfwd=::8080-:80)"
 
 # ---- the clients' defaults ----

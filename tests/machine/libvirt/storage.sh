@@ -10,11 +10,11 @@ has_format() { volume dumpxml "$1" | grep -m 1 '<format' | grep "'$2'"; }
 volume_xml() { echo "<disk type='volume'><source pool='images' volume='$1'/><target dev='$2'/></disk>"; }
 
 # ---- pools ----
-says "only directories are pools" 1 "*pools are directories*" virsh pool-define-as lvm logical --target /dev/vg
+says "only directories are pools" 1 "*only directory pools*" virsh pool-define-as lvm logical --target /dev/vg
 require "a pool is defined" virsh pool-define-as images dir --target "$pool/"
 says "it needs its directory" 1 "*pool-build*" virsh pool-start images
 require "it starts" virsh pool-start images --build
-says "a directory has one pool" 1 "*has the directory*" virsh pool-define-as again dir --target "$pool/../pool"
+says "a directory has one pool" 1 "*already uses directory*" virsh pool-define-as again dir --target "$pool/../pool"
 says "a read-only client changes nothing" 1 "*forbidden*" virsh -r pool-destroy images
 says "a transient pool ends for good" 1 "*not found*" virsh "pool-create-as t dir --target $work; pool-destroy t; pool-info t"
 
@@ -29,10 +29,10 @@ says "an unknown attribute is refused" 1 "*<target size='1'>*" virsh vol-create 
 virsh pool-dumpxml images | sed 's/<target>/<target size="1">/' >"$work/e.xml"
 says "also for a pool" 1 "*<target size='1'>*" virsh pool-define "$work/e.xml"
 says "a volume isn't replaced" 1 "*exists already*" volume create-as a.img 1M
-says "names stay in the pool" 1 "*without '/'*" volume create-as ../out 1M
+says "names stay in the pool" 1 "*no '/'*" volume create-as ../out 1M
 says "also when a volume is deleted" 1 "*not found*" volume delete ../../data.bin
-says "a name can't be that of a disk's map" 1 "*part of another disk*" volume create-as a.img.map 1M
-says "a volume that doesn't fit" 1 "*giving the volume*" volume create-as huge 7E
+says "a name can't be that of a disk's map" 1 "*reserved for another disk*" volume create-as a.img.map 1M
+says "a volume that doesn't fit" 1 "*set the volume size*" volume create-as huge 7E
 says "leaves nothing" 0 a.img ls -A "$pool"
 check "a clone" volume clone a.img b.img
 check "is downloaded" volume download b.img "$work/back.bin"
@@ -55,7 +55,7 @@ stream.send(b"data")
 volume.resize(1 << 20)'
 
 qemu-img create -q -f vpc "$pool/foreign.vhd" 1M
-says "a file in another format doesn't grow" 1 "*only raw and qcow2*" volume resize foreign.vhd 9M
+says "a file in another format doesn't grow" 1 "*Only raw and qcow2*" volume resize foreign.vhd 9M
 rm "$pool/foreign.vhd"
 
 # ---- qcow2 ----
@@ -67,11 +67,11 @@ check "an overlay" virsh vol-create-as images top 1M --format qcow2 --backing-vo
 check "keeps its format under any name" has_format top qcow2
 check "and grows" volume resize top 2M
 says "as QEMU confirms" 0 "*virtual size: 2 MiB*" qemu-img info "$pool/top"
-says "its backing file can't be deleted" 1 "*backing file of*" volume delete b.img
-says "or overwritten" 1 "*backing file of*" volume upload b.img "$work/data.bin"
+says "its backing file can't be deleted" 1 "*is the backing file for*" volume delete b.img
+says "or overwritten" 1 "*is the backing file for*" volume upload b.img "$work/data.bin"
 cp "$pool/top" "$pool/found.img"
 check "contents don't make a volume qcow2" not has_format found.img qcow2
-says "so a domain has to say" 1 "*choose <driver*" virsh define "$(domain_xml web idle "$(volume_xml found.img vda)")"
+says "so a domain has to say" 1 "*Specify <driver*" virsh define "$(domain_xml web idle "$(volume_xml found.img vda)")"
 qemu-img create -q -f qcow2 -b "$work/data.bin" -F raw "$pool/evil.qcow2"
 says "a header can't lead out of the pools" 1 "*<backingStore>*" virsh define "$(domain_xml web idle "$(volume_xml evil.qcow2 vda)")"
 says "nor can it for a clone" 1 "*<backingStore>*" volume clone evil.qcow2 stolen
@@ -96,8 +96,8 @@ says "and their capacity" 0 "Capacity: *2097152*" virsh domblkinfo web vdb
 qemu-img create -q -f qcow2 -b a.img -F raw "$pool/evil.qcow2"
 says "a header can't lead to that domain's disk" 1 "*<backingStore>*" volume clone evil.qcow2 stolen
 rm "$pool/evil.qcow2" "$pool/found.img"
-says "a stopped domain keeps its disk" 1 "*'web' needs*" volume delete a.img
-says "and the disk's end" 1 "*'web' needs*" volume resize a.img 1k --shrink
+says "a stopped domain keeps its disk" 1 "*'web' depends on*" volume delete a.img
+says "and the disk's end" 1 "*'web' depends on*" volume resize a.img 1k --shrink
 check "virt-clone copies the domain" virt-clone --original web --name copy --file "$pool/c.img" --file "$pool/c.qcow2"
 check "with its raw disk" cmp "$pool/a.img" "$pool/c.img"
 invariant "and its qcow2 disk" qemu-img compare -F qcow2 "$pool/top" "$pool/c.qcow2"
@@ -105,11 +105,11 @@ require "the original starts" virsh start web
 check "and so does the copy" virsh start copy
 says "a running disk takes no upload" 1 "*in use*" volume upload a.img "$work/data.bin"
 says "no other size" 1 "*in use*" volume resize a.img 9M
-says "and isn't cloned" 1 "*being written*" volume clone a.img torn
+says "and isn't cloned" 1 "*another process is writing*" volume clone a.img torn
 volume create-as plugged.img 1M >/dev/null
 check "a volume is plugged in" virsh attach-disk web "$pool/plugged.img" vdc
 says "and stays, although no description has it" 1 "*in use*" volume delete plugged.img
-says "a machine's own files stay, too" 1 "*part of the machine*" \
+says "a machine's own files stay, too" 1 "*belongs to machine 'web'*" \
     virsh "pool-create-as own dir --target $FERRY_DATA_DIR/machines/web; vol-delete description.json own"
 check "a domain goes with its storage" virsh "destroy web; undefine web --remove-all-storage"
 check "then the backing file can go" volume delete b.img

@@ -23,7 +23,7 @@ says "an unknown attribute" 1 "*<source portgroup='x'>*attribute*" define web id
     "<interface type='network'><source network='n' portgroup='x'/></interface>"
 domain_xml bad idle "$excluded<tpm/>$(disk_xml missing vdb)<graphics passwd='s3cret' passwdValidTo='x'/>" >/dev/null
 domain_xml good idle "$(disk_xml a vda)" "<clock offset='localtime'/>" >/dev/null
-says "the check lists all obstacles" 1 "domain good: works, with changes*UTC*bad: doesn't*snapshot=*TPM*passwdValidTo*missing*" \
+says "the check lists all obstacles" 1 "domain good: works with changes*UTC*bad: not supported*snapshot=*TPM*passwdValidTo*missing*" \
     ferry libvirt check good.xml bad.xml
 says "and passes what works" 0 '*"refused": [[]]*' ferry libvirt check good.xml --format json
 says "a network with a DHCP range" 0 "network lan: works" ferry libvirt check "$(network_xml lan)"
@@ -113,7 +113,7 @@ variables_of() { cat "$(ferry inspect "$1" | jq -r .firmware_vars)"; }
 mkdir -p /var/lib/libvirt/qemu/nvram && echo theirs >/var/lib/libvirt/qemu/nvram/old_VARS.fd
 define_uefi old >/dev/null
 says "a domain keeps libvirtd's variables" 0 theirs variables_of old
-says "and learns about Secure Boot" 0 "*Secure Boot is off*" virsh dominfo old
+says "and learns about Secure Boot" 0 "*Secure Boot is disabled*" virsh dominfo old
 define_uefi new >/dev/null && echo ours >"$FERRY_DATA_DIR/machines/new/uefi-variables" && virsh dumpxml new >new.xml
 virsh "undefine new; define new.xml; domrename new newer" >/dev/null
 says "its own ones outlive undefine and domrename" 0 ours variables_of newer
@@ -131,17 +131,17 @@ define_secure() {
 feature() { echo "<feature name='$1' enabled='$2'/>"; }
 keyless=$(feature secure-boot yes)$(feature enrolled-keys no)
 cp /usr/share/OVMF/OVMF_VARS_4M.ms.fd ovmf-keys
-says "firmware without keys is accepted" 0 "*Secure Boot is off*" define_secure "$keyless"
-says "enrolled keys are rejected" 1 "*enrolled-keys*no Secure Boot*" define_secure "$(feature enrolled-keys yes)"
+says "firmware without keys is accepted" 0 "*Secure Boot is disabled*" define_secure "$keyless"
+says "enrolled keys are rejected" 1 "*enrolled-keys*Secure Boot isn't supported*" define_secure "$(feature enrolled-keys yes)"
 says "so are keys that libvirt would enroll by default" 1 "*platform key*" define_secure ""
 says "or copy from a template" 1 "*platform key*" define_secure "$keyless" "$work/ovmf-keys"
 cp /usr/share/OVMF/OVMF_VARS_4M.fd vars
-says "an existing store without keys is accepted" 0 "*Secure Boot is off*" define_secure ""
+says "an existing store without keys is accepted" 0 "*Secure Boot is disabled*" define_secure ""
 cp ovmf-keys vars
 says "a store with a platform key is rejected" 1 "*platform key*name='secure-boot'*" define_secure "$keyless"
-says "unless Secure Boot is disabled, as the error suggests" 0 "*Secure Boot is off*" define_secure "$(feature secure-boot no)"
+says "unless Secure Boot is disabled, as the error suggests" 0 "*Secure Boot is disabled*" define_secure "$(feature secure-boot no)"
 says "one error lists every obstacle with its remedy" 1 \
-    "*8 obstacles*absolute*5900*shorten*TPM: remove*<hostdev*: remove*platform key*'nowhere': create*'absent0': create it first" \
+    "*8 problems*absolute*5900*passwords are limited*TPM*Remove*<hostdev*Remove*platform key*'nowhere'*Create it*'absent0'*Create it first" \
     define_secure "$keyless" "" "<disk><source file='a'/><target dev='vda'/></disk><graphics port='80' passwd='far-too-long'/><tpm/><hostdev/>
     <disk type='volume'><source pool='nowhere' volume='v'/><target dev='vdb'/></disk><interface type='bridge'><source bridge='absent0'/></interface>"
 
@@ -160,10 +160,10 @@ says "keeps that file" 0 "*vdb*$work/d" virsh -q domblklist brief
 check "and gives it the snapshot's contents" grep -q before d
 virsh "destroy brief; detach-disk brief vdb --config" >/dev/null
 mv d aside && echo precious >d
-says "another file there is no disk" 1 "*another file*" virsh snapshot-revert brief plugged
+says "another file there is no disk" 1 "*isn't the file*" virsh snapshot-revert brief plugged
 check "and stays as it is" grep -q precious d
 rm d
-says "a revert without the file is refused" 1 "*no longer a writable file*" virsh snapshot-revert brief plugged
+says "a revert without the file is refused" 1 "*no longer*a writable file*" virsh snapshot-revert brief plugged
 
 # ---- a disk that is deleted while its domain runs ----
 echo precious >e && truncate -s 1M e

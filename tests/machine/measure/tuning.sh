@@ -23,11 +23,11 @@ is_tuned() {
 }
 node=$([ ! -e /sys/devices/system/node/node0 ] || echo --numa-node=0)
 
-says "a balloon is refused" 2 "*a balloon can't*" run web idle "$backing" --balloon
+says "a balloon is refused" 2 "*--balloon cannot be used*" run web idle "$backing" --balloon
 says "so is half a huge page" 2 "*multiple of 2M*" run web idle --hugepages --memory 33M
-says "more memory than the host has" 1 "*$backing: the machine needs*" run web idle "$backing" --memory 60T
-says "a node that the host lacks" 1 "*no NUMA node 1000*" run web idle --numa-node 1000
-says "and CPUs that ferry may not use" 1 "*none of the CPUs $((cpu + 1))*" run web idle --io-affinity $((cpu + 1))
+says "more memory than the host has" 1 "*$backing: *need*" run web idle "$backing" --memory 60T
+says "a node that the host lacks" 1 "*node 1000 doesn't exist*" run web idle --numa-node 1000
+says "and CPUs that ferry may not use" 1 "*no CPU in '$((cpu + 1))'*" run web idle --io-affinity $((cpu + 1))
 require "an ordinary machine starts" run plain idle
 check "and has only the memory that it uses" not has_all_memory plain
 ferry kill plain >/dev/null
@@ -44,7 +44,7 @@ ferry kill web >/dev/null
 check "the snapshot is restored" ferry restore web first --yes
 check "into tuned memory" is_tuned web
 if [ "$backing" = --hugepages ]; then
-    says "a target without huge pages refuses the machine" 1 "*needs 16 huge pages*echo 32 *" ferry migrate web b
+    says "a target without huge pages refuses the machine" 1 "*huge pages (16 needed*echo 32 *" ferry migrate web b
     at_exit 'echo 0 >/proc/sys/vm/nr_hugepages'
     echo 32 >/proc/sys/vm/nr_hugepages
     says "KVM counts its exits" 0 true sh -c "ferry stats web --format json | jq '.vcpus[0].kvm_exits > 0'"

@@ -43,18 +43,18 @@ gateway_has_answered() { ! ip netns exec "$net-2" nft list counter bridge seen a
 on 1 migrate web 2 >"$work/said" 2>&1
 check "a migration within the subnet needs no note" not grep note: "$work/said"
 check "a gateway with another MAC address introduces itself" await gateway_has_answered
-check "and the link stays up" not log_has 2 "link is down"
+check "and the link stays up" not log_has 2 "taking the link down"
 
-says "the plan names another subnet" 0 "*net0 changes from $address/24 (gateway 10.5.0.1) to 10.6.0.*/24 (gateway 10.6.0.1)*" \
+says "the plan names another subnet" 0 "*net0 will change from $address/24 (gateway 10.5.0.1) to 10.6.0.*/24 (gateway 10.6.0.1)*" \
     on 2 migrate web 3 --dry-run
 ip -n "$net-3" link del br-lan 2>/dev/null
-says "a dry run says what it can't try" 0 "*network 'lan' isn't up on the target*" on 2 migrate web 3 --dry-run
+says "a dry run says what it can't try" 0 "*network 'lan' is down on the destination*" on 2 migrate web 3 --dry-run
 check "and brings no network up" not ip -n "$net-3" link show br-lan
 on 3 net up lan >/dev/null
 ip -n "$net-3" link set br-lan mtu 1400
-says "and a smaller MTU" 0 "*the MTU of net0 falls from 1500 to 1400*" on 2 migrate web 3 --dry-run
+says "and a smaller MTU" 0 "*MTU on net0 will drop from 1500 to 1400*" on 2 migrate web 3 --dry-run
 ip -n "$net-3" link set br-lan mtu 1500
-says "a network without the features that the guest uses is refused" 1 "*offloads or the MTU of net0*--offline*" \
+says "a network without the features that the guest uses is refused" 1 "*offload or MTU features on net0*--offline*" \
     on 2 migrate web 3 --net net0=user
 on 1 run "$GUEST" --name fixed --detach --memory 32M --append test=idle --net lan,ip=10.5.0.9 >/dev/null
 says "an address that the card would keep is checked, too" 1 "*net0: *ip=10.5.0.9*" on 1 migrate fixed 3 --dry-run --net net0=lan
@@ -62,7 +62,7 @@ on 1 kill fixed >/dev/null
 on 1 rm fixed >/dev/null
 # The time without a link counts only while the guest runs.
 on 2 pause web >/dev/null
-says "so does the migration" 0 "*net0 changes from*" on 2 migrate web 3
+says "so does the migration" 0 "*net0 will change from*" on 2 migrate web 3
 check "the link is down" link_is 3 down
 # The guest hasn't noticed yet, so the next host continues, although its addresses are no news to the machine.
 on 1 net rm lan >/dev/null

@@ -31,8 +31,8 @@ check "the machine migrates meanwhile" migrate
 wait $client
 status=$?
 check "the client ends with an error" [ $status = 125 ]
-check "that says why" grep -q "the connection to the guest agent has ended.*migrated" "$work/exec"
-check "and where the machine went" grep -q "has migrated to $place" "$work/exec"
+check "that says why" grep -q "lost the connection to the guest agent.*migrated" "$work/exec"
+check "and where the machine went" grep -q "migrated to $place" "$work/exec"
 agent_for b
 check "at the target the agent answers" await at b ferry exec web true
 finish

@@ -11,7 +11,7 @@ check "with memory in use" await grep -q 'dirty ms=' "$work/a/m/console.log"
 receive b
 # More than a minute for the first round alone.
 at a ferry migrate m "$place" --bandwidth 32K --downtime 1ms --timeout 10m --detach >/dev/null
-says "can't be changed while it migrates" 0 "*CPU time can't be changed while a migration*" \
+says "can't be changed while it migrates" 0 "*change CPU settings while a migration*" \
     at a ask m '{"id": 1, "method": "cpu", "params": {"cpu_time": {"weight": 50}}}'
 check "but looked at" setting a '.weight == 300'
 check "cancel" at a ferry migrate m --cancel

@@ -21,7 +21,7 @@ check "a guest that checks its disk" goes_on
 says "a snapshot" 0 "first" ferry snapshot web first
 check "the machine goes on" goes_on
 says "a second one" 0 "second" ferry snapshot web second
-says "there is only one of each name" 1 "*'web' has a snapshot 'second' already*" ferry snapshot web second
+says "there is only one of each name" 1 "*'web' already has a snapshot named 'second'*" ferry snapshot web second
 says "a list" 0 "first second first true" \
     sh -c 'ferry snapshot ls web --format json | jq -r ".[] | [.name, .parent, if .present then .present else empty end] | join(\" \")" | xargs'
 check "the machine goes on after it" goes_on
@@ -34,14 +34,14 @@ ferry snapshot web second >/dev/null
 
 says "a name may be that of a file of ferry's" 0 "present" ferry snapshot web present
 says "also when it goes" 0 "present" ferry snapshot rm web present
-says "a file has no disks" 2 "*--disks-only needs a named snapshot*" ferry snapshot web "$work/file" --disks-only
+says "a file has no disks" 2 "*--disks-only requires a named snapshot*" ferry snapshot web "$work/file" --disks-only
 echo precious >"$work/notes"
-says "a file doesn't replace another kind of file" 1 "*notes' exists, and is not a snapshot*" ferry snapshot web "$work/notes"
-says "a wrong name doesn't become a file" 2 "*'a b' is not a name for a snapshot*" ferry snapshot web 'a b'
-says "the arguments in the wrong order" 1 "*there is no machine named 'first'*" ferry restore first web
+says "a file doesn't replace another kind of file" 1 "*notes' already exists and is not a snapshot*" ferry snapshot web "$work/notes"
+says "a wrong name doesn't become a file" 2 "*invalid snapshot name 'a b'*" ferry snapshot web 'a b'
+says "the arguments in the wrong order" 1 "*machine 'first' not found*" ferry restore first web
 
 # ---- the way back ----
-says "later changes aren't lost without a word" 1 "*this throws away all that 'web' has done*" ferry restore web first </dev/null
+says "later changes aren't lost without a word" 1 "*'web' without confirmation*would be lost*" ferry restore web first </dev/null
 check "it still runs" is running
 says "back to the first one" 0 "web" ferry restore web first --yes
 check "memory and disk are of one moment" goes_on
@@ -74,9 +74,9 @@ kill -9 $! 2>/dev/null
 wait
 check "the guest doesn't notice" goes_on
 [ -d "$own/snapshots/killed" ] || check "the name is free" await ferry snapshot web killed
-says "only one command works on snapshots" 1 "*another command is working on snapshots of 'web'*" \
+says "only one command works on snapshots" 1 "*another snapshot operation*'web'*" \
     flock "$own/snapshots" ferry snapshot web third
-says "also to remove one" 1 "*another command is working*" flock "$own/snapshots" ferry snapshot rm web first
+says "also to remove one" 1 "*another snapshot operation*" flock "$own/snapshots" ferry snapshot rm web first
 
 # ---- a machine that dies ----
 ferry kill web >/dev/null
@@ -92,7 +92,7 @@ check "and its disk is as it should be" goes_on
 
 # ---- a stopped machine ----
 ferry kill web >/dev/null
-says "a machine that is just starting isn't copied" 1 "*'web' is just being created*" flock "$own/migration" ferry snapshot web starting
+says "a machine that is just starting isn't copied" 1 "*'web' is being created*" flock "$own/migration" ferry snapshot web starting
 says "a stopped machine's disks" 0 "stopped" ferry snapshot web stopped
 cp "$work/disk.img" "$work/before"
 echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
@@ -117,12 +117,12 @@ ferry kill web >/dev/null
 ferry run --kernel "$GUEST" --name heir --append test=idle --memory 32M --detach --disk "$work/second.img,format=raw" >/dev/null
 ferry kill heir >/dev/null
 cp "$work/second.img" "$work/inherited"
-says "isn't replaced, even if that one is stopped" 1 "*machine 'heir' needs '*second.img'*" ferry restore web stopped --yes
+says "isn't replaced, even if that one is stopped" 1 "*machine 'heir' depends on '*second.img'*" ferry restore web stopped --yes
 check "it is as it was" cmp "$work/second.img" "$work/inherited"
 
 # ---- a second machine ----
 ferry snapshot heir seed >/dev/null
-says "a name that is taken" 1 "*already a machine named 'web'*" ferry restore heir seed --name web
+says "a name that is taken" 1 "*machine 'web' already exists*" ferry restore heir seed --name web
 says "a second machine from a snapshot" 0 "twin" ferry restore heir seed --name twin
 check "has a disk of its own, with the same contents" cmp "$work/second.img" "$FERRY_RUNTIME_DIR/.machines/twin/disk"
 ferry run --kernel "$GUEST" --name card --append test=idle --memory 32M --net user --detach >/dev/null
@@ -168,15 +168,15 @@ disk_guest sender write ferry run --disk "$work/sent.img,base=$work/image.img"
 await ferry snapshot sender first
 says "a snapshot as a file" 0 "*sent.ova*" ferry snapshot export sender first "$work/sent.ova"
 check "has what came from the base, and what the guest wrote" disk_guest receiver check ferry snapshot import "$work/sent.ova"
-says "nothing is left of a file that can't be written" 1 "*exporting*" ferry snapshot export sender first "$work/nowhere/sent.ova"
+says "nothing is left of a file that can't be written" 1 "*cannot export*" ferry snapshot export sender first "$work/nowhere/sent.ova"
 ferry rm sender receiver >/dev/null
 
 # ---- what can't be done ----
-says "a machine without the snapshot" 1 "*'web' has no snapshot 'nowhere'*" ferry restore web nowhere
-says "a machine that isn't there" 1 "*no machine named 'nope'*" ferry snapshot nope first
-says "a snapshot that isn't there" 1 "*'web' has no snapshot 'nowhere'*" ferry snapshot rm web nowhere
+says "a machine without the snapshot" 1 "*no snapshot named 'nowhere'*ferry snapshot ls web*" ferry restore web nowhere
+says "a machine that isn't there" 1 "*machine 'nope' not found*" ferry snapshot nope first
+says "a snapshot that isn't there" 1 "*'web' has no snapshot named 'nowhere'*" ferry snapshot rm web nowhere
 ferry run --kernel "$GUEST" --append test=idle --memory 32M --detach >"$work/name"
-says "a machine without a name" 1 "*has no data directory for snapshots*" ferry snapshot "$(cat "$work/name")" first
+says "a machine without a name" 1 "*has no snapshot directory*" ferry snapshot "$(cat "$work/name")" first
 ferry kill "$(cat "$work/name")" >/dev/null
 check "rm removes the snapshots" ferry rm web
 check "all of them" [ ! -e "$own" ]
@@ -197,7 +197,7 @@ if mount -t tmpfs -o size=3M none "$work/small" 2>/dev/null; then
     mv "$full" "$full.kept"
     mkdir "$full"
     mount --bind "$work/tiny" "$full"
-    says "there is no space for the memory" 1 "*No space left on device. The machine and its older snapshots are as before*" ferry snapshot full second
+    says "there is no space for the memory" 1 "*No space left on device*snapshots are unaffected*" ferry snapshot full second
     check "the machine runs on again" [ "$(ferry ps --format json | jq -r '.[].state')" = running ]
     check "and the space is free" [ -z "$(ls -A "$full")" ]
     umount "$full" "$work/tiny"

@@ -44,10 +44,10 @@ sed 's/^/# /' "$work/output"
 check "and finds all that it has written" works_on b web
 check "holes stay holes" [ "$(du -k "$(disk_of b web)" | cut -f1)" -lt 105000 ]
 check "a snapshot there has the disk" at b ferry snapshot web before --disks-only
-says "the old copy doesn't start" 1 "*has migrated to*" at a ferry start web
+says "the old copy doesn't start" 1 "*was migrated to*" at a ferry start web
 take a --allow-images
 check "it migrates back" move b web --streams 3 --disks copy --no-snapshots
-check "the user learns that its snapshot stays" grep -q "snapshots stay on this host" "$work/output"
+check "the user learns that its snapshot stays" grep -q "snapshots remain on this host" "$work/output"
 check "and finds all that it has written there" works_on a web
 check "what hasn't changed wasn't sent" [ "$(sent b web)" -lt 40 ]
 at a ferry kill web >/dev/null
@@ -76,9 +76,9 @@ works_on a busy
 take b
 # The link is so slow that the guest is faster on a busy computer, too.
 check "a guest that writes faster than the link carries migrates" move a busy --bandwidth 128K --downtime 800ms
-check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) is copied: .*iB to send' "$work/output"
-check "the progress has disks and memory" grep '^copying in round 1, .*%: disks .* and memory .* left' "$work/output"
-check "because its writes were slowed" grep -q 'the guest may change' "$work/a/busy/log"
+check "it says first how much of the disk it sends" grep '^disk0 (2 MiB) will be copied: .*iB to send' "$work/output"
+check "the progress has disks and memory" grep '^copying, round 1, .*%: .* disk and .* memory left' "$work/output"
+check "because its writes were slowed" grep -q 'limiting guest disk changes' "$work/a/busy/log"
 check "which they aren't afterwards" works_on b busy
 at b ferry kill busy >/dev/null
 
@@ -164,11 +164,11 @@ says "a second migration is refused" 1 "*is migrating to*" at a ferry migrate ba
 says "and the first one continues" 0 "*running (migrating to*" at a ferry ps
 at a ferry migrate back --cancel >/dev/null
 wait $! "$receiver"
-says "and doesn't start there after that attempt" 1 "*has migrated to*" at b ferry start back
+says "and doesn't start there after that attempt" 1 "*was migrated to*" at b ferry start back
 require "it sets out once more" arrives_slowly
 at b ferry kill back >/dev/null
 wait $! "$receiver"
-says "nor after a kill of the incomplete copy" 1 "*has migrated to*" at b ferry start back
+says "nor after a kill of the incomplete copy" 1 "*was migrated to*" at b ferry start back
 at a ferry kill back >/dev/null
 check "the file that the user has named is its disk again" [ "$(disk_of a back)" = "$work/own/back" ]
 
@@ -205,7 +205,7 @@ move a gone --bandwidth 1M >"$work/failed" &
 check "its copy arrives" await grep -q "migration: rounds" "$work/a/gone/log"
 rm "$work/b/.machines/gone/disk"
 wait $!
-says "when it is removed, the migration fails" 0 "*copy of disk0 was removed*" cat "$work/failed"
+says "when it is removed, the migration fails" 0 "*copy of disk0 was deleted*" cat "$work/failed"
 check "and the machine goes on" goes_on gone
 at a ferry kill gone >/dev/null
 # It may have written to its disk there, and the source may have given up its copy.
@@ -238,10 +238,10 @@ at a run small "blk mode=loop size=16M seconds=0" --disk "$work/own/small" --dis
 take b --new-disks off
 says "a target that takes no disks names the options" 1 "*--disk*" move a small
 take b --new-disks "$work/own" # which has 4 MiB there
-says "a target without space says so" 1 "*need 8*MiB*only*free space*" move a small
-says "a limit is a size" 2 "*'/srv,size=0' is not DIR,size=SIZE*" ferry receive --new-disks /srv,size=0
+says "a target without space says so" 1 "*need 8*MiB*only*free*" move a small
+says "a limit is a size" 2 "*'/srv,size=0': expected DIR,size=SIZE*" ferry receive --new-disks /srv,size=0
 take b --new-disks "$work/b,size=8M"
-says "a target takes no larger machine than it wants" 1 "*larger than the 8 MiB that this host takes*" move a small
+says "a target takes no larger machine than it wants" 1 "*disks exceed this host's 8 MiB limit*" move a small
 check "and makes no disk for it" [ ! -e "$work/b/small-disk.img" ]
 check "and the machine goes on" works_on a small
 take b --new-disks "$work/b,size=9M"
@@ -267,18 +267,18 @@ check "so host c can remove its own" at c ferry rm -y trip
 take c
 require "it goes on to a host that shares host b's file" move b trip
 at c ferry kill trip >/dev/null
-says "host b keeps that file" 1 "*still uses the file*" at b ferry rm -y trip
+says "host b keeps that file" 1 "*still using*only copy*" at b ferry rm -y trip
 
 # ---- the kernel and the initrd ----
 head -c 3M /dev/urandom >"$work/initrd"
 at a run heavy idle --initrd "$work/initrd" --disk "$work/own/heavy,size=1M" >/dev/null
 take b --new-disks "$work/b,size=2M"
-says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd are larger than the 2 MiB*" move a heavy
+says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd exceed this host's 2 MiB*" move a heavy
 check "which aren't stored" await nothing_new heavy
 truncate -s 130M "$work/initrd"
 at a run huge idle --initrd "$work/initrd" --memory 256M >/dev/null
 take b --new-disks off --detach
-says "a target that takes no disks has a limit of its own" 1 "*larger than the 128 MiB*" move a huge
+says "a target that takes no disks has a limit of its own" 1 "*exceed this host's 128 MiB*" move a huge
 
 # ---- a return that fails ----
 logs_of() { (cd "$work/$1/$2" && cksum -- *log*); }

@@ -101,7 +101,7 @@ source_stopped_long() {
     pid=$(pid_at a)
     migrate &
     await stopped "$pid" || { echo "it never stopped"; return 1; }
-    await grep -q 'silent' "$work/b/$name/log"
+    await grep -q 'no data received from the source' "$work/b/$name/log"
     kill -CONT "$pid"
     wait $!
     runs_and_moves a
@@ -123,7 +123,7 @@ rm_waits_for_receiver() {
     begin "" target-before-loaded:stop || return
     migrate &
     await stopped "$receiver" || { echo "it never stopped"; return 1; }
-    at b ferry rm "$name" 2>&1 | grep 'migration is still bringing' || { echo "rm hasn't waited"; return 1; }
+    at b ferry rm "$name" 2>&1 | grep 'already migrating to this host' || { echo "rm hasn't waited"; return 1; }
     kill -KILL "$receiver"
     wait $!
     runs a
@@ -212,7 +212,7 @@ printf "$hello" | garbage
 printf '\001\000\000\000\377\377\377\377' | garbage
 ok "garbage is thrown away"
 { printf "$hello$id"; printf '\004\000\000\000\005\000\000\000{"a":'; } | garbage
-check "a description that is none is refused" grep -q 'description' "$work/answer"
+check "a description that is none is refused" grep -q 'configuration' "$work/answer"
 { printf "$hello$id"; head -c 5000 /dev/urandom; } | garbage
 check "so is noise behind a greeting" [ -s "$work/answer" ]
 printf "\\001\\000\\000\\000\\043\\000\\000\\000\\015\\012\\106\\105\\122\\122\\131\\115\\011\\000\\000\\000\\000$id" | garbage

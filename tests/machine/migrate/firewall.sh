@@ -45,6 +45,6 @@ on 1 pause web >/dev/null
 check "no page is lost" pattern_holds 1 web
 
 printf '#!/bin/sh\nexec sleep 600\n' >"$work/fake-ssh/ssh"
-says "a login that hangs is reported" 1 "*waiting for the SSH login to '2'*hasn't answered*" on 1 migrate web 2 --timeout 6s
+says "a login that hangs is reported" 1 "*waiting for SSH login to '2'*timed out*" on 1 migrate web 2 --timeout 6s
 on 1 kill web >/dev/null
 finish

@@ -49,7 +49,7 @@ says "the user ends the second host's forwarding" 0 web on 2 migrate --stop-forw
 check "which frees its port" port_is_closed 2
 check "and breaks its connection" await stream_has_closed second
 invariant "but not the first host's" streams_work first
-says "there is nothing to end twice" 1 "*forwards nothing to 'web'*" on 2 migrate --stop-forwarding web
+says "there is nothing to end twice" 1 "*isn't forwarding traffic to 'web'*" on 2 migrate --stop-forwarding web
 
 require "a client connects to the third host" stream_open third hub 10.9.0.3 8080
 check "the machine returns" on 3 migrate web 1
@@ -57,16 +57,16 @@ invariant "with both connections" streams_work first third
 check "to its own engine" test "$(engines_on 1)" = "${engine:-none}"
 check "which no longer forwards" await not forwards 1
 touch "$work/only-ssh"
-says "it migrates to a host that only SSH reaches" 0 "*through SSH*" on 1 migrate web 2
+says "it migrates to a host that only SSH reaches" 0 "*tunneled over SSH*" on 1 migrate web 2
 rm "$work/only-ssh"
 invariant "so the third host's connection passes through a chain" streams_work first third
-says "the host in the middle shows that" 0 "*web*the traffic of 1 former host, 1 connection*" on 1 ps
+says "the host in the middle shows that" 0 "*web*traffic from 1 former host, 1 connection*" on 1 ps
 relay=$(processes_on 3 ferry-relay)
 kill -STOP "$relay"
 check "a former host that hangs doesn't disturb the machine" port_answers 10.9.0.2
 kill -KILL "$relay"
 invariant "nor does its loss" streams_work first
-says "the end of the machine isn't silent" 0 "*1 former host no longer forwards*" on 2 kill web
+says "the end of the machine isn't silent" 0 "*1 former host stopped forwarding*" on 2 kill web
 for host in 1 2 3; do
     check "with the machine, all helpers of host $host end" await has_no_helpers $host
 done
@@ -74,7 +74,7 @@ socat -u "UNIX-LISTEN:$work/2/.fwd-killed,unlink-close=0,accept-timeout=0.01" /d
 require "a killed helper leaves its socket" test -S "$work/2/.fwd-killed"
 on 2 ps >/dev/null
 check "which the next command removes" test ! -e "$work/2/.fwd-killed"
-check "the old host's log says so, too" grep -q "forwarding by this host has ended" "$work/1/web/log"
+check "the old host's log says so, too" grep -q "stopped forwarding from this host" "$work/1/web/log"
 
 touch "$work/only-ssh"
 require "a machine restarts by itself" start shop "" --net user,tcp=8080:7,udp=8080:7 --restart always
@@ -85,7 +85,7 @@ says "UDP flows count" 0 "*shop*1 connection, 1 UDP flow, *" on 1 ps
 require "a client connects to the second host" stream_open middle hub 10.9.0.2 8080
 check "it migrates on, behind a firewall" on 2 migrate shop 3
 rm "$work/only-ssh"
-says "the copy in the middle is removed" 0 "*no longer forwards 1 connection, *still passes through*" on 2 rm shop
+says "the copy in the middle is removed" 0 "*no longer forwards 1 connection, *still forwarding traffic*" on 2 rm shop
 check "which frees its port" port_is_closed 2
 check "and breaks its connection" await stream_has_closed middle
 invariant "but not the first host's" streams_work chained
@@ -108,7 +108,7 @@ on 3 set shop --restart no >/dev/null
 on 3 restart shop --timeout 1ms >/dev/null
 kill -KILL "$(pid_of)"
 require "the ended machine gets another port" await on 3 set shop --remove net0 --net user,tcp=8082:7
-says "a restart with other ports ends the forwarding" 0 "*2 former hosts no longer forward*" on 3 restart shop --timeout 1ms
+says "a restart with other ports ends the forwarding" 0 "*2 former hosts stopped forwarding*" on 3 restart shop --timeout 1ms
 on 3 kill shop >/dev/null
 for host in 1 2 3; do
     check "host $host has no helper left" await has_no_helpers $host
@@ -156,7 +156,7 @@ require "a machine gets a card while it runs" start late "" --net user
 require "with a published port" on 1 set late --net user,tcp=8080:7
 check "it migrates" on 1 migrate late 2
 says "that card is forwarded, too" 0 "*late*tcp=8080:7*" on 1 ps
-says "it returns with the port on its other card" 0 "*still forwards will break*" \
+says "it returns with the port on its other card" 0 "*still forwarded*will drop*" \
     on 2 migrate late 1 --net net0=user,tcp=8080:7 --net net1=user
 check "which takes the port from the forwarding" port_answers 10.9.0.1
 check "the other host has the port, too" not port_is_closed 2

@@ -38,9 +38,9 @@ at b ferry kill taken >/dev/null
 cp "$work/b/.machines/taken/description.json" "$work/before"
 at a run taken idle >/dev/null
 admit b
-says "no machine replaces a stopped one with its name" 1 "*already a machine named 'taken'*" move a taken
+says "no machine replaces a stopped one with its name" 1 "*machine 'taken' already exists*" move a taken
 receive b
-says "nor does one with a terminal" 1 "*already a machine named 'taken'*" move a taken
+says "nor does one with a terminal" 1 "*machine 'taken' already exists*" move a taken
 check "the stopped one is as it was" cmp "$work/before" "$work/b/.machines/taken/description.json"
 at a run twice idle >/dev/null
 admit b
@@ -67,7 +67,7 @@ says "which also counts for its next start" 0 none jq -r '.nets[0].allow[]' "$wo
 check "the snapshot is restored" at b ferry restore "$work/state" second -d --net net0=user
 says "without its settings" 0 "- - - -" described b second "$host_part"
 at a ferry snapshot taken "$work/state" >/dev/null
-says "a snapshot doesn't get another machine's name" 1 "*already a machine named 'taken'*" at b ferry restore "$work/state" -d
+says "a snapshot doesn't get another machine's name" 1 "*machine 'taken' already exists*" at b ferry restore "$work/state" -d
 
 use_fake_ssh
 greedy honest 4445
@@ -88,7 +88,7 @@ record() { jq -c ".description |= ($2)" "$work/a/.run-$1" >"$work/record" && cp 
 greedy liar 4447
 at a ferry set liar --restart no >/dev/null
 record liar '.cpus = 2'
-says "a process that reports other sizes is refused" 1 "*other CPUs or memory*" at a ferry migrate liar b --downtime 3s
+says "a process that reports other sizes is refused" 1 "*vCPU or memory mismatch*" at a ferry migrate liar b --downtime 3s
 record liar '.cpus = 1 | del(.restart, .cpu_time, .nets[0].forward, .nets[0].limits)'
 check "one that claims more settings migrates" at a ferry migrate liar b --downtime 3s
 says "and gets none of them" 0 "- - - -" described b liar "$host_part"
@@ -108,7 +108,7 @@ truncate -s 16M "$work/large"
 truncate -s 1M "$work/new/large-disk.img"
 at a run large idle --disk "$work/large" >/dev/null
 admit b --new-disks "$work/new"
-says "an existing disk isn't used for a new one" 1 "*there is a disk *large-disk.img' here already*" \
+says "an existing disk isn't used for a new one" 1 "*large-disk.img' already exists*" \
     move a large --disks copy
 check "nor enlarged" [ "$(stat -c %s "$work/new/large-disk.img")" = 1048576 ]
 
@@ -119,7 +119,7 @@ at a run confined idle --disk "$work/fixed,ro" >/dev/null
 described a confined ".disks[0].path = \"$work/operators/link/disk\"" >"$work/config"
 admit b --config "$work/config" --lease "uuid=$(described a confined .uuid),epoch=1,deadline=none,new-disks=1"
 rmdir "$work/operators/link" && ln -s "$work/outside" "$work/operators/link"
-says "a new disk isn't made through a link" 1 "*making the disk*" move a confined --disks copy
+says "a new disk isn't made through a link" 1 "*create disk '*" move a confined --disks copy
 check "nothing is made outside" [ -z "$(ls -A "$work/outside")" ]
 
 # A cluster has its target copy both disks, but the guest has ejected one.
@@ -127,5 +127,5 @@ at a run ejected idle --disk "$work/first,size=64K" --disk "$work/second,size=64
 described a ejected '.disks[].path += ".copy"' >"$work/config"
 at a ferry set ejected --remove disk1 --force >/dev/null
 admit b --config "$work/config" --lease "uuid=$(described a ejected .uuid),epoch=1,deadline=none,new-disks=3"
-says "no disk of a cluster's record stays behind" 1 "*disk1 can't be copied*" move a ejected --disks copy
+says "no disk of a cluster's record stays behind" 1 "*copy disk1: *cluster record*" move a ejected --disks copy
 finish

@@ -36,7 +36,8 @@ migrate_with() { # LIE
     grep -q lied "$work/liar"
 }
 is_noticed() { # LIE
-    migrate_with "$1" && [ $status = 1 ] && [ $target_status = 1 ] && ! grep "has ended" "$work/error" "$heard" &&
+    migrate_with "$1" && [ $status = 1 ] && [ $target_status = 1 ] &&
+        ! grep -E "(process|receiver) exited|stopped during the migration" "$work/error" "$heard" &&
         is_at a web running && describe_target | diff "$work/before" -
 }
 # shellcheck disable=SC2048 # one word for each lie

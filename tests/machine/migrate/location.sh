@@ -57,10 +57,10 @@ ferry start web >/dev/null
 require "it migrates" move web b
 rm -r "$work/a/web" # as a reboot does
 says "ps shows where it went after a reboot" 0 "*web *migrated to b*" ferry ps -a
-rejects_changes "after the migration" "*'web' has migrated to b*"
+rejects_changes "after the migration" "*'web' was migrated to b*"
 for words in "logs web" "migrate web --status" "wait web" "console web" "stats web" "why web" "kill web"; do
     # shellcheck disable=SC2086 # several words
-    says "'ferry $words' names the new host" 1 "*'web' has migrated to b*" ferry $words
+    says "'ferry $words' names the new host" 1 "*'web' was migrated to b*" ferry $words
 done
 says "its name is still taken" 1 "*old copy*" ferry run -d --name web --kernel "$GUEST"
 echo damaged >"$work/kernel"
@@ -123,13 +123,13 @@ receive b
 says "its process dies at the switchover" 1 "*may be running on*" ferry migrate doubtful "$place" --disks shared --downtime 10s
 require "the machine arrives" await is_at b doubtful running
 end_machine b doubtful
-says "the copy in doubt can't be removed along with the only disk" 1 "*still uses the file*" ferry rm -f --yes doubtful
+says "the copy in doubt can't be removed along with the only disk" 1 "*still using*only copy*" ferry rm -f --yes doubtful
 
 require "a third one shares its disk" run_job --name waiting
 export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=target-before-start:kill
 receive b
 says "its target dies at the switchover" 1 "*" ferry migrate waiting "$place" --disks shared --downtime 10s
 require "which leaves it in doubt" is_located a waiting in-doubt
-says "its removal is rejected as well" 1 "*still uses the file*" ferry rm -f --yes waiting
+says "its removal is rejected as well" 1 "*still using*only copy*" ferry rm -f --yes waiting
 check "without killing the guest" ferry resume --force waiting
 finish

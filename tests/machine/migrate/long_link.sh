@@ -15,7 +15,7 @@ far_place() {
 
 require "a machine runs" at a run web idle
 far_place
-says "a limit that the round trips exceed is refused" 1 "*a round trip to the target takes*--downtime*" \
+says "a limit that the round trips exceed is refused" 1 "*round-trip time*--downtime*" \
     at a ferry migrate web "$place" --downtime 250ms
 says "before any memory is sent" 0 0 eval 'at a ferry migrate web --status --format json | jq .bytes'
 await gone "$receiver"

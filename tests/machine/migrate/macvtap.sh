@@ -9,7 +9,7 @@ require "two hosts in a LAN" eval 'hub_start 10.9.0.1 && hub_plug a 10.9.0.11 &&
 on a ip link add link eth0 name trial type macvtap || skip_all "a macvtap" "this kernel has none"
 on a ip link delete trial
 
-says "a card that the host lacks" 1 "*no card 'eth7'*" at a run web idle --net macvtap=eth7
+says "a card that the host lacks" 1 "*interface 'eth7' not found*" at a run web idle --net macvtap=eth7
 require "a machine" at a run web "net mode=echo ip=10.9.0.5" --net macvtap=eth0,queues=2,mac=02:00:00:00:00:05
 answers() { hub ping -c 1 -W 1 10.9.0.5; }
 check "answers in the LAN" await answers

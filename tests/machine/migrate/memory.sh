@@ -10,18 +10,18 @@ has_line() { grep -q "$3" "$work/$1/$2/console.log"; }
 logs() { grep -q "$3" "$work/$1/$2/log"; }
 maps_file() { grep -q "$3" "/proc/$(pid_of "$1" "$2")/maps"; }
 score() { cat "/proc/$1/oom_score_adj"; }
-short="*short of memory: * are available*margin of 60 TiB*--ram-margin*"
+short="*low on memory*available*margin 60 TiB*--ram-margin*"
 
 # ---- the margin ----
 require "a machine" at a run web "pattern size=48M rate=50 check=1" --memory 512M --net user
 await has_line a web "pattern ready"
-says "a margin is a size" 2 "*neither a size*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --ram-margin much
+says "a margin is a size" 2 "*invalid margin 'much'*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --ram-margin much
 receive b --ram-margin 60T --net net0=user
 says "a migration fails at the target's margin" 1 "$short" at a ferry migrate web "$place"
 invariant "and the machine runs on" is_at a web running
 check "nothing is left at the target" nothing_left b web
 use_fake_ssh
-says "a plan knows what the guest uses" 1 "*the guest uses [45][0-9]* MiB$short" \
+says "a plan knows what the guest uses" 1 "*the guest is using [45][0-9]* MiB$short" \
     at a env FERRY_RAM_MARGIN=60T ferry migrate web b --dry-run
 says "--prealloc keeps the margin" 1 "$short" at b run big idle --prealloc --ram-margin 60T
 check "a boot doesn't" at b run small idle --ram-margin 60T
@@ -49,19 +49,19 @@ require "a clone" at c ferry clone web --name copy
 check "its snapshot" at c ferry snapshot copy --file "$work/copy.snap"
 check "reads only the used pages" takes_less 150 c copy
 check "and needs little memory for its pause" [ $(($(mib c copy VmHWM) - $(mib c copy VmRSS))) -lt 40 ]
-check "and the clone still shares its template's" not logs c copy "memory is loaded"
+check "and the clone still shares its template's" not logs c copy "finished loading"
 at c ferry kill copy >/dev/null
 require "a snapshot" at c ferry snapshot web --file "$work/web.snap"
 at c ferry kill web >/dev/null
 
 says "--preload keeps the margin" 1 "$short" at d ferry restore -d --file "$work/web.snap" --net net0=user --preload --ram-margin 60T
 require "a restore starts all the same" at e ferry restore -d --file "$work/web.snap" --net net0=user --ram-margin 60T
-check "its loading stops at the margin" await logs e web "stays mapped.*short of memory"
+check "its loading stops at the margin" await logs e web "remains mapped.*low on memory"
 check "and the guest runs on" await has_line e web "pattern passes"
 at e ferry kill web >/dev/null
 
 require "with enough memory, a restored machine" at f ferry restore -d --file "$work/web.snap" --net net0=user
-check "is loaded" await logs f web "memory is loaded"
+check "is loaded" await logs f web "finished loading"
 check "no longer maps the file" not maps_file f web web.snap
 passes() { grep -c "pattern passes" "$work/f/web/console.log"; }
 has_more_passes() { [ "$(passes)" -gt "$1" ]; }
@@ -94,7 +94,7 @@ require "is preloaded" at h ferry restore -d --file "$work/holes.snap" --preload
 check "with the holes" takes_less 85 h holes
 check "which stay" avoids_huge_pages h holes
 require "and restored" at i ferry restore -d --file "$work/holes.snap"
-await logs i holes "memory is loaded"
+await logs i holes "finished loading"
 check "with the holes" takes_less 85 i holes
 for host in g h i; do
     at $host ferry balloon holes 128M >/dev/null

@@ -118,7 +118,7 @@ check "cancel" at b ferry migrate p --cancel
 check "then it has failed" await phase_is b p failed
 check "the machine runs" is_at b p running
 check "the receiver has ended" await gone "$receiver"
-says "and the former host still knows where the machine is" 1 "*has migrated to tcp://*" at a ferry stop p
+says "and the former host still knows where the machine is" 1 "*was migrated to tcp://*" at a ferry stop p
 says "what a timeout does, in the middle of a round" 1 "*timeout*" move b a p --bandwidth 64K --timeout 1s
 says "what a timeout does, between rounds" 1 "*--downtime*" move b a p --downtime 0ms --bandwidth 4M --timeout 2s
 check "the machine still runs" moves_on b p
@@ -139,18 +139,18 @@ at a ferry migrate ends "$place" --bandwidth 4K >"$work/ended" 2>&1 &
 await phase_is a ends rounds
 at a ferry kill ends >/dev/null
 wait $!
-says "a machine that ends meanwhile is named as the cause" 0 "*has ended during the migration*" cat "$work/ended"
+says "a machine that ends meanwhile is named as the cause" 0 "*stopped during the migration*" cat "$work/ended"
 
 # Port 1 has no listener. A client that polls the status can try again as soon as that has failed.
 PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-ended:delay at a run again idle >/dev/null
 at a ferry migrate again tcp://127.0.0.1:1 --detach >/dev/null 2>&1
 await phase_is a again failed
-says "after a failure the next attempt may begin at once" 1 "*nothing listens at*" at a ferry migrate again tcp://127.0.0.1:1
+says "after a failure the next attempt may begin at once" 1 "*nothing is listening on*" at a ferry migrate again tcp://127.0.0.1:1
 at a ferry kill again >/dev/null
 
 # ---- refused ----
 receive a --token secret
-says "a wrong token" 1 "*token is wrong*" at b ferry migrate p "$place" --token wrong
+says "a wrong token" 1 "*invalid token*" at b ferry migrate p "$place" --token wrong
 kill "$receiver"
 receive a
 says "a token where none is wanted does no harm" 0 "*migrated*" at b ferry migrate p "$place" --token any --downtime 3s
@@ -170,7 +170,7 @@ check "the machine runs on" is_at b holder running
 check "nothing is left" nothing_left a holder
 # The guest would go on with what the copy has, without what it wrote since.
 cp "$work/elsewhere" "$work/lost"
-says "a copy of its disk under the same path" 1 "*lost' is a different file on the target*" move b a holder
+says "a copy of its disk under the same path" 1 "*lost' is a different file on the destination*" move b a holder
 check "the machine runs on" is_at b holder running
 check "nothing is left" nothing_left a holder
 mv "$work/elsewhere" "$work/lost"
@@ -181,7 +181,7 @@ at a run reader idle --disk "$work/fixed,ro" >/dev/null
 mv "$work/fixed" "$work/elsewhere"
 cp "$work/elsewhere" "$work/fixed"
 printf x | dd of="$work/fixed" bs=1 seek=5000000 conv=notrunc 2>/dev/null
-says "a read-only disk with other contents" 1 "*fixed' has different contents on the target*" move a b reader
+says "a read-only disk with other contents" 1 "*fixed' has different contents on the destination*" move a b reader
 cp "$work/elsewhere" "$work/fixed"
 check "one with the same contents will do" move a b reader
 check "no process is left but the machines" await no_receivers

@@ -40,7 +40,7 @@ at d ferry kill copy >/dev/null
 require "a snapshot" at c ferry snapshot web --file "$work/web.snap"
 at c ferry kill web >/dev/null
 require "is restored" at e ferry restore --detach --file "$work/web.snap"
-check "and loaded" await grep -q "memory is loaded" "$work/e/web/log"
+check "and loaded" await grep -q "finished loading" "$work/e/web/log"
 invariant "with all pages" is_intact e web
 PATH=$old:$PATH receive f
 require "it migrates to the previous release" migrates e web 1

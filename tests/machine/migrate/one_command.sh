@@ -55,7 +55,7 @@ counters() { on "$1" ferry stats all --format json | jq -c '[.vcpus[].exits, (.d
 uptime_on() { on "$1" ferry ps --format json | jq '.[] | select(.name == "all").uptime_ms'; }
 describe a >"$work/settings"
 says "a dry run prints the plan" 0 \
-    "all can migrate to b, through the SSH login:*disk0 *is copied to $work/b.data/*net2 *user,tcp=8080:80*next start*memory*" \
+    "all can be migrated to b through an SSH tunnel:*disk0 *will be copied to $work/b.data/*net2 *user,tcp=8080:80*next start*memory*" \
     ferry migrate all b --dry-run
 check "and leaves nothing on the target" [ ! -e "$work/b.data/machines/all" ]
 counted=$(counters a) uptime=$(uptime_on a)
@@ -72,10 +72,10 @@ check "its port is open" await eval 'on b ss -ltn | grep -q :8080'
 # shellcheck disable=SC2086 # a list
 wait $followers
 for command in logs console; do
-    check "ferry $command says where it went" grep -q "'all' has migrated to b" "$work/$command"
+    check "ferry $command says where it went" grep -q "'all' was migrated to b" "$work/$command"
 done
-says "so does ferry wait, and reports no end" 1 "*'all' has migrated to b*" ferry wait all
-says "the plan for its return names the old copy" 0 "*replaces its old copy $work/local/disk*" on b ferry migrate all a --dry-run
+says "so does ferry wait, and reports no end" 1 "*'all' was migrated to b*" ferry wait all
+says "the plan for its return names the old copy" 0 "*replace the old copy at $work/local/disk*" on b ferry migrate all a --dry-run
 require "it comes back" on b ferry migrate all a --downtime 10s
 check "with the same settings" is_same_on a
 check "and the same counters" [ "$(counters a)" = "$counted" ]
@@ -90,14 +90,14 @@ require "a machine depends on host a" run web idle --disk "$work/local/large,for
     --net user,tcp=8081:80,udp=8082:80,tcp=10.1.1.1/8083:80,allow=none --vsock "cid=7,socket=$work/local/only-a/vsock"
 require "host b uses its name and ports" on b ferry run "$GUEST" --name web -d -m 32M --append test=idle -p 8081:80 -p 8082:80/udp
 says "all obstacles are reported at once" 1 \
-    "*no net7*named 'web'*free space*tap 't1'*network named 'other'*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
+    "*net7 not found*'web' already exists*disks need*tap 't1'*network 'other' not found*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
     move web b --new-disks "$work/local" --net net7=lan
-says "the advice for a missing network doesn't suggest that network" 1 "*named 'lost'*--net net2=NETWORK,tcp=*" \
+says "the advice for a missing network doesn't suggest that network" 1 "*network 'lost' not found*--net net2=NETWORK,tcp=*" \
     move web b --net net2=lost,tcp=9081:80
 says "before a migration has begun" 1 "*has not been migrated*" ferry migrate web --status
-says "a dry run fails, too" 1 '*"target_obstacles"*no directory*' ferry migrate web b --dry-run --format json --new-disks /nowhere
+says "a dry run fails, too" 1 '*"target_obstacles"*directory*/nowhere*not found*' ferry migrate web b --dry-run --format json --new-disks /nowhere
 on b truncate -s 3M "$work/local/large"
-says "another file is no shared disk" 1 "*disk0: *is another file*" move web b --disk "disk0=$work/local/large"
+says "another file is no shared disk" 1 "*disk0: *isn't the same file*" move web b --disk "disk0=$work/local/large"
 mkdir "$work/disks"
 require "options remove the obstacles" move web b --name shop --new-disks "$work/disks" --net net0=tap=t0 --net net1=lan \
     --net net2=user,tcp=9081:80 --vsock "cid=7,socket=$work/local/shop"
@@ -108,7 +108,7 @@ says "the options also count for the next start" 0 "t0 lan tcp=9081:80 $work/loc
     query b shop '[.nets[0].interface, .nets[1].network, .nets[2].forward[], .vsock.socket] | join(" ")'
 
 run small idle --net user >/dev/null
-says "the target's processor is compared" 1 "*b reports:*the machine can run here only after a fresh boot*" ferry migrate small b --dry-run \
+says "the target's processor is compared" 1 "*b reports:*needs a cold boot*" ferry migrate small b --dry-run \
     --ferry-path "head -n 1 | jq -c '(.preview.cpuid[] | select(.[0] == 0))[4] = 1094795585' | ferry"
 ferry migrate small b --bandwidth 1K --detach >/dev/null 2>&1
 says "settings can't change during a migration" 1 "*is migrating*" ferry set small --cpus 2
@@ -133,7 +133,7 @@ run plugged idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" --
 require "a machine's devices change" eval "live_change plugged --disk $work/third,size=64K &&
     live_change plugged --remove disk1 --force && live_change plugged --remove net0 --force && ferry set plugged --screen --firmware bios"
 says "the user learns what becomes of the disks and the firmware" 0 \
-    "*second' is unplugged*disk2 *becomes permanent*repeat the change of its firmware*" move plugged b
+    "*unplugged disk '*second'*disk2 *become permanent*firmware change won't be migrated*" move plugged b
 check "it starts again on the target" on b sh -ec 'ferry kill plugged; ferry start plugged'
 says "with its kernel's command line" 0 "test=idle*" query b plugged .append
 says "with its card" 0 "disk0 disk2 net0" query b plugged '[.disks[].id, .nets[].id] | join(" ")'
@@ -146,11 +146,11 @@ check "the user can" move old b --net net0=lan
 
 # ---- logins ----
 for change in "set small --cpu-weight 50" "set small --net net0,iops=50" "set small --cpus 2"; do
-    says "ferry $change during the login is noticed" 1 "*has just been changed*" \
+    says "ferry $change during the login is noticed" 1 "*was just modified*" \
         env LOGIN="on a ferry $change </dev/null" ferry migrate small b
 done
-says "the wait for a login ends" 1 "*hasn't answered in time*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms
-says "messages of ssh are quoted as plain text" 1 "*by SSH: No route. Check*" \
+says "the wait for a login ends" 1 "*timed out waiting for ferry*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms
+says "messages of ssh are quoted as plain text" 1 "*over SSH: No route. Non-interactive*" \
     env LOGIN='printf "\033[31mNo route.\033[0m\r\n" >&2; exit 255' ferry migrate small b
 says "an old target doesn't ignore options" 1 "*too old*" \
     env LOGIN='echo "{\"to\": \"tls://127.0.0.1:1\"}"; exit' ferry migrate small b --net net0=lan

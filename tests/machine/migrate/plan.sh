@@ -8,9 +8,9 @@ move() { ferry migrate "$@" --disks copy --downtime 10s; }
 
 scribble "$work/disk" 1 1024
 require "a machine starts" run web idle --disk "$work/disk,format=raw" --disk "$work/spare,size=64K" --disk "$work/busy,size=64K"
-says "it can't migrate to its own host" 1 "*same host as the source" move web a --name other
+says "it can't migrate to its own host" 1 "*are the same host" move web a --name other
 receive a other
-says "nor to a receiver there" 1 "*same host as the source*" move web "$place"
+says "nor to a receiver there" 1 "*are the same host*" move web "$place"
 
 # ---- signals ----
 for signal in TERM HUP; do
@@ -32,9 +32,9 @@ if mount -t tmpfs -o size=100M,mode=700 none "$work/small/.machines" 2>/dev/null
     filler=$work/small/.machines/.filler
     fallocate -l 92M "$filler" # the margin is 2 MiB
     says "disks and snapshots must fit together" 1 "*snapshots*Free up space*--no-snapshots*" move web small --dry-run
-    says "the disks alone do" 0 "*total *MiB*snapshot 'before' stays*" move web small --dry-run --no-snapshots
+    says "the disks alone do" 0 "*total *MiB*snapshot 'before' will remain*" move web small --dry-run --no-snapshots
     fallocate -l 95M "$filler"
-    says "unless they would use the margin" 1 "*disks need*margin*" move web small --no-snapshots
+    says "unless they would use the margin" 1 "*disks need*reserving space*" move web small --no-snapshots
     truncate -s 92M "$filler"
     receive small --token secret
     says "without a plan, the copy stops at the margin" 1 "*space*" move web "$place" --token secret
@@ -55,5 +55,5 @@ has_one_disk() { jq -e '.disks | length == 1' "$work/b/.machines/web/description
 check "a pending removal moves with the machine" await has_one_disk
 end_machine b web
 says "which keeps the disk's data" 0 "*web/disk2*detached*" at b ferry disk ls
-says "a stopped machine can't migrate to its own host either" 1 "*same host as the source" at b ferry migrate web b --offline
+says "a stopped machine can't migrate to its own host either" 1 "*are the same host" at b ferry migrate web b --offline
 finish

@@ -24,7 +24,7 @@ at b ferry set web --initrd "$work/newer" --cpus 2 >/dev/null
 scribble "$(first_disk b web)" 1 255
 require "it restarts with a new initrd" at b ferry start web
 
-says "the plan finds the old copy under another name" 0 "*replaces its old copy $work/disk*" move b web a --name shop --dry-run
+says "the plan finds the old copy under another name" 0 "*replace the old copy at $work/disk*" move b web a --name shop --dry-run
 require "a return starts" move b web a --name shop --bandwidth 4K --detach --no-snapshots
 at b ferry migrate web --cancel
 check "after its cancellation, the new name is free" nothing_left a shop

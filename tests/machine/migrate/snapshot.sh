@@ -19,17 +19,17 @@ subtests build/tests/machine/migrate/registers
 at a run clock "gap seconds=0" --memory 32M >/dev/null
 check "a guest that watches its clock" await grep -q 'gap cpu=0 ' "$work/a/clock/console.log"
 original=$(generation a clock)
-says "its snapshot" 0 "*written" at a ferry snapshot clock "$work/clock"
+says "its snapshot" 0 "*written*" at a ferry snapshot clock "$work/clock"
 taken=$(date +%s)
 at a ferry kill clock >/dev/null
 
 at a run p "pattern size=2M seconds=3000" --memory 64M --cpus 2 --disk "$disk" >/dev/null
 find_parts a p
-says "a snapshot of a running machine" 0 "*snap: * written" at a ferry snapshot p "$snap"
+says "a snapshot of a running machine" 0 "*snap: * written*" at a ferry snapshot p "$snap"
 check "zero pages are holes" sh -c '[ "$(du -k "$1" | cut -f 1)" -lt 32768 ]' sh "$snap"
 check "nothing is left of the way" [ ! -e "$snap.partial" ]
 check "the machine goes on" moves_on a p
-says "a restore of a machine that runs is refused" 1 "*a machine named 'p' is running*" at a ferry restore --allow-dir "$work" --detach "$snap"
+says "a restore of a machine that runs is refused" 1 "*a machine named 'p' is already running*" at a ferry restore --allow-dir "$work" --detach "$snap"
 says "its disk is locked" 1 "*disk*" at b ferry restore --allow-dir "$work" --detach --force "$snap"
 check "nothing is left of the refused one" nothing_left b p
 at a ferry kill p >/dev/null
@@ -78,7 +78,7 @@ head -c 200000 "$snap" >"$work/cut"
 says "a snapshot that is cut off" 1 "*snapshot '*cut': *" at b ferry restore --detach "$work/cut"
 cp "$snap" "$work/damaged"
 printf 'x' | dd of="$work/damaged" bs=1 seek=5000 conv=notrunc 2>/dev/null
-says "one with damaged metadata" 1 "*damaged*" at b ferry restore --detach "$work/damaged"
+says "one with damaged metadata" 1 "*corrupt*" at b ferry restore --detach "$work/damaged"
 says "a file that is none" 1 "*not a snapshot*" at b ferry restore --detach --file "$GUEST"
 at b ferry rm p >/dev/null
 
@@ -91,7 +91,7 @@ if mount -t tmpfs -o size=1M none "$work/small" 2>/dev/null; then
     check "leaves no file" sh -c '[ -z "$(ls -A "$1")" ]' sh "$work/small"
     check "and the machine running" moves_on a r
     umount "$work/small"
-    says "and the next snapshot is whole" 0 "*written" at a ferry snapshot r "$work/snap3"
+    says "and the next snapshot is whole" 0 "*written*" at a ferry snapshot r "$work/snap3"
     at a ferry kill r >/dev/null
     says "as its restore shows" 0 "r" at a ferry restore --allow-dir "$work" --detach "$work/snap3"
     at a ferry pause r >/dev/null

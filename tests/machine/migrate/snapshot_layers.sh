@@ -77,10 +77,10 @@ check "the guest hasn't noticed" goes_on
 ferry restore web busy --yes >/dev/null
 check "the child fits its memory" goes_on
 FERRY_FAILURE_POINT=merge-copied "$DEFECTS/ferry" snapshot rm web compared --wait >/dev/null 2>&1
-says "a merge that was killed is reported" 0 "*take space until they are merged*" ferry snapshot ls web
+says "a merge that was killed is reported" 0 "*space until they're merged*" ferry snapshot ls web
 check "the next snapshot completes it, and can have the name" take compared --disks-only
 check "nothing is lost" have_contents after-removal compared
-says "rm needs something to do" 2 "*name a snapshot, or say --wait*" ferry snapshot rm web
+says "rm needs something to do" 2 "*snapshot name or --wait*" ferry snapshot rm web
 ferry kill web >/dev/null
 check "the machine goes with its snapshots" ferry rm web
 
@@ -111,10 +111,10 @@ goes_on
 await has_made $(($(requests) + 100)) # more than will fit
 fill_up
 truncate -s -64K "$work/small/filler"
-says "there is no space for a layer" 1 "*No space left on device. The machine and its older snapshots are as before*" \
+says "there is no space for a layer" 1 "*No space left on device*snapshots are unaffected*" \
     ferry snapshot web more --disks-only
 check "the guest goes on" goes_on
-says "nor for a merge" 1 "*No space left on device*free some space, and continue with \`ferry snapshot rm web --wait\`*" \
+says "nor for a merge" 1 "*No space left on device*Free up space*ferry snapshot rm web --wait*" \
     ferry snapshot rm web with2 --wait
 check "nothing is lost" have_contents first with3
 rm "$work/small/filler"

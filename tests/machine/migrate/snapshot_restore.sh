@@ -31,7 +31,7 @@ echo later 1<>"$work/system"
 mv "$work/tools" "$work/aside"
 refuses "a read-only disk is gone" "*tools*Nothing was changed*"
 noise "$work/tools" 1M
-refuses "or has other contents" "*tools' has changed*"
+refuses "or has other contents" "*tools' was modified*"
 cp "$work/aside" "$work/tools"
 mv "$work/sockets" "$work/away"
 refuses "a network is gone" "*sockets/net*"
@@ -44,13 +44,13 @@ fi
 memory=$machines/web/snapshots/first/state
 cp "$memory" "$work/memory"
 printf damage | dd of="$memory" bs=1 seek=$(($(stat -c %s "$memory") - 9999)) conv=notrunc status=none
-refuses "the memory is damaged" "*memory*damaged*--disks-only*"
-says "verify finds that" 1 "*memory*damaged*" ferry snapshot verify web
+refuses "the memory is damaged" "*memory*corrupt*--disks-only*"
+says "verify finds that" 1 "*memory*corrupt*" ferry snapshot verify web
 cp "$work/memory" "$memory"
 mkdir "$work/alone" && cp "$(command -v ferry)" "$work/alone"
 printf '#!/bin/sh\n[ "$3" = trial ] && exec "%s" "$@"\n' "$(command -v ferry-machine)" >"$work/alone/ferry-machine"
 chmod +x "$work/alone/ferry-machine"
-says "a restore whose machine can't start" 1 "*keeps its disks from before*" "$work/alone/ferry" restore web first --yes
+says "a restore whose machine can't start" 1 "*disks were rolled back*" "$work/alone/ferry" restore web first --yes
 check "is undone, also for hard links" cmp "$work/hard" "$work/before"
 says "with the same contents in new files, it works" 0 web ferry restore web first --yes
 check "hard links have the restored disk" cmp "$work/hard" "$work/original"
@@ -64,9 +64,9 @@ rm "$work/data" "$work/data.map"
 noise "$work/data" 2M
 cp "$work/data" "$work/other"
 require "another file becomes disk1" ferry set web --disk "$work/data"
-says "a removed disk comes back as a new file" 0 "*disk2 is restored to*" ferry restore web first --yes --disks-only
+says "a removed disk comes back as a new file" 0 "*Restoring disk2 to*" ferry restore web first --yes --disks-only
 check "the other file is unchanged" cmp "$work/data" "$work/other"
-says "the memory needs the disks of its time" 0 "*data' isn't part of the snapshot*" ferry restore web first --yes
+says "the memory needs the disks of its time" 0 "*detached '*data'*isn't in the snapshot*" ferry restore web first --yes
 says "the read-only disk is still read-only" 0 true disk web 1 read_only
 
 # ---- the machine isn't believed ----
@@ -74,7 +74,7 @@ edit "$machines/web/description.json" 'del(.disks[1])'
 rm "$FERRY_RUNTIME_DIR/.run-web" # as if the process had failed to write its record
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
-says "a file that the machine only names doesn't" 1 "*of which this host has no record*" \
+says "a file that the machine only names doesn't" 1 "*unknown to this host*" \
     ferry snapshot web named
 stop web
 
@@ -82,8 +82,8 @@ stop web
 rm -r "$FERRY_RUNTIME_DIR/web"
 check "a snapshot after the host's boot" ferry snapshot web booted
 FERRY_RUNTIME_DIR=$work/elsewhere run writer idle --disk "$work/system" >/dev/null
-says "but not while another process writes" 1 "*is being written*" ferry snapshot web torn
-says "an export replaces no other file" 1 "*data' exists*" ferry snapshot export web booted "$work/data"
+says "but not while another process writes" 1 "*is locked for writing*" ferry snapshot web torn
+says "an export replaces no other file" 1 "*data' already exists*" ferry snapshot export web booted "$work/data"
 
 # ---- a map that grows in the pause ----
 run busy "blk mode=bench op=write depth=1 rate=50 seconds=600" --disk "$work/busy,size=3T,base=$work/base" >/dev/null
@@ -110,7 +110,7 @@ stop thin
 exports() { ferry disk export "$@" && qemu-img compare -f "${2##*.}" -F raw "$2" "$work/plain"; }
 check "an overlay is exported with its base" exports thin/disk0 "$work/out.qcow2"
 check "and so is its snapshot" exports thin/disk0 "$work/out.raw" --snapshot second
-says "but not over another file" 1 "*out.raw' exists*" ferry disk export thin/disk0 "$work/out.raw"
+says "but not over another file" 1 "*out.raw' already exists*" ferry disk export thin/disk0 "$work/out.raw"
 says "nor a disk that is being written" 1 "*--snapshot*" ferry disk export web/disk0 "$work/torn"
 ferry set thin --remove disk0 >/dev/null
 check "a detached disk is exported" exports "$work/thin" "$work/detached.raw"
@@ -121,7 +121,7 @@ says "nothing can be written through them" 1 "*" qemu-io -c "write 0 4k" "$work/
 if [ "$(ferry disk inspect "$work/thin" | jq -r .base)" != null ]; then
     says "qemu-img refuses an overlay" 1 "*use ferry disk export*" qemu-img convert "$work/thin" "$work/half"
     dd if="$work/image" of="$work/thin" count=1 conv=notrunc status=none
-    says "an import does so whatever its first block has" 1 "*only the changes*" \
+    says "an import does so whatever its first block has" 1 "*is an overlay*" \
         ferry image import -q --image-dir "$work/images" "$work/thin"
 fi
 layer=$machines/thin/snapshots/second/0.layer
@@ -146,7 +146,7 @@ noise "$work/lent" 1M
 ferry set origin --disk "$work/lent,ro" >/dev/null
 ferry snapshot origin second >/dev/null
 require "another machine writes to a read-only disk" run borrower idle --disk "$work/lent"
-says "so a copy fails" 1 "*is being written*add --disks-only" ferry restore origin second --name spare
+says "so a copy fails" 1 "*is locked for writing*add --disks-only" ferry restore origin second --name spare
 check "and leaves nothing" [ ! -e "$machines/spare" ]
 says "a stopped copy can be made" 0 spare ferry restore origin second --name spare --disks-only
 stop borrower
@@ -217,7 +217,7 @@ rm "$work/nas/away.img"
 echo "nas:/vm $work/nas nfs defaults 0 0" >"$work/fstab"
 with_fstab() { unshare --mount sh -c 'mount --bind "$0" /etc/fstab && exec "$@"' "$work/fstab" "$@"; }
 if with_fstab true 2>/dev/null; then
-    says "a restore doesn't write into an empty mount point" 1 "*nas' is in /etc/fstab, but isn't mounted*" \
+    says "a restore doesn't write into an empty mount point" 1 "*nas' is listed in /etc/fstab but isn't mounted*" \
         with_fstab ferry restore away one --yes
     says "nor does a disk move there" 1 "*isn't mounted*" with_fstab ferry disk move away/disk0 "$work/vms/moved.img"
 fi
@@ -227,7 +227,7 @@ with_mount() { unshare --mount sh -c 'mount --bind "$0/volume" "$0/point" && exe
 if with_mount true 2>/dev/null; then
     with_mount ferry run --kernel "$GUEST" --detach --name mounted --memory 32M --append test=idle --disk "$work/point/disk,size=1M" >/dev/null &&
         ferry kill mounted >/dev/null && with_mount ferry snapshot mounted one >/dev/null
-    says "a restore knows the mount point of a disk" 1 "*point', which has a disk of 'mounted', isn't mounted*" \
+    says "a restore knows the mount point of a disk" 1 "*point' holds a disk for 'mounted' but isn't mounted*" \
         ferry restore mounted one --yes
     says "so does a start" 1 "*isn't mounted*" ferry start mounted
     says "and another machine" 1 "*isn't mounted*" run other idle --disk "$work/point/other,size=1M"
@@ -245,25 +245,25 @@ END
     check "the mount point stays empty" test -z "$(ls -A "$work/point")"
     check "with the mount, the machine starts" with_mount ferry start mounted
     ferry kill mounted >/dev/null && cp -a "$work/volume/disk" "$work/point"
-    says "a copy in the mount point is no substitute" 1 "*may be an older copy*" ferry start mounted
-    says "which a check of the disks reports" 1 "*mounted/disk0*may be an older copy*" ferry disk check
-    says "it gets into no snapshot" 1 "*may be an older copy*" ferry snapshot mounted two
+    says "a copy in the mount point is no substitute" 1 "*may be an outdated copy*" ferry start mounted
+    says "which a check of the disks reports" 1 "*mounted/disk0*may be an outdated copy*" ferry disk check
+    says "it gets into no snapshot" 1 "*may be an outdated copy*" ferry snapshot mounted two
     ferry set mounted --disk "$work/second,size=1M" >/dev/null 2>&1
-    says "also after a change of the machine" 1 "*may be an older copy*" ferry start mounted
+    says "also after a change of the machine" 1 "*may be an outdated copy*" ferry start mounted
     check "unless the user says so" ferry start mounted --force
     ferry kill mounted >/dev/null
     check "once" ferry start mounted
     ferry kill mounted >/dev/null && cp -a "$work/point/disk" "$work/point/synced" && mv "$work/point/synced" "$work/point/disk"
     check "a machine whose disk was copied to its place can be cloned" ferry clone mounted --name synced --no-start
 fi
-says "a restore tells that it has made a missing file" 0 "*away.img' was missing*" ferry restore away one --yes
+says "a restore tells that it has made a missing file" 0 "*missing file '*away.img'*" ferry restore away one --yes
 
 # ---- another file at a disk's path ----
 noise "$work/mine" 1M
 run owner idle --disk "$work/mine" >/dev/null && ferry snapshot owner first >/dev/null && stop owner
 cp "$work/mine" "$work/expected"
 rm "$work/mine" && echo precious >"$work/mine"
-says "a restore leaves a file that has taken a disk's place" 1 "*mine' is another file*--force" ferry restore owner first --yes
+says "a restore leaves a file that has taken a disk's place" 1 "*mine' isn't the file*--force*" ferry restore owner first --yes
 check "as it is" grep -q precious "$work/mine"
 check "unless it is forced" ferry restore owner first --yes --force --disks-only
 check "then the file is the disk" cmp "$work/mine" "$work/expected"

@@ -96,7 +96,7 @@ check "the guest writes" works_on a
 says "a machine migrates with its disk to a host that has only ferry and a login" 0 "*web migrated to host-b: *" \
     at a ferry migrate web host-b --disks copy
 printf '%s\n' "$says_output" >"$work/said"
-check "it says which disks are copied" grep -q '^disk0 (64 MiB) is copied' "$work/said"
+check "it says which disks are copied" grep -q '^disk0 (64 MiB) will be copied' "$work/said"
 check "it runs on there when ssh has ended" works_on b
 says "ferry ps says where it went" 0 "*migrated to host-b*" at a ferry ps -a
 check "it comes back, without a command that waits" at b ferry migrate web host-a --disks copy --detach
@@ -122,25 +122,25 @@ check "but not the key" [ "$(in_memory key)" = 0 ]
 check "it comes back" at b ferry migrate web host-a --disks copy
 
 # ---- failures: the machine goes on, and nothing is left on the other host ----
-says "a host without ferry" 1 "*'host-bare' has no ferry*" at a ferry migrate web host-bare
-says "a login that is refused" 1 "*logging in to 'stranger' by SSH: *Permission denied*). Check*ssh stranger true*" \
+says "a host without ferry" 1 "*ferry not found on 'host-bare'*" at a ferry migrate web host-bare
+says "a login that is refused" 1 "*log in to 'stranger' over SSH: *Permission denied*). Non-interactive*ssh stranger true*" \
     at a ferry migrate web stranger
-says "an option instead of a host" 1 "*'-oProxyCommand=x' is not a valid host*" at a ferry migrate web -- -oProxyCommand=x
+says "an option instead of a host" 1 "*invalid SSH host '-oProxyCommand=x'*" at a ferry migrate web -- -oProxyCommand=x
 check "the machine goes on" works_on a
 at a run both idle >/dev/null
 at b run both idle >/dev/null
-says "a host that has such a machine" 1 "*already a machine named 'both'*" at a ferry migrate both host-b
+says "a host that has such a machine" 1 "*machine 'both' already exists*" at a ferry migrate both host-b
 check "no process is left there" await nothing_receives b
 check "the machine goes on" is_at a both running
 
-says "without a way for the data, they go through SSH" 0 "*the data goes through SSH*web migrated to walled: *" \
+says "without a way for the data, they go through SSH" 0 "*tunneled over SSH*web migrated to walled: *" \
     env FERRY_RUNTIME_DIR="$work/a" unshare -n ferry migrate web walled --disks copy
 check "the machine works on there" works_on b
 
 # ---- a stopped machine ----
-says "a running machine doesn't migrate offline" 1 "*'web' is running: *" at b ferry migrate web host-a --offline
+says "a running machine doesn't migrate offline" 1 "*'web' is running*--offline*" at b ferry migrate web host-a --offline
 at b ferry kill web >/dev/null
-says "a stopped one does only that" 1 "*'web' is not running: *--offline*" at b ferry migrate web host-a
+says "a stopped one does only that" 1 "*'web' isn't running*--offline*" at b ferry migrate web host-a
 disk_of() { at "$1" ferry inspect web | jq -r '.disks[0].path'; }
 state_of() { at "$1" ferry ps -a --format json | jq -r '.[] | select(.name == "web") | .state + " " + .reason'; }
 cp "$(disk_of b)" "$work/before"
@@ -149,7 +149,7 @@ check "its guest hasn't run on the old host" [ ! -s "$work/b/web/console.log" ]
 check "nor on the new one, where it is stopped" [ "$(state_of a)" = "ended " ]
 check "its disk is there" cmp "$work/before" "$(disk_of a)"
 says "ferry ps says where it went" 0 "*migrated to host-a*" at b ferry ps -a
-says "the old copy doesn't start" 1 "*has migrated to*" at b ferry start web
+says "the old copy doesn't start" 1 "*was migrated to*" at b ferry start web
 check "it starts on its new host" at a ferry start web
 check "and works on" works_on a
 
@@ -174,7 +174,7 @@ check "and has its disk" cmp "$work/before" "$(disk_of a)"
 check "the source dies" eval '! PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-frozen:kill \
     at a ferry migrate web host-b --offline --disks copy'
 check "the target ends" await nothing_receives b
-says "the other host's old copy doesn't start" 1 "*has migrated to*" at b ferry start web
+says "the other host's old copy doesn't start" 1 "*was migrated to*" at b ferry start web
 says "the machine may be there" 1 "*may be running on host-b*" at a ferry start web
 check "its disk is as it was" cmp "$work/before" "$(disk_of a)"
 check "it starts again" at a ferry start --force web

@@ -52,7 +52,7 @@ receive_tls a
 check "and back, over 4 connections" go b --streams 4
 check "with its memory again" holds_at a
 receive_tls b
-says "a target with the certificate of another host is refused" 1 "*another host*" go a --tls-name hosta.example
+says "a target with the certificate of another host is refused" 1 "*doesn't match --tls-name*" go a --tls-name hosta.example
 check "nor is it in that of a source" [ "$(in_memory a hosta priv)" = 0 ]
 check "one with the right one isn't" go a --tls-name hostb.example
 check "and has the machine" holds_at b
@@ -62,7 +62,7 @@ digest() { # CERTIFICATE
     echo "sha256:$(openssl x509 -in "$work/$1.pem" -outform DER | sha256sum | cut -d' ' -f1)"
 }
 receive_tls a --tls-peer "$(digest hosta)"
-says "a source with another certificate than the expected one gets that error" 1 "*not the one that is expected*" go b
+says "a source with another certificate than the expected one gets that error" 1 "*certificate was rejected*expected*" go b
 kill "$receiver"
 receive_tls a --tls-peer "$(digest hostb)"
 check "one with that one is let in" go b --streams 2
@@ -84,12 +84,12 @@ check "it is whole there" holds_at a
 receive_scheme=tls
 # shellcheck disable=SC2046
 receive b $(tls unknown other)
-says "a target with another CA's certificate" 1 "*TLS*another CA*" go a
+says "a target with another CA's certificate" 1 "*TLS*untrusted CA*" go a
 kill "$receiver"
 receive_scheme=tcp
 receive b
 place=tls://${place#tcp://}
-says "a target that knows nothing of TLS" 1 "*does the other side use tls://*" go a
+says "a target that knows nothing of TLS" 1 "*both hosts use tls://*" go a
 kill "$receiver"
 check "the machine runs on, whole" holds_at a
 
@@ -145,7 +145,7 @@ says "a CA file without one" 2 "*TLS*CA*" at a ferry receive --listen tls://127.
 for listen in 0.0.0.0 127.0.0.1; do
     says "without TLS a token is wanted" 2 "*tls://*--token*--insecure*" at a ferry receive --listen tcp://$listen:0
 done
-says "a token is for one machine" 2 "*one machine*" at a ferry receive --listen tcp://127.0.0.1:0 --keep --token auto
+says "a token is for one machine" 2 "*single-use token*" at a ferry receive --listen tcp://127.0.0.1:0 --keep --token auto
 
 # ---- tokens stay out of the process list ----
 is_listed() { ps -eww -o args | grep -qFf "$work/token"; }

@@ -21,21 +21,21 @@ no_page() { [ "$(at a ferry migrate p --status --format json | jq .bytes)" = 0 ]
 at a run p "pattern size=1M rate=20" >/dev/null
 find_parts a p
 between cpu
-says "a CPU feature that the target lacks is named, with a model" 1 "*refused*feature 'tbm'*--cpu host,-tbm*" go
+says "a CPU feature that the target lacks is named, with a model" 1 "*rejected*feature 'tbm'*--cpu host,-tbm*" go
 check "before the first page" no_page
 between width
-says "so are wider addresses" 1 "*refused*addresses of 60 bits*--cpu host,phys-bits=*" go
+says "so are wider addresses" 1 "*rejected*60 physical address bits*--cpu host,phys-bits=*" go
 check "before the first page" no_page
 between tsc
-says "and the TSC's frequency" 1 "*refused*TSC runs at 4294967295 kHz*" go
+says "and the TSC's frequency" 1 "*rejected*TSC*guest: 4294967295 kHz*" go
 check "before the first page" no_page
 between kvm
-says "so is what KVM lacks" 1 "*refused*bit 30 of CPUID 0x40000001*" go
+says "so is what KVM lacks" 1 "*rejected*bit 30 of CPUID 0x40000001*" go
 check "before the first page" no_page
 between version
-says "another major version" 1 "*refused*version*" go
+says "another major version" 1 "*rejected*version*" go
 between strange
-says "a field of later, which matters" 1 "*refused*'of_later'*" go
+says "a field of later, which matters" 1 "*rejected*'of_later'*" go
 check "the machine runs on" is_at a p running
 check "nothing is left at the target" nothing_left b p
 between newer

@@ -65,7 +65,7 @@ require "and it comes back" move b web --offline
 check "one more snapshot" take a damaged 40 2
 scribble "$(find "$work/a/.machines/web/snapshots/damaged" -name 0 -o -name 0.layer)" 40 1
 says "a damaged snapshot isn't passed on" 1 "*ferry snapshot rm web damaged*--no-snapshots*" move a web --offline
-says "snapshots can stay behind" 0 "*snapshots stay on this host*" move a web --offline --no-snapshots
+says "snapshots can stay behind" 0 "*snapshots remain on this host*" move a web --offline --no-snapshots
 says "and the source still has them" 0 "away left damaged" snapshot_names a web
 
 # ---- a read-only disk whose copy is replaced after the snapshot ----
@@ -101,7 +101,7 @@ works a
 check "a running machine has a snapshot" at a ferry snapshot live first
 
 receive b --new-disks "$work,size=3M"
-says "snapshots count for the receiver's limit" 1 "*the size that this host takes*" at a ferry migrate live "$place"
+says "snapshots count for the receiver's limit" 1 "*snapshot exceeds*--new-disks limit*" at a ferry migrate live "$place"
 check "and a failed migration leaves nothing" await [ ! -e "$work/b/.machines/live" ]
 is_copying() { at a ferry migrate live --status | grep "copying snapshots"; }
 at a ferry migrate live b --bandwidth 64K --detach 2>/dev/null

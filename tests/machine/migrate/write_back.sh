@@ -34,7 +34,7 @@ check "a flush that fails ends the migration" await phase_is a db failed
 flushes p
 await gone "$receiver"
 receive b
-says "the next one doesn't take the error from the guest" 1 "*flushing disk*other*Input/output error*" at a ferry migrate db "$place"
+says "the next one doesn't take the error from the guest" 1 "*flush disk*other*Input/output error*" at a ferry migrate db "$place"
 says "the guest's next flush reports it" 1 "*had 1 I/O errors*" writes a db 1
 await gone "$receiver"
 receive b
@@ -43,7 +43,7 @@ at b ferry kill db >/dev/null
 
 require "a third machine" start third "$work/third,size=4M"
 flushes f
-says "a snapshot flushes early, too" 1 "*flushing disk*third*" at a ferry snapshot third --file "$work/third.snap"
+says "a snapshot flushes early, too" 1 "*flush disk*third*" at a ferry snapshot third --file "$work/third.snap"
 says "and leaves the error to the guest" 1 "*had 1 I/O errors*" writes a third 1
 at a ferry kill third >/dev/null
 finish

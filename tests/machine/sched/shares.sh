@@ -58,22 +58,22 @@ END
 }
 
 # ---- errors ----
-says "a weight that is none" 2 "ferry: run: --cpu-weight: '0' is not a weight*" ferry run --name x --kernel "$GUEST" --cpu-weight 0
+says "a weight that is none" 2 "ferry: run: --cpu-weight: invalid value '0': expected a weight*" ferry run --name x --kernel "$GUEST" --cpu-weight 0
 says "a vCPU that does not exist" 2 "*vCPU 1*" ferry run --name x --kernel "$GUEST" --cpu-weight 1=50
-says "CPUs that the host does not have" 1 "ferry: run: none of the CPUs 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
-says "the removed backend becomes the default" 0 "*'sched' no longer exists*result=pass*" \
+says "CPUs that the host does not have" 1 "ferry: run: invalid affinity 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
+says "the removed backend becomes the default" 0 "*'sched' was removed*result=pass*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-cap 50% --cpu-backend sched
 echo '{"cpu_time": {"backend": "sched", "cap": "50%"}}' >"$work/removed.json"
 free_name x
-says "so does that of a description" 0 "*'sched' no longer exists*result=pass*" \
+says "so does that of a description" 0 "*'sched' was removed*result=pass*" \
     ferry run --config "$work/removed.json" --name x --kernel "$GUEST" --append test=hello --memory 32M
 require "a machine has a saved description" ferry run --config "$work/removed.json" --name old --kernel "$GUEST" --append test=hello --memory 32M
 sed -i 's/"backend": *"auto"/"backend": "sched"/' "$(find "$work" -path '*/old/description.json')"
 says "a list doesn't mention its removed backend" 0 "" eval 'ferry ps -a 2>&1 >/dev/null'
-says "its start does" 0 "*'sched' no longer exists*result=pass*" ferry start old --attach
+says "its start does" 0 "*'sched' was removed*result=pass*" ferry start old --attach
 free_name x
 if ! ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-group own >"$work/group" 2>&1; then
-    grep -q "no core scheduling" "$work/group" && ok "a group where there's no core scheduling" ||
+    grep -q "requires core scheduling" "$work/group" && ok "a group where there's no core scheduling" ||
         not_ok "a group where there's no core scheduling" "$(cat "$work/group")"
 else
     ok "the host has core scheduling"
@@ -95,12 +95,12 @@ else
     not_ok "the guest knows, and KVM's steal time has it" "$(ferry logs w100 | tail -n 3)"
 fi
 
-check "a group of a running machine, where the host has any" sh -c 'ferry set w100 --cpu-group own 2>&1 | grep -q "no core scheduling\|: now"'
+check "a group of a running machine, where the host has any" sh -c 'ferry set w100 --cpu-group own 2>&1 | grep -q "requires core scheduling\|: now"'
 check "which doesn't end it" sh -c 'ferry ps --format json | jq -e ".[] | select(.name == \"w100\") | .state == \"running\""'
 says "top prints once where there's no terminal" 0 "NAME*w100 *own*vcpu0*" ferry top --wide --interval 200ms
 check "and as JSON" sh -c 'ferry top --format json --interval 200ms --sort name | jq -e "map(select(.vcpu == 0 and .share_percent > 0)) | length > 0"'
 says "doctor knows the backends" 0 "*cpu time*own scheduler (own)*" ferry doctor
-says "and what KVM does with halts and spinning" 0 "*halts *before a halted vCPU sleeps*spinning *in PAUSE*" ferry doctor
+says "and what KVM does with halts and spinning" 0 "*halts *before a halted vCPU sleeps*spinning *[Pp][Aa][Uu][Ss][Ee]?loop*" ferry doctor
 
 # ---- changes ----
 says "shares of a running machine" 0 "*: CPU time: now" ferry set w100 --cpu-weight 400

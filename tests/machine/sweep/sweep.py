@@ -254,7 +254,7 @@ class Restart(Command):
         return row["state"] == "running" and row["pid"] != self.pid
 
     def check_failure(self, result):
-        if self.world.row()["state"] == "ended" and not re.search(r"ferry (start|restore)|is not running", result.errors):
+        if self.world.row()["state"] == "ended" and not re.search(r"ferry (start|restore)|is( not|n't) running", result.errors):
             raise Wrong("the machine is off, and the message doesn't say so")
 
 
@@ -462,7 +462,7 @@ class Rename(Command):
         return names == ["shop"]
 
     def check_failure(self, result):
-        if self.is_done() and "cannot rename" in result.errors:
+        if self.is_done() and "cannot rename 'db'" in result.errors:
             raise Wrong("the machine was renamed, but the message denies it")
 
     def check_end(self):

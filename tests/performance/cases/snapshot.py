@@ -101,7 +101,7 @@ def layers(test):
         result = {"first_ms": machine.timed("snapshot", "bench", "first"), "first_mib": machine.disk_mib("first"),
                   "second_ms": machine.timed("snapshot", "bench", "second"), "second_mib": machine.disk_mib("second")}
         with open(machine.file("log"), encoding="utf-8") as log:
-            first, second = (int(us) / 1000 for us in re.findall(r"was paused for (\d+) us", log.read()))
+            first, second = (int(us) / 1000 for us in re.findall(r"machine paused for (\d+) us", log.read()))
         result["merge_ms"] = machine.timed("snapshot", "rm", "bench", "first", "--wait")
         machine.stop()
         return {**result, "first_paused_ms": first, "second_paused_ms": second,

@@ -2,7 +2,7 @@
 //
 // In all runs, an agent may only drop a guest's memory if an operator wants that, or if the store
 // has allowed a later start. Calm runs have a single mishap and no other fault, so it is known
-// which machines may be paused or rebooted (docs/guide/mishaps.md).
+// which machines may be paused or rebooted (docs/guide/cluster-operations.md).
 #include <string.h>
 
 #include "world.h"

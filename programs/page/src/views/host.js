@@ -22,7 +22,7 @@ import { MachineRows } from './machines.js';
 // A machine that fails again and again has nothing that could migrate.
 function Obstacle({ machine }) {
     const link = html`<a href=${toMachine(machine)}>${fullName(machine)}</a>`;
-    if (machine.waits) return html`<${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span>${link} is waiting ${machine.waits}</span>`;
+    if (machine.waits) return html`<${Icon} name=${machine.stuck ? 'alert' : 'wait'} /><span>${link} ${machine.stuck ? 'is stuck:' : 'is waiting'} ${machine.waits}</span>`;
     return html`<${Icon} name="alert" />
         <span>${link} has failed and can’t be migrated. Stop it, and it will start on another host next time.
             ${may('operator') && html`<${Ask} class="link" dialog=${() => stop([machine])}>Stop ${fullName(machine)}<//>`}</span>`;
