@@ -1,4 +1,4 @@
-// Arrays that grow. The owner keeps three members: a pointer that begins as NULL, the number of
+// Arrays that grow. The owner keeps three members: a pointer that starts as NULL, the number of
 // items, and the capacity. It frees the pointer.
 #pragma once
 

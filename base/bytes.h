@@ -38,7 +38,7 @@ void byte_writer_bytes(struct byte_writer *w, const void *bytes, size_t length);
 void byte_writer_blob(struct byte_writer *w, const void *bytes, size_t length);
 // Writes a string as a blob, without the terminating zero.
 void byte_writer_string(struct byte_writer *w, const char *s);
-// Reserves `length` bytes, which the caller must fill at once. Returns NULL after a failure.
+// Reserves `length` bytes, which the caller must fill immediately. Returns NULL after a failure.
 uint8_t *byte_writer_reserve(struct byte_writer *w, size_t length);
 // Appends the rest of the stream. Returns 0, -EIO if it cannot be read, or -ENOMEM.
 int byte_writer_stream(struct byte_writer *w, FILE *in);

@@ -6,7 +6,7 @@
 //   auto_free char *text = strdup(...);  freed
 //
 // jansson has the same for JSON: json_auto_t. Use them for what never leaves the function.
-// Initialise the variable where it is declared.
+// Initialize the variable where it is declared.
 #pragma once
 
 #include <dirent.h>

@@ -92,7 +92,7 @@ static void close_calls(void *opaque)
 {
     struct io_thread *t = opaque;
     uv_close((uv_handle_t *)&t->poller, NULL);
-    loop_call_close(t->calls); // the last handle: uv_run() returns once it is gone
+    loop_call_close(t->calls); // the last handle: uv_run() returns once it is closed
 }
 
 void io_thread_stop(struct io_thread *t)

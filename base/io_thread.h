@@ -2,7 +2,8 @@
 //
 // Ownership: the thread owns its loop. Watches are added, removed and called on that thread only.
 // Other threads use io_thread_call(), which runs a function on the thread and returns when it has
-// ended. That also quiesces a device: when the call returns, no callback is running on the thread.
+// finished. That also quiesces a device: when the call returns, no callback is running on the
+// thread.
 #pragma once
 
 #include <stdbool.h>
@@ -13,11 +14,11 @@ struct io_watch;
 
 // Starts the thread. `name` is what ps shows (at most 15 bytes). Returns 0 or -errno.
 int io_thread_start(struct io_thread **thread, const char *name);
-// Ends the loop and joins the thread. All watches must have been removed before. NULL is allowed.
+// Stops the loop and joins the thread. All watches must have been removed before. NULL is allowed.
 void io_thread_stop(struct io_thread *thread);
 
-// Runs function(opaque) on the thread and waits for its end. On the thread itself this is a plain
-// call. The caller must not hold a lock that a callback of the thread takes.
+// Runs function(opaque) on the thread and waits for it to exit. On the thread itself this is a
+// plain call. The caller must not hold a lock that a callback of the thread takes.
 void io_thread_call(struct io_thread *thread, void (*function)(void *opaque), void *opaque);
 
 // A request was served, and the guest may send the next one soon. The thread polls for it if that

@@ -32,7 +32,7 @@ enum library {
 #define LIBRARY_MEMBER(name) __typeof__(name) *name; // NOLINT(bugprone-macro-parentheses)
 #define LIBRARY_NAME(name)   #name "\0"
 
-// Loads `library`, and fills `functions`: a struct that begins with one pointer for each of
+// Loads `library`, and fills `functions`: a struct that starts with one pointer for each of
 // `names`. The struct must be zeroed before the first call. The library stays loaded. With "" and
 // NULL, the call only loads the library.
 //

@@ -13,7 +13,7 @@ int loop_call_create(struct loop_call **calls, uv_loop_t *loop);
 // Frees the object after the loop has run once more. No call may be pending or follow. NULL is
 // allowed. Call it on the loop's thread.
 void loop_call_close(struct loop_call *calls);
-// Runs function(opaque) on the loop's thread and waits for its end. On that thread this is a plain
-// call. The caller must not hold a lock that a callback of the loop takes, and the loop's thread
-// must not wait for the caller.
+// Runs function(opaque) on the loop's thread and waits for it to exit. On that thread this is a
+// plain call. The caller must not hold a lock that a callback of the loop takes, and the loop's
+// thread must not wait for the caller.
 void loop_call(struct loop_call *calls, void (*function)(void *opaque), void *opaque);

@@ -6,10 +6,11 @@
 
 #include "base/error.h"
 
-// The names of the features that this build lacks, separated by spaces. Empty if it has all.
+// The names of the features that this build doesn't support, separated by spaces. Empty if it has
+// all.
 const char *optional_features_absent(void);
 bool optional_feature_is_absent(const char *name);
-// Describes that `purpose`, such as "Ceph disks", needs a feature that this build lacks. `package`
-// is Debian's package with the headers. Returns -ENOSYS.
+// Describes that `purpose`, such as "Ceph disks", needs a feature that this build doesn't support.
+// `package` is Debian's package with the headers. Returns -ENOSYS.
 int optional_feature_refuse(const char *name, const char *purpose, const char *package,
                             struct error *err);

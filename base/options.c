@@ -27,7 +27,7 @@ static const struct option_spec help_option = {
 
 // ---- help ----
 
-enum { HELP_COLUMN = 30 }; // where the descriptions of options begin
+enum { HELP_COLUMN = 30 }; // where the descriptions of options start
 
 static bool (*cluster_probe)(const struct subcommand *command);
 
@@ -578,7 +578,7 @@ static const char *options_take_value(const struct option_spec *option, char **w
     return optarg ?: "";
 }
 
-// Afterwards the arguments begin at argv[optind].
+// Afterwards the arguments start at argv[optind].
 static int options_read(const struct subcommand *command, int argc, char **argv, void *values,
                         bool given[OPTIONS_LIMIT])
 {
@@ -605,7 +605,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
             optind--;
         if (code == ARGUMENT || code == -1)
             break;
-        // With docker's `-h NAME`, the help would end with 0 although the command hasn't run.
+        // With docker's `-h NAME`, the help would exit with 0 although the command hasn't run.
         if (code == 'h' && command->takes_command && strcmp(word, "-h") == 0 && optind < argc &&
             *argv[optind] != '-')
             return options_usage_error(command,

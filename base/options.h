@@ -36,7 +36,7 @@ enum option_kind {
     OPTION_TIMEOUT,  // the same; a number without a unit is in seconds
     OPTION_NUMBER,   // uint64_t
     OPTION_CHOICE,   // int, index into `choices`
-    OPTION_CALL,     // `call` handles the value: for options that can be repeated
+    OPTION_CALL,     // `call` handles the value: for repeatable options
 };
 
 // Some options of a command are only for machines of this host, or only for those of a cluster.
@@ -59,7 +59,7 @@ struct option_spec {
     const char *key;
     const char *environment; // for OPTION_TEXT: the environment variable that is used if the option
                              // isn't given
-    const char *heading;     // printed above this option in the help, where a group begins
+    const char *heading;     // printed above this option in the help, where a group starts
     const char
         *separator; // the value is a list: repeated options count as one, joined by this text
     bool repeats;   // it can be given several times
@@ -77,7 +77,7 @@ struct option_spec {
     bool live;              // a running program adopts a new value when it reads the file again
 };
 
-// Rows of a table. They begin as the help does, with the option's name and that of its value.
+// Rows of a table. They start as the help does, with the option's name and that of its value.
 // `member` of the struct `type` gets the value, and the compiler checks that it has the type for
 // it. Further members of the row can follow the help:
 //
@@ -175,7 +175,7 @@ struct subcommand {
     const struct method_command *calls;
     int (*act)(const struct subcommand *command, void *values, struct error *err);
     int (*run)(const struct subcommand *command, int argc, char **argv); // also parses the options
-    // Its struct of options, as it begins. NULL: struct common_options.
+    // Its struct of options, as it starts. NULL: struct common_options.
     const void *values;
     size_t size;
 };

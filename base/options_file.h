@@ -2,7 +2,7 @@
 // program also takes as --name (base/options.h). Options on the command line win.
 //
 //   # A comment. Blank lines mean nothing.
-//   name = host1          # a comment after a value begins with a blank
+//   name = host1          # a comment after a value starts with a blank
 //   insecure = yes        an option without a value is "yes" or "no"
 #pragma once
 

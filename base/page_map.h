@@ -1,5 +1,5 @@
 // The interface of /proc/PID/pagemap (Linux, Documentation/admin-guide/mm/pagemap.rst). Debian 12's
-// headers lack it.
+// headers don't have it.
 #pragma once
 
 #include <linux/ioctl.h>

@@ -12,7 +12,7 @@
 #define POLL_WINDOW_NS UINT64_C(100000) // the longest poll after a request
 enum { POLL_BATCH = 64 };               // requests
 
-// Begins as all zero.
+// Starts as all zero.
 struct poll_policy {
     bool polls;
     unsigned requests;    // of this batch

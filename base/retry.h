@@ -28,8 +28,9 @@ static inline struct retry retry_begin(uint64_t limit_ms, uint64_t pause_ms)
     return retry;
 }
 
-// Call it after a failed attempt. Returns false at once if the limit has passed, and leaves errno
-// as it is. Otherwise it sleeps, and returns true. A signal shortens the pause, but not the limit.
+// Call it after a failed attempt. Returns false immediately if the limit has passed, and leaves
+// errno as it is. Otherwise it sleeps, and returns true. A signal shortens the pause, but not the
+// limit.
 static inline bool retry_pause(struct retry *retry)
 {
     if (clock_monotonic_ns() >= retry->deadline_ns)

@@ -1,7 +1,7 @@
 // A limit that several parties share, such as clients, tenants or machines.
 //
 // A party may have at most half of what is free besides it. So something is left for the next one,
-// also when several parties take all that they can get.
+// even when several parties take all that they can get.
 #pragma once
 
 #include <stdbool.h>

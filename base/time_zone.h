@@ -11,7 +11,7 @@
 
 enum { TIME_ZONE_SIZE = 64 };
 
-// Writes this process's zone, or its present offset if the zone has no name. Returns `out`.
+// Writes this process's zone, or its current offset if the zone has no name. Returns `out`.
 const char *time_zone_local(char out[TIME_ZONE_SIZE]);
 // Checks only the form of a name. Returns 0, or -EINVAL with a message.
 int time_zone_check(const char *zone, struct error *err);

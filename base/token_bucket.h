@@ -1,9 +1,9 @@
 // A token bucket limits how much may be done at a given time, by a rate and a burst size. It is
 // pure: it has no clock and no thread.
 //
-// Each second adds `rate` tokens, up to `burst`. An operation may begin while there is at least one
+// Each second adds `rate` tokens, up to `burst`. An operation may start while there is at least one
 // token, whatever it costs. If it costs more than there are tokens, the level becomes negative, and
-// nothing else may begin until that debt is repaid. So the cost need not be known in advance, and
+// nothing else may start until that debt is repaid. So the cost need not be known in advance, and
 // no operation is too large. Over any period, the mean is the rate, plus at most one burst and the
 // largest cost.
 //
@@ -27,7 +27,7 @@ struct token_bucket {
 // Sets the rate. A bucket that had no limit starts full. Otherwise the level stays as it is, also a
 // debt, but at most the new burst.
 void token_bucket_set(struct token_bucket *bucket, uint64_t rate, uint64_t burst, uint64_t now);
-// Whether an operation may begin now.
+// Whether an operation may start now.
 bool token_bucket_allows(struct token_bucket *bucket, uint64_t now);
 // Subtracts the cost of an operation.
 void token_bucket_take(struct token_bucket *bucket, uint64_t cost);

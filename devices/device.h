@@ -15,7 +15,7 @@ struct device;
 struct device_ops {
     const char *kind; // "serial", "virtio-blk"
     // Returns to the power-on state. Drops requests in flight; waits for those that cannot be
-    // cancelled.
+    // canceled.
     void (*reset)(struct device *device);
     // Returns when the I/O threads are idle and nothing is in flight. NULL if there is nothing to
     // do.

@@ -1,4 +1,4 @@
-// A machine's permission to run and to do I/O. It ends by itself at a deadline.
+// A machine's permission to run and to do I/O. It ends automatically at a deadline.
 //
 // The whole state is one word: an absolute time of CLOCK_BOOTTIME, which also counts while the host
 // is suspended; LEASE_UNBOUNDED if there is no deadline; or LEASE_LOST. Each thread compares the

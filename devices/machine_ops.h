@@ -50,7 +50,7 @@ struct machine_ops {
     int (*memory_map)(void *machine, uint64_t gpa, void *hva, uint64_t size, bool read_only);
     void (*memory_unmap)(void *machine, uint64_t gpa, uint64_t size);
 
-    // Requests the end or a restart of the machine. Returns at once; the calling vCPU stops soon
+    // Requests a stop or a restart of the machine. Returns immediately; the calling vCPU stops soon
     // afterwards.
     void (*request)(void *machine, enum machine_request request, int value);
 };

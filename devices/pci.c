@@ -14,7 +14,7 @@ enum {
     PORT_ADDRESS = 0,
     PORT_RESET = 1,
     PORT_DATA = 4,
-    RESET_CPU = 1 << 2, // reset control: begin the reset
+    RESET_CPU = 1 << 2, // reset control: start the reset
     RESET_STORED = 0x0a,
 
     CAPABILITIES_LIMIT = PCI_CFG_SPACE_SIZE,
@@ -359,8 +359,8 @@ uint32_t pci_bus_present(struct pci_bus *bus)
 }
 
 // The end of a BAR that overlaps [address, address + size), or 0 if the range is free. A BAR takes
-// both its assigned address and its present one. They differ if the guest has moved the BAR, or if
-// another process has assigned the present address before a migration.
+// both its assigned address and its current one. They differ if the guest has moved the BAR, or if
+// another process has assigned the current address before a migration.
 static uint64_t pci_overlap_end(const struct pci_bus *bus, uint64_t address, uint64_t size)
 {
     for (unsigned slot = 0; slot < PCI_SLOTS; slot++) {

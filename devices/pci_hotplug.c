@@ -151,8 +151,8 @@ static void hotplug_reset(struct device *device)
 {
     struct pci_hotplug *h = pci_hotplug_from_device(device);
     pthread_mutex_lock(&h->lock);
-    // The next kernel finds the present devices by itself. Removals that the last kernel did not
-    // answer are requested again.
+    // The next kernel finds the current devices automatically. Removals that the last kernel did
+    // not answer are requested again.
     h->inserted = h->ejected = 0;
     h->removal = h->unanswered;
     h->asked = 0;

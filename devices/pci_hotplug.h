@@ -49,7 +49,7 @@ void pci_hotplug_insert(struct pci_hotplug *hotplug, unsigned slot);
 // Asks the guest to release the slot's device. After a reset the next kernel is asked too, until
 // one has released it.
 void pci_hotplug_request_removal(struct pci_hotplug *hotplug, unsigned slot);
-// The slot's device is gone: drops all pending notifications about it.
+// The slot's device was removed: drops all pending notifications about it.
 void pci_hotplug_forget(struct pci_hotplug *hotplug, unsigned slot);
 // The slots whose removal was requested, but that still have their device.
 uint32_t pci_hotplug_unanswered(const struct pci_hotplug *hotplug);

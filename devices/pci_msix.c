@@ -59,7 +59,7 @@ static void raise_vector(const struct msix_vector *vector)
         log_debug("PCI: cannot raise MSI-X vector: %s", strerror(errno));
 }
 
-// Passes the present state of vector `index` to the machine. `changed`: the entry was written.
+// Passes the current state of vector `index` to the machine. `changed`: the entry was written.
 // Called with the lock held.
 static void update_vector(struct pci_function *function, unsigned index, bool changed)
 {
@@ -80,8 +80,8 @@ static void update_vector(struct pci_function *function, unsigned index, bool ch
                     strerror(-r));
         msix->warned = true;
     }
-    // The old message must not be used either: the guest assumes that it is gone and could not mask
-    // it.
+    // The old message must not be used either: the guest assumes that it no longer exists and could
+    // not mask it.
     if (r < 0 && vector->live)
         msix->machine->ops->msi_update(msix->machine->machine, vector->handle, 0, 0, true);
     vector->live = live && r == 0;

@@ -41,7 +41,8 @@ struct rate_limiter {
 
 void rate_limiter_init(struct rate_limiter *limiter, struct io_thread *thread,
                        void (*resume)(void *opaque), void *opaque);
-// Sets new limits. A waiting device checks again at once. 0, or -errno: then the old limits remain.
+// Sets new limits. A waiting device checks again immediately. 0, or -errno: then the old limits
+// remain.
 int rate_limiter_set(struct rate_limiter *limiter, const struct rate_limits *limits);
 // Whether the next operation is allowed now.
 static inline bool rate_limiter_allows(struct rate_limiter *limiter);

@@ -429,7 +429,7 @@ static void rtc_quiesce(struct device *device)
     count_events(rtc); // periodic ticks can't be counted on another host
     rtc_set_timer(rtc);
     pthread_mutex_unlock(&rtc->lock);
-    // When this call returns, a callback that had started has ended.
+    // When this call returns, a callback that had started has finished.
     io_thread_call(rtc->config.thread, nothing, NULL);
 }
 

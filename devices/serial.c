@@ -89,7 +89,7 @@ struct serial {
     bool quiesced;
 };
 
-// The capacity of a FIFO in the present mode.
+// The capacity of a FIFO in the current mode.
 static unsigned capacity(const struct serial *serial)
 {
     return serial->fcr & FCR_ENABLE ? FIFO_SIZE : 1;

@@ -3,7 +3,7 @@
 // Output goes to a sink, which returns how many bytes it accepted. The rest stays in the
 // transmitter, so the guest sees a busy port and waits: back-pressure without a growing buffer.
 // Transmission takes no time: a byte counts as sent when the sink has it. Received bytes below the
-// FIFO's trigger level raise the timeout interrupt at once.
+// FIFO's trigger level raise the timeout interrupt immediately.
 //
 // Threads: register accesses on vCPU threads; serial_input() and serial_drain() on any
 // thread. One mutex guards all state; irq_line is called under it. The sink's functions are called

@@ -1,4 +1,4 @@
-// The test guest: prints a greeting, runs the test that the command line names, and ends with its
+// The test guest: prints a greeting, runs the test that the command line names, and exits with its
 // status.
 #include <stdarg.h>
 #include <stddef.h>

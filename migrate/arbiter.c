@@ -36,7 +36,7 @@ enum arbiter_decision arbiter_await(struct arbiter *a, uint64_t timeout_ns)
 {
     uint64_t until = clock_monotonic_ns() + timeout_ns;
     pthread_mutex_lock(&a->lock);
-    // UNKNOWN does not end the wait: the same question would get the same answer at once.
+    // UNKNOWN does not end the wait: the same question would get the same answer immediately.
     while (!(a->answered && a->decision != ARBITER_UNKNOWN) &&
            wait_condition(&a->changed, &a->lock, until))
         continue;

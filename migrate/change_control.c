@@ -66,7 +66,7 @@ static void change_control_mark(void *opaque, struct control_request *request, j
     }
     const char *parent = json_string_value(json_object_get(params, "parent"));
     uint32_t exact = change_map_exact_generation(c.map);
-    // The client will compare the disk, so earlier changes would only enlarge its layer.
+    // The client will compare the disk, so earlier changes would only grow its layer.
     if (parent && change_map_find(c.map, parent) != exact)
         exact = machine_changes_advance(c.machine, c.disk, true);
     control_request_reply(request, change_request_result(&c, "since", exact));

@@ -2,7 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
-#include <linux/tcp.h> // glibc's lacks tcpi_min_rtt
+#include <linux/tcp.h> // glibc's doesn't have tcpi_min_rtt
 #include <netdb.h>
 #include <netinet/in.h>
 #include <poll.h>

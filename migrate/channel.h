@@ -54,7 +54,7 @@ int channel_connect(struct channel *channel, int connector, const struct channel
                     uint64_t limit_ns, const atomic_bool *cancelled, struct error *err);
 // Takes over a connected descriptor.
 void channel_adopt(struct channel *channel, int fd);
-// Performs the TLS handshake on a new connection, within the present deadline and limit.
+// Performs the TLS handshake on a new connection, within the current deadline and limit.
 // `peer_name` as for tls_session_open(). After a failure the connection cannot be used.
 int channel_secure(struct channel *channel, const struct tls_credentials *credentials, bool server,
                    const char *peer_name, struct error *err);

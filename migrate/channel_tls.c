@@ -7,9 +7,9 @@
 
 enum {
     RECORD_SIZE = 16384, // of plain text at most (RFC 8446, 5.1)
-    // Records are collected up to this size for one system call, and as much is read at once.
+    // Records are collected up to this size for one system call, and as much is read at a time.
     WIRE_SIZE = 128 * 1024,
-    FIRST_READ_SIZE = 4096, // read at once from a client that is not authenticated yet
+    FIRST_READ_SIZE = 4096, // read at a time from a client that is not authenticated yet
 };
 
 #define OTHER_SIDE " (check that both hosts use tls://)"

@@ -131,7 +131,7 @@ static bool slow_down(struct convergence *c, const struct convergence_sample *sa
 }
 
 // Unlike the guest's CPU time, this is exact: the limit counts what has to be sent again. Returns
-// false if the disks aren't the reason, or can't be slowed any more.
+// false if the disks aren't the reason, or can't be slowed further.
 static bool slow_disks(const struct convergence_sample *sample, uint64_t *limit, unsigned *steps)
 {
     if (sample->disks <= sample->remaining / 2 || *limit == LEAST_DISK_LIMIT ||

@@ -1,4 +1,4 @@
-// What a source sends before the first page, as JSON: the machine's description, its CPUID, the
+// What a source sends before the first page, as JSON: the machine's configuration, its CPUID, the
 // sizes of its images and disks, and the number of data connections. The target treats it as
 // hostile.
 #pragma once
@@ -43,14 +43,14 @@ int migrate_ram_check(const struct migrate_description *description, struct erro
 
 int migrate_description_encode(const struct migrate_description *description, struct byte_writer *w,
                                struct error *err);
-// Passes the machine's description through the gate. Call migrate_description_free() after a
+// Passes the machine's configuration through the gate. Call migrate_description_free() after a
 // success.
 int migrate_description_decode(struct migrate_description *description, const void *data,
                                size_t length, struct error *err);
 void migrate_description_free(struct migrate_description *description);
 
-// A preview lets a target check a machine before its migration begins. It has these parts of a
-// description, which the functions return as new objects: the members "cpuid" and "processor",
+// A preview lets a target check a machine before its migration starts. It has these parts of a
+// configuration, which the functions return as new objects: the members "cpuid" and "processor",
 // which may be missing, and the elements of "disks".
 json_t *migrate_processor_to_json(const struct cpuid_table *table);
 json_t *migrate_disk_to_json(const struct migrate_disk *disk, const struct disk_identity *identity);

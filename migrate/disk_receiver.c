@@ -161,7 +161,7 @@ int disk_receiver_take_data(struct disk_receiver *r, struct unpacker *unpacker, 
     if (rc < 0)
         return disk_receiver_fail(r, disk, -rc, err);
     disk_receiver_mark(r, disk, offset, length);
-    // Start writeback at once. Otherwise all of it would wait for the end of the round, and the
+    // Start writeback immediately. Otherwise all of it would wait for the end of the round, and the
     // source would consider this host dead. Small pieces are few.
     if (length == MIGRATE_DISK_DATA_LIMIT && disk->is_served)
         sync_file_range(disk->fd, 0, 0, SYNC_FILE_RANGE_WRITE);

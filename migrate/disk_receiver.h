@@ -1,6 +1,6 @@
 // Writes the disks that a source sends into new files of this host (migrate/disk_sender.h).
 //
-// A new disk may begin as a copy of an image, or as an overlay above it. This host may also have an
+// A new disk may start as a copy of an image, or as an overlay above it. This host may also have an
 // older copy of the disk. Then the source first asks what is missing (source_difference.c).
 //
 // The stream is hostile: each frame is checked against the disk that it names.

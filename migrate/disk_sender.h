@@ -23,7 +23,7 @@ int disk_sender_create(struct disk_sender **sender, struct machine *machine, uns
 void disk_sender_find_data(struct disk_sender *sender);
 // The dirty bits of what the next round sends of a disk.
 struct block_changes *disk_sender_changes(struct disk_sender *sender, unsigned disk);
-// Begins a round. No thread is sending.
+// Starts a round. No thread is sending.
 void disk_sender_begin_round(struct disk_sender *sender);
 // Sends up to 256 KiB that no other thread has sent in this round. `buffer` has DISK_SENDER_BUFFER
 // bytes, aligned to a page. Each connection's thread calls it. Returns 1, or 0 if nothing was left,

@@ -14,7 +14,7 @@
 struct migrate_control;
 
 struct migrate_control_listener {
-    // A migration or snapshot has ended, or could not start, whatever the result. On the main
+    // A migration or snapshot has finished, or could not start, whatever the result. On the main
     // thread. May be NULL.
     void (*finished)(void *opaque);
     void *opaque;
@@ -27,7 +27,7 @@ struct migration_target;
 int migrate_control_create(struct migrate_control **out, uv_loop_t *loop, struct machine *machine,
                            struct control *control, const struct migrate_control_listener *listener,
                            struct error *err);
-// Returns the status of the present or last migration from here as a new object, or NULL.
+// Returns the status of the current or last migration from here as a new object, or NULL.
 json_t *migrate_control_status(const struct migrate_control *mc);
 // The same for the migration that has brought the machine here.
 json_t *migrate_control_incoming_status(const struct migrate_control *mc);

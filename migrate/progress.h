@@ -13,7 +13,7 @@ struct progress_sample {
     uint64_t memory, disks; // bytes that are still to be sent
 };
 
-// Initialise with zeros.
+// Initialize with zeros.
 struct progress {
     struct progress_sample shown;
     unsigned percent; // up to 99: only the switch completes a migration

@@ -1,6 +1,6 @@
 // The messages of a migration. docs/internals/migration.md shows their order.
 //
-// Connections: one for control, one to sixteen for data, all opened by the source; each begins with
+// Connections: one for control, one to sixteen for data, all opened by the source; each starts with
 // HELLO.
 //
 //   source                              target
@@ -22,7 +22,7 @@
 //                               <-      NETWORK_KEY             then the relays get the connection
 //   HELLO (commands)            ->                              with a port for ferry-guest;
 //                               <-      NETWORK_KEY             then the hubs get the connection
-//   DISK_COMPARE...             ->                              of new disks that don't begin empty
+//   DISK_COMPARE...             ->                              of new disks that don't start empty
 //                               <-      DISK_MISSING
 //   CHANGES...                  ->                              before each round, also the last
 //   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;

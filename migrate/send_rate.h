@@ -22,8 +22,8 @@ void send_rate_init(struct send_rate *rate, uint64_t limit);
 void send_rate_destroy(struct send_rate *rate);
 // Sets `cancelled`, and ends all waits in send_rate_take().
 void send_rate_cancel(struct send_rate *rate);
-// Counts the bytes, and waits until they may leave or the migration is cancelled.
+// Counts the bytes, and waits until they may leave or the migration is canceled.
 void send_rate_take(struct send_rate *rate, uint64_t bytes);
-// The largest piece to send at once, in bytes: at most `most`. A larger one would take so long that
-// the target assumed that the source has died.
+// The largest piece to send at a time, in bytes: at most `most`. A larger one would take so long
+// that the target assumed that the source has died.
 size_t send_rate_piece(const struct send_rate *rate, size_t most);

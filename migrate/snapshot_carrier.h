@@ -22,7 +22,7 @@ enum snapshot_message {
     SNAPSHOT_END = 16,       // the last message of each side
     SNAPSHOT_OFFER = 17,     // JSON: a snapshot. The answer is STORED or WANTED
     SNAPSHOT_WANTED = 18,    // its files follow, and then OFFER_END
-    SNAPSHOT_FILE = 19,      // u64 size, u64 time, u8 begins as the parent's. The answer is WANTED
+    SNAPSHOT_FILE = 19,      // u64 size, u64 time, u8 starts as the parent's. The answer is WANTED
     SNAPSHOT_DATA = 20,      // u64 offset, bytes
     SNAPSHOT_ZEROS = 21,     // u64 offset, u64 length
     SNAPSHOT_FILE_END = 22,  // u32 CRC of the checksums of all contents

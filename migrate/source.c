@@ -36,7 +36,7 @@ void source_set_phase(struct migration_source *s, enum phase phase)
     log_info("migration: %s", source_phase_names[phase]);
 }
 
-// -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
+// -errno and the reason if the migration was canceled or a time limit has passed; 0 otherwise.
 int source_interruption(struct migration_source *s, struct error *err)
 {
     pthread_mutex_lock(&s->lock);
@@ -300,7 +300,7 @@ static void source_on_finished(uv_async_t *finished)
     // No connection follows. A guest that takes over this process later must not find the
     // connector.
     descriptor_close(&s->params.connector);
-    // Only at the end: a client that reads "failed" may start the next migration at once.
+    // Only at the end: a client that reads "failed" may start the next migration immediately.
     if (s->phase != PHASE_IN_DOUBT)
         source_set_phase(s, s->result == 0 ? PHASE_COMPLETED : PHASE_FAILED);
     if (s->listener.done)

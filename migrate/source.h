@@ -38,11 +38,11 @@ struct migration_params {
     char new_name[NAME_LIMIT + 1];  // the machine's name on the target, for messages; may be ""
     char token[MIGRATE_TOKEN_SIZE]; // "" for none
     uint64_t downtime_aim_ns;       // see convergence.h
-    uint64_t downtime_limit_ns;     // no switch begins that is expected to take longer
+    uint64_t downtime_limit_ns;     // no switch starts that is expected to take longer
     uint64_t timeout_ns;            // 0 = none
     uint64_t stall_timeout_ns;      // for rounds that don't get smaller; 0 = none
     enum migrate_disks disks;
-    bool force_on_timeout;       // at the timeout, switch anyway instead of cancelling
+    bool force_on_timeout;       // at the timeout, switch anyway instead of canceling
     uint64_t bandwidth;          // bytes a second; 0 = no cap
     unsigned streams;            // 1 to MIGRATE_STREAMS_LIMIT
     bool adapts_streams;         // open more of them while that raises the rate
@@ -52,7 +52,7 @@ struct migration_params {
     int snapshots;  // the helper that sends the snapshots (snapshot_carrier.h); 0: none
     int commands;   // the helper that forwards the clients of ferry-guest; 0: none
     int boot_files; // the helper that opens the current kernel and initrd; 0: none
-    char *command, *moves_command; // for the description; may be NULL
+    char *command, *moves_command; // for the configuration; may be NULL
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated
@@ -80,7 +80,7 @@ struct migration_recorder {
 };
 
 struct migration_listener {
-    // The migration has ended, and migration_source_free() may be called.
+    // The migration has finished, and migration_source_free() may be called.
     void (*done)(void *opaque, int result, const struct error *err);
     // For a managed machine: asks the arbiter. Called again until migration_source_decide()
     // answers. On the main thread. Returns false if the question has certainly reached nobody.

@@ -66,14 +66,14 @@ static int check_target(struct migration_source *s, struct error *err)
 }
 
 // The outcome is unknown, so the machine stays paused. The message is set before the phase, because
-// a client may read it at once.
+// a client may read it immediately.
 static int stay_in_doubt(struct migration_source *s)
 {
     source_set_phase(s, PHASE_IN_DOUBT);
     return -EOWNERDEAD;
 }
 
-// Enters a phase that can no longer be cancelled, unless the migration was cancelled already.
+// Enters a phase that can no longer be canceled, unless the migration was canceled already.
 static int enter_phase(struct migration_source *s, enum phase phase, struct error *err)
 {
     pthread_mutex_lock(&s->lock);

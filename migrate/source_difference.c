@@ -1,9 +1,9 @@
 // Finds out which parts of the disks must be sent, if the target has something like them already:
 // the image from which a disk was made.
 //
-// The source describes each block by a fingerprint, and the target answers which ones it lacks.
-// So nothing depends on names, digests or dates: what isn't the same is sent. It happens before the
-// first round, while the guest writes.
+// The source describes each block by a fingerprint, and the target answers which ones it is
+// missing. So nothing depends on names, digests or dates: what isn't the same is sent. It happens
+// before the first round, while the guest writes.
 #include <errno.h>
 #include <stdlib.h>
 #include <string.h>
@@ -84,7 +84,7 @@ static int ask_for_piece(struct comparison *c, struct error *err)
     return rc;
 }
 
-// Marks what the target lacks of the oldest piece that it was asked for.
+// Marks what the target is missing of the oldest piece that it was asked for.
 static int take_answer(struct comparison *c, struct error *err)
 {
     int rc = source_expect(c->source, MIGRATE_DISK_MISSING, &c->frame, err);

@@ -26,7 +26,7 @@
 #define STARTED_LIMIT                                                                              \
     (20 * NSEC_PER_SEC) // from COMMIT to its answer, before the link counts as lost
 #define ASK_LIMIT              (30 * NSEC_PER_SEC) // how long a lost target is asked for the outcome
-#define ASK_LIMIT_WITH_ARBITER (10 * NSEC_PER_SEC) // shorter, because the cluster decides by itself
+#define ASK_LIMIT_WITH_ARBITER (10 * NSEC_PER_SEC) // shorter: the cluster decides automatically
 #define QUESTION_LIMIT         (5 * NSEC_PER_SEC)  // for one question
 #define FROZEN_LIMIT           (20 * NSEC_PER_SEC) // longest pause, beyond the allowed downtime
 
@@ -52,7 +52,7 @@ struct migration_source {
     pthread_t thread;
     bool thread_started;
     struct loop_call *main; // into the machine's main thread
-    uv_async_t *finished;   // tells the main thread that the thread is about to end
+    uv_async_t *finished;   // tells the main thread that the thread is about to exit
     uv_timer_t *watchdog;   // time limits of whole phases
     int result;             // for the listener
     struct error err;
@@ -81,7 +81,7 @@ struct migration_source {
     unsigned similar_disks; // those of them that it may have in part
     struct disk_sender *disk_sender; // NULL without such disks
     struct write_back *write_back;
-    atomic_bool awaits_storage; // the rounds only go on because a pass of the write-back does
+    atomic_bool awaits_storage; // the rounds only continue because a pass of the write-back does
     // The generation of each disk's map of changes that is sent next; 0: no map is sent.
     uint32_t next_generations[MACHINE_DISKS_LIMIT];
     bool is_paused, was_running, frozen, disks_released, held;
@@ -108,7 +108,7 @@ struct migration_source {
 
 extern const char *const source_phase_names[];
 void source_set_phase(struct migration_source *s, enum phase phase);
-// -errno and the reason if the migration was cancelled or a time limit has passed; 0 otherwise.
+// -errno and the reason if the migration was canceled or a time limit has passed; 0 otherwise.
 int source_interruption(struct migration_source *s, struct error *err);
 
 int source_send(struct migration_source *s, uint32_t type, const struct byte_writer *w,
@@ -159,11 +159,11 @@ int source_send_changes(struct migration_source *s, struct error *err);
 // source_networks.c: finds the NICs of `user` networks. Main thread.
 void source_networks_list(struct migration_source *s);
 // Sends the frames that wait at the taps to the target, where the guest runs now. With `lingers`,
-// goes on until the network has learned that.
+// continues until the network has learned that.
 void source_networks_pass_frames(struct migration_source *s, bool lingers);
 // Links the relays of `user` networks with those of the target.
 void source_networks_link(struct migration_source *s);
-// Tells the relays how the migration has ended. Main thread.
+// Tells the relays how the migration ended. Main thread.
 void source_networks_settle(struct migration_source *s);
 // Opens s->network, a connection that outlives the migration, and receives USER_STREAM_KEY_SIZE
 // bytes as the key for its next TLS session. Call source_close_link() also after a failure.

@@ -59,7 +59,7 @@ void source_close_link(struct migration_source *s)
     pthread_mutex_unlock(&s->lock);
 }
 
-// Opens a connection, and passes it to the NIC's relay, which begins a TLS session of its own.
+// Opens a connection, and passes it to the NIC's relay, which starts a TLS session of its own.
 static int source_networks_connect(struct migration_source *s, unsigned nic)
 {
     const struct machine_config *config = machine_config(s->machine);

@@ -102,7 +102,7 @@ void migration_target_give_images(struct migration_target *t, struct machine_fil
 
 // ---- data connections ----
 
-// Accepts connections on a thread of its own: no silent or slow peer can delay the migration.
+// Accepts connections on a thread of its own: no unresponsive or slow peer can delay the migration.
 static void *acceptor_main(void *opaque)
 {
     struct migration_target *t = opaque;
@@ -207,7 +207,7 @@ static void take_all_accepted(struct migration_target *t)
 }
 
 // Waits for the control connection and serves new connections. Returns 1 if control has input, 0
-// otherwise, -ECANCELED if the process is ending. Control comes first: a COMMIT that has arrived
+// otherwise, -ECANCELED if the process is exiting. Control comes first: a COMMIT that has arrived
 // counts, even if the source has stopped waiting and asks.
 static int wait_sockets(struct migration_target *t)
 {
@@ -542,7 +542,7 @@ static void target_ask_on_main(void *opaque)
     t->listener.ask(t->listener.opaque, t->arbiter.question);
 }
 
-// Reads control while nothing is decided. 1 for COMMIT, 0 if the link is gone (which decides
+// Reads control while nothing is decided. 1 for COMMIT, 0 if the link is closed (which decides
 // nothing), or an error for the source's ABORT.
 static int read_decision(struct migration_target *t, struct error *err)
 {
@@ -696,7 +696,7 @@ static int target_run(struct migration_target *t, struct error *err)
 // ---- the end ----
 
 // Reads control after the end. With ABORT or RESULT, the source shows that it knows the outcome,
-// and has no questions. Otherwise the link is gone.
+// and has no questions. Otherwise the link is closed.
 static void read_final_message(struct migration_target *t)
 {
     struct byte_writer frame = {0};
@@ -741,7 +741,7 @@ static void failed_on_main(void *opaque)
     t->listener.failed(t->listener.opaque, &t->err);
 }
 
-// No source has questions any more: other processes may use the port.
+// No source has questions left: other processes may use the port.
 static void close_listener(struct migration_target *t)
 {
     if (t->owns_listen_fd)
@@ -755,7 +755,7 @@ static void *target_main(void *opaque)
     pthread_setname_np(pthread_self(), "migrate");
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = target_run(t, &t->err);
-    // Sent before the receiver's threads end, so that their failures do not replace the reason.
+    // Sent before the receiver's threads exit, so that their failures do not replace the reason.
     if (rc < 0) {
         if (t->outcome == OUTCOME_OPEN)
             t->outcome = OUTCOME_NOT_STARTED;

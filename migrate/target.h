@@ -7,7 +7,7 @@
 //                                                        +--> not started: final, it never will
 //
 // A failure before COMMIT ends the attempt and leaves nothing behind. After LOADED the source may
-// be in doubt and ask (HELLO query). The target answers for a while, also after the end: STARTED or
+// be in doubt and ask (HELLO query). The target answers for a while, even after the end: STARTED or
 // NOT_STARTED. The answer NOT_STARTED is final from the moment it is given.
 //
 // Threads: accept and free run on the process's main thread. After the start, a thread of its own
@@ -62,7 +62,7 @@ struct migration_target_listener {
     void *opaque;
 };
 
-// Waits for a control connection on `listen_fd` and receives its HELLO, description and images.
+// Waits for a control connection on `listen_fd` and receives its HELLO, configuration and images.
 // Refuses connections that are no source. On success the descriptor belongs to the target. A
 // failure is also reported to the source.
 int migration_target_accept(struct migration_target **target, int listen_fd,

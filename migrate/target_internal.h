@@ -1,4 +1,4 @@
-// Shared by the files of a migration's target: from the HELLO to the machine's description
+// Shared by the files of a migration's target: from the HELLO to the machine's configuration
 // (target_handshake.c), disks (target_disks.c), and the rest (target.c).
 #pragma once
 
@@ -72,7 +72,7 @@ struct migration_target {
     uint64_t accepted_ns;          // when the source connected
     struct machine_gap gap;        // how long the guest's clock has been stopped
     bool loaded;                   // LOADED may have been sent: the source may come to be in doubt
-    bool source_notified;          // the source knows how the attempt has ended
+    bool source_notified;          // the source knows how the attempt ended
     struct arbiter arbiter;
     bool undecided;       // LOADED was sent, and only COMMIT or the arbiter decides what follows
     bool asked;           // in that time a source that had lost its connection asked

@@ -22,12 +22,12 @@ struct write_back;
 // with a server count all the same, because each pause flushes them. 0 or -errno with a message.
 int write_back_create(struct write_back **write_back, struct machine *machine, unsigned unflushed,
                       struct error *err);
-// Begins a pass, unless there is nothing to write. The last pass has ended.
+// Starts a pass, unless there is nothing to write. The last pass has finished.
 int write_back_begin(struct write_back *write_back, struct error *err);
-// Waits at most `ns` for the end of the pass. Returns 1 if it has ended, 0 if not, or its -errno
+// Waits at most `ns` for the end of the pass. Returns 1 if it has finished, 0 if not, or its -errno
 // with a message.
 int write_back_wait(struct write_back *write_back, uint64_t ns, struct error *err);
-// The last pass has ended.
+// The last pass has finished.
 struct convergence_storage write_back_sample(const struct write_back *write_back);
 // Limits by how many bytes each disk may change in a second; 0: no limit.
 void write_back_limit(struct write_back *write_back, uint64_t bytes_per_second);

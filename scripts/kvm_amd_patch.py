@@ -12,7 +12,7 @@ Two faults of QEMU (seen with 7.2, 10.0 and 11.1) end a lab host or its guests:
 
 import struct
 
-# The functions that are to return at once, with the code that does it.
+# The functions that are to return immediately, with the code that does it.
 RET = b"\xc3"
 RETURN_0 = b"\x31\xc0\xc3"  # xor %eax, %eax; ret
 ALREADY_0 = b"\x31\xc0\xe9"  # the same, but by the kernel's own return, whose place the kernel knows

@@ -47,10 +47,10 @@ struct dirty_log {
 };
 
 enum dirty_log_beginning {
-    // All pages may begin as dirty, and each is tracked from its first clearing on. The guest runs
+    // All pages may start as dirty, and each is tracked from its first clearing on. The guest runs
     // at full speed until then, but the clearing takes time for unused pages, too.
     DIRTY_LOG_GRADUAL,
-    DIRTY_LOG_AT_ONCE, // no page begins as dirty
+    DIRTY_LOG_AT_ONCE, // no page starts as dirty
 };
 
 // Starts both logs. No write is missed after it has returned. Returns 0, or -errno with a message;
@@ -66,6 +66,6 @@ int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct err
 // Returns 0 or -errno.
 int dirty_log_clear(struct dirty_log *log, const struct page_bitmap *bitmap, unsigned region,
                     uint64_t first, uint64_t count);
-// Reads the log, and clears all pages of `bitmap` at once.
+// Reads the log, and clears all pages of `bitmap` together.
 int dirty_log_take(struct dirty_log *log, struct page_bitmap *bitmap, struct error *err);
 void dirty_log_stop(struct dirty_log *log);

@@ -522,7 +522,7 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
     config->force = record->force;
     config->tuning = record->tuning;
     config->cpu_time = record->cpu_time;
-    // The machine may have got fewer vCPUs since this host has saved its description.
+    // The machine may have got fewer vCPUs since this host has saved its configuration.
     for (unsigned i = config->cpus; i < CPU_SETTINGS_VCPUS; i++)
         config->cpu_time.vcpu[i] = (struct cpu_setting){0};
     for (unsigned i = 0; i < config->disk_count; i++) {
@@ -530,7 +530,7 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
         const struct disk_config *recorded = machine_config_find_disk(record, disk->number);
         if (recorded)
             grants_take_disk_options(recorded, disk);
-        // The next start would enlarge another disk that has this number now.
+        // The next start would grow another disk that has this number now.
         if (recorded && !disk_identity_same_disk(&recorded->identity, &disk->identity))
             disk->size = 0;
     }

@@ -1,11 +1,11 @@
 // Controls what a machine from another host, or from a snapshot file, may use of this host. Its
-// description names the guest's devices. The user, or the cluster's record, decides which files and
-// networks of this host they use. Otherwise the sender of the description could have any file of
-// this host read, overwritten or replaced.
+// configuration names the guest's devices. The user, or the cluster's record, decides which files
+// and networks of this host they use. Otherwise the sender of the configuration could have any file
+// of this host read, overwritten or replaced.
 //
 //   --disk disk0=PATH, --net net0=tap=tap3, --vsock cid=N,socket=PATH   one device
 //   --config FILE                                                       all devices
-//   --allow-dir DIR, --allow-net PATTERN      the description's own choice, if it matches
+//   --allow-dir DIR, --allow-net PATTERN      the configuration's own choice, if it matches
 //
 // A device that no option allows is refused. The message lists the missing options.
 #pragma once
@@ -29,14 +29,14 @@ struct grants {
 };
 
 // These two complete a `config` of machine_offer_describe() that has got its name. `record` is a
-// trusted description of the same machine, or NULL: that of --config, the request of a user who has
-// logged in, or the one that this host has saved.
+// trusted configuration of the same machine, or NULL: that of --config, the request of a user who
+// has logged in, or the one that this host has saved.
 
 // Takes the restart policy, the limits and the other settings that name no file or network.
 void grants_take_settings(const struct machine_config *record, struct machine_config *config);
 // Connects the devices of the offer, which came from `origin` ("the source"). Leaves disks alone
 // that have a path already. Opens only directories. Returns 0, or -EACCES with a message that lists
-// the options which `command` ("receive") lacks.
+// the options which `command` ("receive") doesn't have.
 int grants_apply(const struct grants *grants, const struct machine_offer *offer,
                  const struct machine_config *record, struct machine_config *config,
                  const char *origin, const char *command, struct error *err);

@@ -271,7 +271,8 @@ int host_memory_fill(struct host_memory *host, uint8_t *hva, size_t length, stru
         int r = host ? host_memory_take_huge_page(host, err) : 0;
         if (r)
             return r;
-        // EFAULT: a write would get SIGBUS, because a node or a control group lacks huge pages.
+        // EFAULT: a write would get SIGBUS, because a node or a control group is short of huge
+        // pages.
         if (madvise(hva, step, MADV_POPULATE_WRITE) != 0 && errno != EINVAL && errno != EINTR)
             return error_set_errno(err, errno == EFAULT ? ENOMEM : errno,
                                    "cannot allocate guest RAM");

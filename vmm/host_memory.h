@@ -47,7 +47,7 @@ void host_memory_close(struct host_memory *host);
 int host_memory_fill(struct host_memory *host, uint8_t *hva, size_t length, struct error *err);
 
 // Says in advance whether `bytes` could be filled now. Returns 0, or -errno with a message that
-// begins with `who_needs`, such as "the machine needs".
+// starts with `who_needs`, such as "the machine needs".
 int host_memory_check(const struct host_tuning *tuning, uint64_t bytes, const char *who_needs,
                       struct error *err);
 // Returns a line of /proc/meminfo, such as "MemTotal:", in bytes, or 0 if it is unknown.

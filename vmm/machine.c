@@ -571,7 +571,7 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
         if (m->state == MACHINE_LEASE_LOST)
             return machine_refuse(m, "freeze", err);
         if (atomic_load(&m->request) || atomic_load(&m->failed_vcpu)) {
-            // A vCPU may have requested the machine's end just before it parked. Handle that
+            // A vCPU may have requested a machine stop just before it parked. Handle that
             // request first.
             serve_requests(m);
             return error_set(err, ECANCELED, "the guest shut down or rebooted");
@@ -786,7 +786,7 @@ int machine_reset(struct machine *m, struct error *err)
         return error_set(err, EBUSY, "cannot reset: a migration or snapshot is in progress");
     if (m->state == MACHINE_RUNNING) {
         machine_halt(m);
-        // A vCPU may have requested the machine's end just before it parked. Handle that request
+        // A vCPU may have requested a machine stop just before it parked. Handle that request
         // first.
         serve_requests(m);
         if (m->state == MACHINE_STOPPED)

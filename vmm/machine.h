@@ -34,7 +34,7 @@ enum machine_state {
 
 enum machine_stop_reason {
     MACHINE_STOP_NONE,
-    MACHINE_STOP_POWER_OFF, // the guest switched itself off
+    MACHINE_STOP_POWER_OFF, // the guest powered itself off
     MACHINE_STOP_REBOOT,    // the guest rebooted and on_reboot is exit
     MACHINE_STOP_EXIT,      // debug-exit port; code = (value << 1) | 1
     MACHINE_STOP_CRASH,  // triple fault, emulation failure, internal error; the report was printed
@@ -66,7 +66,7 @@ struct machine_listener {
     // An event of one device: "device-added", "device-removed", "device-disconnected", ... `reason`
     // is NULL if there is none. The callback may be NULL.
     void (*device_event)(void *opaque, const char *event, const char *id, const char *reason);
-    // Follows each machine_kill(), also if the machine had stopped before. May be NULL.
+    // Follows each machine_kill(), even if the machine had stopped before. May be NULL.
     void (*killed)(void *opaque);
     void *opaque;
 };
@@ -111,7 +111,7 @@ void machine_files_close(struct machine_files *files);
 int machine_create(struct machine **machine, const struct machine_config *config,
                    struct machine_files *files, uv_loop_t *loop, struct console_hub *hub,
                    const struct machine_listener *listener, struct error *err);
-// Ends the threads of vCPUs and I/O, and frees everything. NULL is allowed.
+// Stops the threads of vCPUs and I/O, and frees everything. NULL is allowed.
 void machine_destroy(struct machine *machine);
 
 // Runs the machine for the first time.
@@ -135,7 +135,7 @@ int machine_power_button(struct machine *machine, enum button_reason reason, str
 // Stops the machine now. The listener is called before this returns. The data of a deleted disk is
 // lost, which the log then says.
 void machine_kill(struct machine *machine);
-// The same for an end that no user has asked for at this moment, such as a timeout. A machine that
+// The same for a stop that no user has asked for at this moment, such as a timeout. A machine that
 // has the only copy of a disk stays paused instead, as after its guest's shutdown.
 void machine_finish(struct machine *machine);
 // Returns a writable disk of which a file was deleted or replaced, or NULL.

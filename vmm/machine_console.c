@@ -8,8 +8,8 @@
 #include "vmm/machine_guest.h"
 #include "vmm/machine_internal.h"
 
-// A terminal echoes the end of a line at once, or its program does. After this time without an
-// answer, no program reads that port any more.
+// A terminal echoes the end of a line immediately, or its program does. After this time without an
+// answer, no program is still reading that port.
 #define ANSWER_NS (2 * NSEC_PER_SEC)
 
 // ---- output ----

@@ -14,12 +14,12 @@ struct machine;
 // These values are part of the saved state.
 enum console_port { CONSOLE_SERIAL, CONSOLE_VIRTIO, CONSOLE_PORTS };
 
-// Begins as all zero. The threads of both ports write it, and the main thread reads it.
+// Starts as all zero. The threads of both ports write it, and the main thread reads it.
 struct console_route {
     atomic_int last_writer; // enum console_port
     bool is_typing;         // main thread
     enum console_port typing_port;
-    // When the user has ended a line to which the port hasn't written anything since; 0: never.
+    // When the user has finished a line to which the port hasn't written anything since; 0: never.
     _Atomic uint64_t unanswered_ns[CONSOLE_PORTS];
     struct panic_watch panics[CONSOLE_PORTS];
 };

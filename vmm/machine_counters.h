@@ -1,4 +1,4 @@
-// Lets the counters of `ferry stats` and the uptime go on after a migration. Devices and vCPUs
+// Lets the counters of `ferry stats` and the uptime continue after a migration. Devices and vCPUs
 // count from zero in each process, and the totals of the earlier hosts are added in each report.
 // Main thread only.
 #pragma once

@@ -1,4 +1,4 @@
-// Creates a machine's devices in a fixed order, in the PCI slots of its description.
+// Creates a machine's devices in a fixed order, in the PCI slots of its configuration.
 #include <errno.h>
 #include <fcntl.h>
 #include <stdlib.h>
@@ -152,7 +152,7 @@ static struct virtio_environment environment(struct machine *m, struct io_thread
         .machine = &m->bus, .pci = &m->pci, .io_thread = thread, .id = id};
 }
 
-// Ends the thread of one device, together with the device.
+// Stops the thread of one device, together with the device.
 static void end_io_thread(struct machine *m, struct io_thread *thread)
 {
     unsigned i = 0;
@@ -345,7 +345,7 @@ int machine_screen_create(struct device **device, const struct virtio_environmen
     const struct machine_screen *s = &m->screen;
     struct virtio_environment copy = *env;
     int r = machine_screen_create_devices(m, &copy, err);
-    // Also after a failure, so that the devices are destroyed.
+    // Even after a failure, so that the devices are destroyed.
     struct device *devices[] = {s->ps2, s->gpu, s->keyboard, s->tablet, s->clipboard, s->text};
     for (size_t i = 0; i < sizeof(devices) / sizeof(devices[0]) && devices[i]; i++)
         machine_devices_append(m, devices[i]);

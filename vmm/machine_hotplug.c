@@ -387,7 +387,7 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
         return -err->code;
     if (map.has_mark) {
         st.st_size = (off_t)overlay_disk_size((uint64_t)st.st_size);
-        // If another program has enlarged the image, its mark is no longer at the end.
+        // If another program has grown the image, its mark is no longer at the end.
         if (!*size && !disk->read_only)
             *size = (uint64_t)st.st_size;
     }

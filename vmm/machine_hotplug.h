@@ -1,8 +1,8 @@
 // Adds and removes devices while the machine runs. Main thread only.
 //
-// During a migration or snapshot, and after the machine's end, every change is refused. A removed
-// device's memory is freed only when nothing uses it any more: no vCPU runs its handlers, its
-// doorbells, vectors and address ranges are released, its thread has ended, and its disk is
+// During a migration or snapshot, and after the machine stops, every change is refused. A removed
+// device's memory is freed only when it is no longer in use: no vCPU runs its handlers, its
+// doorbells, vectors and address ranges are released, its thread has exited, and its disk is
 // unlocked.
 #pragma once
 
@@ -32,11 +32,11 @@ int machine_add_disk(struct machine *machine, json_t *disk, struct block_files *
 int machine_add_net(struct machine *machine, json_t *net, const int *fds, unsigned fd_count,
                     const struct net_facts *facts, char id[MACHINE_ID_SIZE], struct error *err);
 // Requests that the guest release a disk or network. When it has done so, "device-removed" follows.
-// With `force`, removes the device at once, which may cause errors in the guest. *gone returns
+// With `force`, removes the device immediately, which may cause errors in the guest. *gone returns
 // whether it was removed.
 int machine_remove_device(struct machine *machine, const char *id, bool force, bool *gone,
                           struct error *err);
-// Enlarges a disk's image and notifies the guest. If *size is 0, only reads the present size. *size
+// Grows a disk's image and notifies the guest. If *size is 0, only reads the current size. *size
 // returns the new size.
 int machine_resize_disk(struct machine *machine, const char *id, uint64_t *size, struct error *err);
 // Checks that a disk of `current` bytes may grow to `size` bytes, whether or not its machine is
@@ -53,7 +53,7 @@ void machine_watch_backing(struct machine *machine, unsigned index,
 // Returns a list with the size of each disk, in the order of the configuration. Read-only disks
 // have 0. The caller releases it.
 json_t *machine_disk_sizes(const struct machine *machine);
-// Changes the limits of a disk or network that the object contains, also in the description. *now
+// Changes the limits of a disk or network that the object contains, also in the configuration. *now
 // returns all limits that apply afterwards.
 int machine_set_limits(struct machine *machine, const char *id, const json_t *limits, json_t **now,
                        struct error *err);
@@ -65,11 +65,11 @@ int machine_set_link(struct machine *machine, const char *id, bool up, struct er
 json_t *machine_list_devices(struct machine *machine);
 // Adds whether the device is connected, and why not, if it needs a connection.
 void machine_add_connection(struct machine *machine, struct device *device, json_t *object);
-// Returns the IDs of disks and shared folders whose servers are gone. For networks this is no
+// Returns the IDs of disks and shared folders whose servers have exited. For networks this is no
 // fault: a peer may come later.
 json_t *machine_list_lost(struct machine *machine);
 // Lists the disks that are failing or hanging, with the causes, in the `size` bytes of `text`.
 // Writes "" if there are none. Never waits for an I/O thread.
 void machine_describe_disk_problems(struct machine *machine, char *text, size_t size);
-// Returns the description, and for shared folders that are lost, why: a new object.
+// Returns the configuration, and for shared folders that are lost, why: a new object.
 json_t *machine_describe(struct machine *machine);

@@ -177,7 +177,7 @@ void machine_renewal_stop(struct machine *machine);
 // machine_lease.c: checks whether the lease was lost, and stops the machine if so. Main thread
 // only.
 void machine_lease_check(struct machine *machine);
-// Frees the lease's state. The loop must run once more before its handles are gone.
+// Frees the lease's state. The loop must run once more before its handles are closed.
 void machine_lease_close(struct machine *machine);
 
 // machine_disks.c: locks all disks and, if the machine is managed, claims them for `epoch`. Fails
@@ -189,7 +189,7 @@ void machine_disk_retry(struct machine *machine, unsigned index);
 // While the machine is halted: 0 if no disk holds requests any longer. Otherwise the machine's
 // state can't be saved.
 int machine_disks_settle(struct machine *machine, struct error *err);
-// Flushes and then unlocks the disks, also if flushing fails.
+// Flushes and then unlocks the disks, even if flushing fails.
 void machine_disks_flush_and_unlock(struct machine *machine);
 
 // machine_devices.c: creates buses, devices and their I/O threads in a fixed order.

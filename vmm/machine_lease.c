@@ -23,7 +23,7 @@ struct machine_lease {
     // thread. It comes before the vCPUs' lock, and is never held during I/O.
     pthread_mutex_t lock;
     bool was_running;             // before the lease was lost
-    _Atomic uint64_t deadline_ns; // the latest one, also when the lease is lost
+    _Atomic uint64_t deadline_ns; // the latest one, even when the lease is lost
     uint64_t revision; // of the last call that has lifted or limited the lease in this epoch
     struct execution_trace *trace;
 };

@@ -5,10 +5,10 @@
 //
 // After the deadline the machine is in the state lease-lost. Its vCPUs are stopped, no new I/O is
 // submitted, I/O in flight is awaited and written data is flushed. Only then the disks are
-// unlocked. The memory is kept until the process is ended. At any time,
+// unlocked. The memory is kept until the process is terminated. At any time,
 // machine_lease_reinstate() with a larger epoch resumes it.
 //
-// Lease and epoch are not part of the machine's description or saved state: a migration does not
+// Lease and epoch are not part of the machine's configuration or saved state: a migration does not
 // carry them. Main thread, unless a comment says otherwise.
 #pragma once
 
@@ -30,8 +30,8 @@ struct machine_lease_params {
     // Until when (CLOCK_BOOTTIME) a machine without a deadline must have begun to start, and a
     // receiver accepts its source. 0: until the deadline.
     uint64_t begin_until_ns;
-    // One bit for each disk, in the order of the description, that the machine hasn't used before:
-    // its image and its epoch file may be missing, and are created.
+    // One bit for each disk, in the order of the configuration, that the machine hasn't used
+    // before: its image and its epoch file may be missing, and are created.
     unsigned new_disks;
     // The directory for devices/execution_trace.h, or "" for none. The caller opens the trace.
     char trace[LEASE_TRACE_SIZE];

@@ -30,7 +30,7 @@ static struct name name_of(const char *host, const struct uuid *uuid)
     return name;
 }
 
-// No process accepts the connection, so it stays in the queue until the process ends. The queue is
+// No process accepts the connection, so it stays in the queue until the process exits. The queue is
 // long enough for the few questions.
 static bool machine_lock_find_holder(const struct name *name, struct ucred *holder)
 {

@@ -1,5 +1,5 @@
-// The lock that a machine of a cluster holds from its start until its process has ended, beside the
-// one in the runtime directory. It is a name in the kernel (an abstract Unix socket), and not a
+// The lock that a machine of a cluster holds from its start until its process has exited, beside
+// the one in the runtime directory. It is a name in the kernel (an abstract Unix socket), and not a
 // file. So it holds whatever happens to directories, mounts and configurations, and a second start
 // of the machine fails.
 //
@@ -12,7 +12,7 @@
 #include "base/error.h"
 #include "base/ids.h"
 
-// Returns a descriptor that must stay open until the process ends, or -errno with a message that
+// Returns a descriptor that must stay open until the process exits, or -errno with a message that
 // names the process that has the lock. Waits a moment for one that is about to end.
 int machine_lock_take(const char *host, const struct uuid *uuid, struct error *err);
 // Returns the process that is the machine, or 0 if none is known. Only root and this user can be

@@ -39,7 +39,7 @@ void machine_memory_serve(struct machine *m)
     bool was_running;
     if (machine_freeze(m, &was_running, &(struct error){0}) != 0)
         return;
-    // The freeze serves the guest's requests, and a reset ends the loader.
+    // The freeze serves the guest's requests, and a reset stops the loader.
     const int r = m->ram_loader ? ram_loader_apply(m->ram_loader, halted_ns) : 0;
     machine_unfreeze(m, was_running && r == 0);
     if (r) {

@@ -23,7 +23,7 @@ bool machine_is_held(const struct machine *machine);
 
 // Halts the machine without an event: vCPUs parked, I/O drained. Until machine_unfreeze(), no other
 // caller can resume it. *was_running returns whether it was running. Returns -ECANCELED if the
-// guest has requested its end or a reset, which is handled first.
+// guest has requested a stop or a reset, which is handled first.
 int machine_freeze(struct machine *machine, bool *was_running, struct error *err);
 void machine_unfreeze(struct machine *machine, bool resume);
 // Stops the machine for good, because it runs on the target now.
@@ -36,7 +36,7 @@ int machine_disks_release(struct machine *machine, struct error *err);
 // disk.
 int machine_disks_acquire(struct machine *machine, struct error *err);
 
-// Makes a disk's completed writes durable, also while the guest runs. Never flush the disk's
+// Makes a disk's completed writes durable, even while the guest runs. Never flush the disk's
 // descriptor instead: the guest would miss the error. Any thread, while the machine is held.
 int machine_disk_sync(struct machine *machine, unsigned index, struct error *err);
 // As virtio_blk_track_cache() and virtio_blk_oldest_request(). Any thread, while the machine is
@@ -45,8 +45,8 @@ void machine_disk_track_cache(struct machine *machine, unsigned index,
                               struct block_changes *changes, uint64_t bytes_per_second);
 uint64_t machine_disk_oldest_request(struct machine *machine, unsigned index);
 
-// Locks the file of a writable qcow2 disk and starts its server, or ends the server and unlocks the
-// file. Does nothing for other disks. Any thread, while the guest doesn't run.
+// Locks the file of a writable qcow2 disk and starts its server, or stops the server and unlocks
+// the file. Does nothing for other disks. Any thread, while the guest doesn't run.
 int machine_disk_open_server(struct machine *machine, unsigned index, bool open, struct error *err);
 
 // ---- comparing the disks of both sides of a migration (docs/internals/migration.md) ----
@@ -102,7 +102,7 @@ uint64_t machine_disk_find_data(struct machine *machine, unsigned index, uint64_
                                 uint64_t end);
 // How many bytes of the disk are no holes.
 uint64_t machine_disk_data(struct machine *machine, unsigned index);
-// Reads a part of the disk that begins at a page. `buffer` begins at a page too, and has whole
+// Reads a part of the disk that starts at a page. `buffer` starts at a page too, and has whole
 // pages. Any thread, while the machine is held. 0 or -errno with a message.
 int machine_disk_read(struct machine *machine, unsigned index, uint8_t *buffer, size_t length,
                       uint64_t offset, struct error *err);
@@ -113,10 +113,10 @@ int machine_disk_write(struct machine *machine, unsigned index, const uint8_t *b
                        uint64_t length, uint64_t offset);
 int machine_disk_flush_writes(struct machine *machine, unsigned index);
 
-// Reads a part of a disk's file that begins at a page, into whole pages: the file may be open for
+// Reads a part of a disk's file that starts at a page, into whole pages: the file may be open for
 // direct I/O. It can end within the last page. Returns 0 or -errno.
 int machine_file_read(int fd, uint8_t *buffer, size_t length, uint64_t offset);
-// Finds a file that the machine writes to, by its path in the description. Returns the machine's
+// Finds a file that the machine writes to, by its path in the configuration. Returns the machine's
 // descriptor, or -1. That of a qcow2 disk only identifies the file. *disk returns the disk whose
 // image it is, else -1, and *map_fd the map of an overlay, else -1. Main thread.
 int machine_find_file(const struct machine *machine, const char *path, int *disk, int *map_fd);
@@ -130,8 +130,8 @@ void machine_disks_disown(struct machine *machine, unsigned disks);
 // Whether the disk is one of those. `st` then returns the status of its file, or zeroes.
 bool machine_disk_is_disowned(const struct machine *machine, unsigned index, struct stat *st);
 
-// Returns the size of a disk and the time of its last change. Fails if its files lack something
-// that the guest has written. `flush` makes them durable first. The machine is halted.
+// Returns the size of a disk and the time of its last change. Fails if its files are missing
+// something that the guest has written. `flush` makes them durable first. The machine is halted.
 int machine_disk_fingerprint(struct machine *machine, unsigned index, bool flush, uint64_t *size,
                              uint64_t *changed_ns, struct error *err);
 // The same for a descriptor. Returns 0 or -errno. The time is 0 for a block device, which has none.

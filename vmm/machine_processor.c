@@ -82,7 +82,7 @@ int machine_processor_set_frequency(struct machine *m, struct error *err)
 int machine_processor_check_state(struct machine *m, const struct vcpu_state *state,
                                   struct error *err)
 {
-    // Usually the description had the same value, which is checked. That of an old snapshot has
+    // Usually the configuration had the same value, which is checked. That of an old snapshot has
     // none.
     int r = 0;
     for (uint32_t i = 0; i < state->msrs->nmsrs && !r; i++) {

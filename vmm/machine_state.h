@@ -17,7 +17,7 @@
 // The machine must be halted.
 int machine_state_save(struct machine *machine, struct byte_writer *writer, struct error *err);
 struct machine_gap;
-// Loads the state into a machine with the same description that has not run yet. machine_clock.h
+// Loads the state into a machine with the same configuration that has not run yet. machine_clock.h
 // describes `gap`. The source may be hostile. After a failure, the machine must not be started.
 int machine_state_load(struct machine *machine, struct byte_reader *reader,
                        const struct machine_gap *gap, struct error *err);

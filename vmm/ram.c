@@ -57,8 +57,8 @@ static void *ram_map_huge_pages(uint64_t size, struct error *err)
     return start;
 }
 
-// If a NUMA node or a control group lacks huge pages, this fails, and the guest gets no SIGBUS
-// later.
+// If a NUMA node or a control group is short of huge pages, this fails, and the guest gets no
+// SIGBUS later.
 static int ram_preallocate(struct guest_memory *memory, struct host_memory *host, struct error *err)
 {
     if (madvise(memory->regions[0].hva, 0, MADV_POPULATE_WRITE) != 0)

@@ -5,7 +5,7 @@
 // new memory. For each step the machine is halted briefly: the pages that the guest has changed are
 // copied, and the new memory replaces that part of the mapping.
 //
-// At the host's margin of memory (vmm/host_memory.h), or after an error, the loader ends, and the
+// At the host's margin of memory (vmm/host_memory.h), or after an error, the loader exits, and the
 // rest of RAM stays mapped from the file.
 //
 // Threads: call all functions on the main thread.
@@ -19,7 +19,7 @@
 struct ram_loader;
 
 // Signals `wake_up` when a step is ready, and again each second until it is applied. The arguments
-// must outlive the loader, which closes `host` at its end. Returns NULL if it lacks resources.
+// must outlive the loader, which closes `host` on exit. Returns NULL if it runs out of resources.
 struct ram_loader *ram_loader_start(struct guest_memory *memory, struct host_memory *host,
                                     uv_async_t *wake_up);
 // Whether a step waits for ram_loader_apply(). NULL is allowed.
@@ -28,5 +28,5 @@ bool ram_loader_is_ready(const struct ram_loader *loader);
 // way. `halted_ns` is the CLOCK_MONOTONIC time at which the machine began to halt. Returns 0, or
 // -errno if the kernel has taken a part of RAM away: then the machine can't continue.
 int ram_loader_apply(struct ram_loader *loader, uint64_t halted_ns);
-// Ends the thread, and frees the loader. NULL is allowed.
+// Stops the thread, and frees the loader. NULL is allowed.
 void ram_loader_stop(struct ram_loader *loader);

@@ -208,7 +208,7 @@ static int list_lock(const struct runtime_dir *dir, struct error *err)
 // All files that ferry creates in a machine's directory, and the same with RUNTIME_PREVIOUS. ferry
 // removes no other files, and keeps the directory if there are any.
 static const char *const machine_files[] = {
-    // A start and the end of the machine's process remove these.
+    // A start and the exit of the machine's process remove these.
     "control.sock", "console.sock", "lease.sock", "ssh-answer", START_ERROR,
     // A start keeps these as the files of the previous run. The last two belong to a command.
     "exit.json", "console.log", "console.earlier", "log", "stop-request", RUNTIME_COMMAND_RECORD,
@@ -260,8 +260,8 @@ static void runtime_dir_remove_files(int machine_fd, int count)
         unlinkat(machine_fd, machine_files[i], 0);
 }
 
-// Renames a file. Afterwards `from` is gone, and `to` is either that file or missing. So the files
-// of two runs never mix.
+// Renames a file. Afterwards `from` no longer exists, and `to` is either that file or missing. So
+// the files of two runs never mix.
 static void runtime_dir_replace_file(int machine_fd, const char *from, const char *to)
 {
     if (renameat(machine_fd, from, machine_fd, to) == 0)
@@ -296,14 +296,14 @@ static int runtime_dir_remove_machine(const struct runtime_dir *dir, const char 
     return 0;
 }
 
-// Reserves disk space for exit.json. A machine must be able to record its end while the disk is
+// Reserves disk space for exit.json. A machine must be able to record its exit while the disk is
 // full. Otherwise its process would seem to have died, and it would be started again.
 static void set_exit_aside(int machine_fd)
 {
     int fd = openat(machine_fd, "exit.json.new",
                     O_WRONLY | O_CREAT | O_TRUNC | O_NOFOLLOW | O_CLOEXEC, 0600);
     if (fd < 0)
-        return; // writing at the machine's end may still succeed
+        return; // writing when the machine stops may still succeed
     (void)!fallocate(fd, 0, 0, EXIT_SIZE);
     close(fd);
 }
@@ -391,7 +391,7 @@ static int check_socket_path(const struct runtime_dir *dir, const char *name, st
                      dir->path, name, length, LOCAL_SOCKET_PATH_LIMIT - 1);
 }
 
-// Refuses a machine that only looks dead. An honest process ends just after it has freed its lock.
+// Refuses a machine that only looks dead. An honest process exits just after it has freed its lock.
 static int runtime_dir_check_hidden(const struct runtime_dir *dir, const char *name,
                                     struct error *err)
 {

@@ -11,10 +11,10 @@
 //   DIR/NAME/ssh-answer  changed when the machine's SSH server has answered ferry
 //   DIR/NAME/restart     locked by a process that will start the machine again
 //                        (host/machines/supervisor.h)
-//   DIR/NAME/exit.json   how the last run ended; missing if a signal ended the process
+//   DIR/NAME/exit.json   how the last run ended; missing if a signal terminated the process
 //   DIR/NAME/*.previous  the logs and the end of the run before
 //
-// All locks are OFD locks. The kernel releases them when the process ends, in whatever way, and
+// All locks are OFD locks. The kernel releases them when the process exits, in whatever way, and
 // they can be checked without taking them. Only NAME/lock shows whether a machine is alive: if no
 // process holds it, the machine is dead, whatever other files exist. NAME/lock is taken and NAME is
 // removed only under DIR/.lock. So a directory is never removed while a process has just locked it.
@@ -56,7 +56,7 @@ int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err)
 // The directory of one machine, held by the machine's process.
 struct runtime_machine {
     int fd;             // the directory
-    int lock_fd;        // locked; the name is free when this is closed or the process ends
+    int lock_fd;        // locked; the name is free when this is closed or the process exits
     int kept_files_end; // for runtime_machine_undo_claim()
     char name[NAME_LIMIT + 1];
     char path[PATH_MAX];
@@ -102,9 +102,10 @@ void runtime_machine_undo_claim(const struct runtime_dir *dir, struct runtime_ma
 // Whether the machine's process is alive: 1 or 0. Returns -ENOENT if there is no such machine, or
 // another -errno if the answer is unknown (no free descriptors, for example).
 int runtime_dir_is_alive(const struct runtime_dir *dir, const char *name);
-// Whether the process is alive, or that is unknown. An error is no proof that a machine has ended.
+// Whether the process is alive, or that is unknown. An error is no proof that a machine has
+// stopped.
 bool runtime_dir_may_run(const struct runtime_dir *dir, const char *name);
-// The receiver of a cancelled or failed migration needs a moment to end, and holds the name until
+// The receiver of a canceled or failed migration needs a moment to exit, and holds the name until
 // then. Waits some seconds while a machine of this name is arriving. Returns 0, or -EBUSY with a
 // message if it still is.
 int runtime_dir_await_receiver(const struct runtime_dir *dir, const char *name, struct error *err);
@@ -122,7 +123,7 @@ json_t *runtime_dir_read_exit(const struct runtime_dir *dir, const char *name);
 // Opens the file that will become the exit.json of a running machine, so that it can be read even
 // if the machine is then removed or started again. Returns a descriptor or -errno.
 int runtime_dir_open_exit(const struct runtime_dir *dir, const char *name);
-// Like runtime_dir_read_exit(), after the machine's end. `fd` may be negative, and stays open.
+// Like runtime_dir_read_exit(), after the machine stops. `fd` may be negative, and stays open.
 json_t *runtime_dir_read_open_exit(int fd);
 // Notes why a start that no user has waited for has failed, unless the machine runs. The note lasts
 // until the next start.
@@ -141,7 +142,7 @@ bool runtime_dir_has_stopped_on_request(const struct runtime_dir *dir, const cha
 // if the log contains none.
 enum { RUNTIME_DEATH_SIZE = 400 };
 void runtime_dir_read_death(const struct runtime_dir *dir, const char *name, char *out);
-// Returns how the previous run has ended as a new object: its exit.json, or else {"reason": "died",
+// Returns how the previous run ended as a new object: its exit.json, or else {"reason": "died",
 // "death": TEXT}. Returns NULL if there was no such run.
 json_t *runtime_dir_read_previous_end(const struct runtime_dir *dir, const char *name);
 // Renames a stopped machine's directory, if there is one. Either name may be a hidden one. If `to`

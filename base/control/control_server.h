@@ -64,7 +64,7 @@ struct control_service {
 int control_server_create(struct control_server **server, uv_loop_t *loop, int listen_fd,
                           const struct control_service *service, struct error *err);
 // Closes all connections. Unanswered requests are dropped; answering them later is allowed and has
-// no effect. The loop must run once more before the server's handles are gone. NULL is allowed.
+// no effect. The loop must run once more before the server's handles are closed. NULL is allowed.
 void control_server_destroy(struct control_server *server);
 // Serves a client that connected in another way. `fd` is a connected non-blocking stream socket,
 // which belongs to the server on success. The client can call the methods of `service`, within the

@@ -14,7 +14,7 @@
 #include "base/log.h"
 #include "base/retry.h"
 
-enum { BUSY_MS = 2000 }; // how long to wait until another listener at this path ends
+enum { BUSY_MS = 2000 }; // how long to wait until another listener on this path exits
 
 static int fill_address(struct sockaddr_un *address, const char *path, struct error *err)
 {
@@ -30,7 +30,7 @@ static int fill_address(struct sockaddr_un *address, const char *path, struct er
     return 0;
 }
 
-// Whether no process uses the socket at this address any more. If that is unknown, the answer is
+// Whether the socket at this address is no longer in use. If that is unknown, the answer is
 // no. Connecting a datagram socket does not disturb a listener: the kernel refuses the connection
 // if no process has the socket, and otherwise reports the wrong type (EPROTOTYPE).
 static bool is_abandoned(const struct sockaddr_un *address)
@@ -82,7 +82,7 @@ static int report_busy(const char *path, struct error *err)
 }
 
 // Binds to `path` and replaces an abandoned socket. Waits a moment for a listener that is about to
-// end, such as the helper of a machine that was just killed.
+// exit, such as the helper of a machine that was just killed.
 static int bind_path(int fd, const struct sockaddr_un *address, const char *path, struct error *err)
 {
     struct retry retry = retry_begin(BUSY_MS, 20);

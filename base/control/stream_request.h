@@ -1,4 +1,4 @@
-// Begins a stream with another host's ferryd (cluster/api/streams/stream.h has the protocol).
+// Starts a stream with another host's ferryd (cluster/api/streams/stream.h has the protocol).
 #pragma once
 
 #include <jansson.h>

@@ -267,7 +267,7 @@ int path_move(const char *from, const char *to)
         return target;
     if (renameat2(source, old_name, target, new_name, RENAME_NOREPLACE) == 0)
         return 0;
-    if (errno != EINVAL) // NFS and FUSE lack that flag
+    if (errno != EINVAL) // NFS and FUSE don't support that flag
         return -errno;
     if (faccessat(target, new_name, F_OK, AT_SYMLINK_NOFOLLOW) == 0)
         return -EEXIST;

@@ -31,7 +31,7 @@ int path_link_unnamed(int fd, const char *path);
 
 // ---- files that an operator or a tenant of a cluster has named ----
 
-// Confines the paths that begin with `prefix`, for the rest of this process. The prefix is
+// Confines the paths that start with `prefix`, for the rest of this process. The prefix is
 // DIRECTORY/FILE, and FILE has no "..". The functions above then follow no link at all below the
 // directory. They fail with -EPERM if a file lies below a private directory, or has several hard
 // links, so that it may belong elsewhere. Returns 0 or -ENOMEM.

@@ -9,7 +9,7 @@
 
 enum { DIGEST_PIECE = 64 * 1024 };
 
-// Whether a piece of the file is in a hole. `data` has where the next data begin.
+// Whether a piece of the file is in a hole. `data` has where the next data starts.
 static bool digest_is_hole(int fd, uint64_t offset, size_t length, uint64_t *data)
 {
     if (*data <= offset)

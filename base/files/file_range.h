@@ -1,4 +1,4 @@
-// Reads and writes ranges of files, and streams, completely, also if signals interrupt that.
+// Reads and writes ranges of files, and streams, completely, even if signals interrupt that.
 #pragma once
 
 #include <stdbool.h>
@@ -21,7 +21,7 @@ int file_range_zero(int fd, uint64_t length, uint64_t offset);
 
 // Only these functions ask for a file's holes. They move the file's position, and never fail: where
 // the file system doesn't answer, everything may be data. NFS 4.2 refuses the question if the
-// process has given up its rights after it opened the file.
+// process has given up its privileges after it opened the file.
 
 // Returns the offset of the first byte from `offset` on that may be data, at most `end`.
 uint64_t file_range_skip_hole(int fd, uint64_t offset, uint64_t end);

@@ -11,5 +11,5 @@ struct file_watch {
 };
 
 // Returns whether a file has changed since the last call. A file that is missing counts as one. The
-// first call remembers the present files.
+// first call remembers the current files.
 bool file_watch_changed(struct file_watch *watch);

@@ -262,7 +262,7 @@ static bool path_links_is_stable(const json_t *record, const char *location)
     return record && (st.st_uid == 0 || st.st_uid == geteuid()) && path_links_is_local(directory);
 }
 
-// Whoever can change these links can also replace the machines' descriptions.
+// Whoever can change these links can also replace the machines' configurations.
 static bool path_links_leads_to_own(const json_t *link)
 {
     static const char *const entries[] = {"machines", "images"};

@@ -33,7 +33,7 @@ int path_links_follow(const char *path, char resolved[PATH_MAX]);
 // Resolves a path that a user names. Fails with -ELOOP at a link that a guest or another host may
 // have made, if the path ends outside that shared directory. `links` may be NULL.
 int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links, struct error *err);
-// A resolved path may begin with a link of the kernel, such as /proc/12/fd/3, which stands for an
+// A resolved path may start with a link of the kernel, such as /proc/12/fd/3, which stands for an
 // open file. Returns the length of that part, or 0.
 size_t path_links_measure_anchor(const char *resolved);
 

@@ -13,8 +13,8 @@
 #include "base/files/regular_file.h"
 #include "base/files/sync_directory.h"
 
-// The file to remove if a signal ends this process, or "". A command writes only one such file at a
-// time.
+// The file to remove if a signal terminates this process, or "". A command writes only one such
+// file at a time.
 static char unfinished[NAME_MAX + 1];
 static int unfinished_directory;
 
@@ -22,8 +22,8 @@ static void remove_unfinished(int number)
 {
     if (unfinished[0])
         unlinkat(unfinished_directory, unfinished, 0);
-    raise(number); // SA_RESETHAND restored the default action, so the signal ends the process when
-                   // this returns
+    raise(number); // SA_RESETHAND restored the default action, so the signal terminates the process
+                   // when this returns
 }
 
 static void whole_file_remove_at_signal(int directory, const char *name)

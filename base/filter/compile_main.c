@@ -296,7 +296,7 @@ static scmp_filter_ctx compile(int kind)
     scmp_filter_ctx context = seccomp_init(SCMP_ACT_TRAP);
     if (!context)
         compile_main_fail("preparing", kind_names[kind], -ENOMEM);
-    // Calls of other ABIs (32-bit and x32) have other numbers. They end the process.
+    // Calls of other ABIs (32-bit and x32) have other numbers. They terminate the process.
     int r = seccomp_attr_set(context, SCMP_FLTATR_ACT_BADARCH, SCMP_ACT_KILL_PROCESS);
     if (r == 0)
         r = seccomp_attr_set(context, SCMP_FLTATR_CTL_OPTIMIZE, 2); // a search tree

@@ -3,7 +3,7 @@
 FILTER_COMPILER := $(B)/gen/base/filter/compile
 FILTER_HEADER := $(B)/gen/base/filter/filters.h
 
-# For this machine, whatever flavour ferry itself is built in.
+# For this machine, whatever flavor ferry itself is built in.
 $(FILTER_COMPILER): base/filter/compile_main.c base/filter/thread_filter.h base/filter/module.mk
 	@mkdir -p $(@D)
 	@echo "CC   $<"

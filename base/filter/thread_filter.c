@@ -48,8 +48,8 @@ static void on_denied(int signal_number, siginfo_t *info, void *context)
                   "sandbox: thread '%s' attempted blocked system call %s (%d). Unless this was an "
                   "attack, please report it as a bug. As a workaround, use --sandbox off",
                   thread, call_name(info->si_syscall), info->si_syscall);
-    // SA_RESETHAND has removed the handler, so the signal, sent again, ends the process when this
-    // function returns.
+    // SA_RESETHAND has removed the handler, so the signal, sent again, terminates the process when
+    // this function returns.
     syscall(SYS_tgkill, getpid(), syscall(SYS_gettid), signal_number);
 }
 

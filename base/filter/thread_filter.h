@@ -4,8 +4,8 @@
 // The filters are compiled when ferry is built (base/filter/compile_main.c, with libseccomp) and
 // are constants here. So a machine neither loads that library nor spends time on compiling.
 //
-// A call that no rule allows ends the process, because the caller is either an attacker or a bug,
-// and neither may continue. The last line of the log names the thread and the call.
+// A call that no rule allows terminates the process, because the caller is either an attacker or a
+// bug, and neither may continue. The last line of the log names the thread and the call.
 //
 // Filters are used only after thread_filter_arm(), which main() calls before it starts a thread.
 // That flag is the only state here.
@@ -31,8 +31,8 @@ enum { THREAD_FILTER_OWN_PROCESS = 0x7e44f11e };
 int thread_filter_arm(void);
 bool thread_filter_is_armed(void);
 
-// Puts the calling thread behind the filter. Does nothing if the filters are not enabled. Ends the
-// process on failure, because the thread must not run without its filter.
+// Puts the calling thread behind the filter. Does nothing if the filters are not enabled.
+// Terminates the process on failure, because the thread must not run without its filter.
 void thread_filter_enter(enum thread_filter kind);
 
 // Whether this kernel supports filters.

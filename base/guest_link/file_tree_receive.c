@@ -75,7 +75,7 @@ static int tree_fail(struct tree_receiver *t, int code, const struct tree_entry 
 
 // ---- files and links ----
 
-// A pipe that is writable takes PIPE_BUF bytes at once. So a stalled reader can't delay a signal.
+// A pipe that is writable takes PIPE_BUF bytes at a time. So a stalled reader can't delay a signal.
 static int tree_write(struct tree_receiver *t, int fd, const struct tree_entry *entry)
 {
     struct guest_channel limits = *t->channel;
@@ -289,7 +289,7 @@ static void tree_limit_space(struct tree_receiver *t, const char *path)
     if (r && r != -ENODATA)
         return;
     t->bytes_left = MIN(t->bytes_left, r ? UINT64_MAX : space.available / 10 * 9);
-    // Some FUSE file systems never report free inodes. One that really has none refuses by itself.
+    // Some FUSE file systems never report free inodes. One that really has none refuses on its own.
     t->entries_left = space.files_available ? space.files_available / 10 * 9 : UINT64_MAX;
 }
 

@@ -1,5 +1,5 @@
 // The frames between clients, a machine and ferry-guest (docs/internals/guest-program.md). The code
-// of this folder is also part of ferry-guest, so it uses only the C library.
+// of this directory is also part of ferry-guest, so it uses only the C library.
 #pragma once
 
 #include "base/bytes.h"
@@ -17,7 +17,7 @@ enum guest_frame_type {
     GUEST_FRAME_CLOSE = 5,
     // Between the machine and the program:
     GUEST_FRAME_READY = 16,       // the program has started
-    GUEST_FRAME_GONE = 17,        // the connection of a session's client has ended
+    GUEST_FRAME_GONE = 17,        // the connection of a session's client has closed
     GUEST_FRAME_NEW_PROCESS = 18, // how many milliseconds all sessions wait for their clients
     GUEST_FRAME_TIME = 19,        // nanoseconds since 1970
     // Between a client and the machine:

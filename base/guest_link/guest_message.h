@@ -38,7 +38,7 @@ enum guest_message_type {
 enum guest_purpose {
     GUEST_FOR_FERRY = 0, // ferry's own script
     GUEST_FOR_EXEC = 1,
-    GUEST_FOR_RUN = 2, // the kernel's log begins with the boot, and GUEST_MESSAGE_STARTED is sent
+    GUEST_FOR_RUN = 2, // the kernel's log starts with the boot, and GUEST_MESSAGE_STARTED is sent
 };
 
 enum {
@@ -64,7 +64,7 @@ struct guest_channel {
 void guest_channel_open(struct guest_channel *channel, int fd);
 void guest_channel_close(struct guest_channel *channel);
 
-// All return 0 or -errno with a message: -ECONNRESET if the session has ended, and -EREMOTEIO if
+// All return 0 or -errno with a message: -ECONNRESET if the session has closed, and -EREMOTEIO if
 // the other side has sent GUEST_MESSAGE_ERROR.
 int guest_message_send(struct guest_channel *channel, uint8_t type, const void *bytes,
                        size_t length, struct error *err);

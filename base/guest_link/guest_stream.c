@@ -26,7 +26,7 @@ void guest_stream_transfer(struct guest_stream *s)
     if (length)
         n = send(s->fd, s->in + s->delivered % WINDOW, length, MSG_DONTWAIT | MSG_NOSIGNAL);
     if (n < 0 && (errno == EPIPE || errno == ECONNRESET))
-        n = (ssize_t)length; // the reader has ended, and needs no more
+        n = (ssize_t)length; // the reader has exited, and needs no more
     if (n > 0) {
         s->delivered += (size_t)n;
         s->owes_ack = true;

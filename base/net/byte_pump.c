@@ -95,7 +95,7 @@ static enum step byte_pump_write(const struct byte_pump_end *end, struct flow *f
     return step_of(end, n);
 }
 
-// Returns false at `stop`, or if an end is gone while the other one takes nothing.
+// Returns false at `stop`, or if an end is closed while the other one takes nothing.
 static bool byte_pump_wait(const struct byte_pump_end ends[2], const struct flow flows[2], int stop)
 {
     struct pollfd fds[5] = {{.fd = stop, .events = POLLIN | POLLRDHUP}};

@@ -13,9 +13,9 @@ struct byte_pump_end {
     size_t skip; // so many of the first bytes from this end are not passed on
 };
 
-// Returns when one end has ended its stream, and the other one has all of it, or when `stop` can be
-// read or is closed (-1: never). From a socket that only sends no more, the pump goes on in the
-// other direction. The descriptors and sessions stay the caller's.
+// Returns when one end has closed its stream, and the other one has all of it, or when `stop` can
+// be read or is closed (-1: never). From a socket that only sends no more, the pump continues in
+// the other direction. The descriptors and sessions stay the caller's.
 void byte_pump_run(const struct byte_pump_end ends[2], int stop);
 // Connects standard input and output to a socket.
 void byte_pump_stdio(int fd);

@@ -5,9 +5,9 @@
 //
 // A connector connects only to the host of the migration's target: to the port of the control
 // connection, and to one other port, which the target chooses for the data. If a Unix socket leads
-// to the target, all connections go there. It ends when the machine closes the socket. A guest that
-// has taken over the process would not do so. Therefore it also ends by itself after a day, or
-// after more connections than a migration needs.
+// to the target, all connections go there. It exits when the machine closes the socket. A guest
+// that has taken over the process would not do so. Therefore it also exits on its own after a day,
+// or after more connections than a migration needs.
 #pragma once
 
 #include <stdatomic.h>
@@ -24,7 +24,7 @@ struct connector_target {
 };
 
 // Serves the machine at the other end of `socket` (SOCK_SEQPACKET). Returns when the connector has
-// ended.
+// exited.
 void connector_serve(int socket, const struct connector_target *target);
 // The same in a thread. *socket is the machine's end.
 int connector_start_thread(const struct connector_target *target, int *socket, struct error *err);

@@ -44,7 +44,7 @@ bool tcp_has_local_peer(int fd)
 void tcp_limit_silence(int fd, unsigned limit_ms, bool may_pause)
 {
     enum { PROBES = 3 };
-    // The probes only begin after half of the time, so that a connection with a request now and
+    // The probes only start after half of the time, so that a connection with a request now and
     // then needs none.
     int on = 1, probes = PROBES, idle = (int)(limit_ms / 1000 / 2), seconds = idle / PROBES;
     unsigned unacknowledged = may_pause ? 0 : limit_ms;

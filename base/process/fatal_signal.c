@@ -85,8 +85,8 @@ static void on_end(int number, siginfo_t *info, void *context)
     else
         log_error(FATAL_SIGNAL_PREFIX "received %s from PID %d (UID %u)", name, (int)info->si_pid,
                   info->si_uid);
-    // SA_RESETHAND has removed the handler, so the signal, sent again, ends the process when this
-    // function returns. It is sent before the stack is read, because reading it may fault.
+    // SA_RESETHAND has removed the handler, so the signal, sent again, terminates the process when
+    // this function returns. It is sent before the stack is read, because reading it may fault.
     syscall(SYS_tgkill, getpid(), syscall(SYS_gettid), number);
     if (info->si_code > 0 || info->si_pid == getpid())
         log_stack((const uintptr_t *)c->uc_mcontext.gregs[REG_RSP]);
@@ -95,7 +95,8 @@ static void on_end(int number, siginfo_t *info, void *context)
 void fatal_signal_install(void)
 {
     struct sigaction action = {.sa_sigaction = on_end, .sa_flags = SA_SIGINFO | (int)SA_RESETHAND};
-    // Other signals stay open: a second fault inside the handler ends the process at once.
+    // Other signals stay open: a second fault inside the handler terminates the process
+    // immediately.
     sigemptyset(&action.sa_mask);
     for (int i = 0; i < COUNT_OF_FAULTS && !FAULTS_ARE_REPORTED; i++)
         sigaction(faults[i], &action, NULL);

@@ -16,8 +16,9 @@ static bool own_program_has_trusted_owner(const char *path)
            (found.st_uid == own.st_uid || found.st_uid == 0 || found.st_uid == geteuid());
 }
 
-// If this program lies in a folder such as /tmp, any user could put a file or a folder beside it.
-// So each part of `path` after this program's own folder, which has `length` bytes, is checked.
+// If this program lies in a directory such as /tmp, any user could put a file or a directory beside
+// it. So each part of `path` after this program's own directory, which has `length` bytes, is
+// checked.
 static bool own_program_is_installed(char *path, int length)
 {
     for (char *slash = path + length; (slash = strchr(slash + 1, '/'));) {

@@ -13,7 +13,7 @@ struct process_spawn {
     const char *const *environment;   // NULL at the end; NULL: empty
     int fds[PROCESS_SPAWN_FDS_LIMIT]; // become its descriptors 0, 1, ...; -1 is /dev/null
     unsigned fd_count;                // at least 3
-    // The signal that it gets when the calling thread ends. 0: it isn't the caller's child,
+    // The signal that it gets when the calling thread exits. 0: it isn't the caller's child,
     // unless `stays_child` says so.
     int death_signal;
     bool stays_child; // the caller reaps the process, which may outlive the caller
@@ -26,7 +26,7 @@ struct process_spawn {
 };
 
 // The program has a session of its own, and the default action for all signals. If it can't be
-// executed, the process says so on its standard error, and ends with status 127. Other threads may
+// executed, the process says so on its standard error, and exits with status 127. Other threads may
 // run. Returns the child's ID, 0 if it is no child, or -errno.
 pid_t process_spawn(const struct process_spawn *spawn);
 

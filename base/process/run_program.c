@@ -18,7 +18,7 @@
 
 enum { OUTPUT_LIMIT = 64 << 20, KILL_MS = 1000 };
 
-// Programs such as nft and dnsmasq are here. The PATH of cron and of a plain `su` lacks them.
+// Programs such as nft and dnsmasq are here. The PATH of cron and of a plain `su` omits them.
 #define SYSTEM_FOLDERS "/usr/local/sbin:/usr/sbin:/sbin"
 
 static int refuse_missing(const char *name, const char *package, struct error *err)
@@ -85,7 +85,7 @@ destroy_actions:
     return -r;
 }
 
-// Removes what a program prints for terminals: carriage returns, colours and window titles.
+// Removes what a program prints for terminals: carriage returns, colors and window titles.
 static void program_strip_formatting(char *text)
 {
     const char *from = text;
@@ -127,7 +127,7 @@ void program_read_reason(int errors, char *line, size_t size)
         line[--length] = 0;
     const char *last = strrchr(line, '\n');
     last = last ? last + 1 : line;
-    last += strspn(last, " "); // LVM's programs begin with blanks
+    last += strspn(last, " "); // LVM's programs start with blanks
     memmove(line, last, strlen(last) + 1);
 }
 

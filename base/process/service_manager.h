@@ -17,7 +17,7 @@ struct service_manager {
 void service_manager_find(struct service_manager *manager);
 // Sends one or more lines. An error is ignored: the service manager has its own time limits.
 void service_manager_notify(const struct service_manager *manager, const char *lines);
-// Returns how many listening sockets the service manager has passed (sd_listen_fds(3)). They begin
+// Returns how many listening sockets the service manager has passed (sd_listen_fds(3)). They start
 // at SERVICE_MANAGER_FIRST_FD. Removes its variables from the environment.
 enum { SERVICE_MANAGER_FIRST_FD = 3 };
 unsigned service_manager_take_sockets(void);

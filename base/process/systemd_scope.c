@@ -122,7 +122,7 @@ bool systemd_service_find_forking(pid_t pid, struct systemd_service *service)
     return true;
 }
 
-// systemd stops a scope with SIGKILL at once if it can't send SIGTERM to all that is there. A
+// systemd stops a scope with SIGKILL immediately if it can't send SIGTERM to all that is there. A
 // user's manager may not signal KVM's kernel thread, and systemd 252 can't list threaded control
 // groups. So this service stops before the scope: it sends the signal, and waits.
 static void systemd_call_add_stopper(struct systemd_call *call, const char *stopper,

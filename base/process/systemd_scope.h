@@ -1,5 +1,5 @@
 // Moves a running process to a new scope unit of systemd, as `systemd-run --scope` does. The
-// process then no longer ends with the login or the service that has started it.
+// process then no longer exits with the login or the service that has started it.
 //
 // Root gets a scope of the system in machine.slice, which stops after ferry-machines.service, and
 // before the network and the file systems. Other users get one of their own service manager.

@@ -29,7 +29,7 @@ static void on_end_signal(int number, siginfo_t *info, void *context)
 {
     bool is_fault = number == SIGSEGV || number == SIGBUS || number == SIGFPE || number == SIGILL;
     terminal_restore();
-    // Restore the signal's earlier action and repeat the signal. A fault repeats by itself when
+    // Restore the signal's earlier action and repeat the signal. A fault repeats automatically when
     // this handler returns, so that an earlier handler sees the address of the fault.
     sigaction(number, &before[number], NULL);
     if (!is_fault || info->si_code <= 0)

@@ -15,7 +15,7 @@ struct typed_input {
     void (*choose)(void *opaque, uint8_t key); // the next key, unless that is Ctrl-] again
     void *opaque;
 
-    // These begin as zero.
+    // These start as zero.
     bool in_menu;
     struct byte_writer waiting;
     size_t taken; // of `waiting`

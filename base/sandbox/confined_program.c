@@ -113,7 +113,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
     struct error err = {0};
     if (p->has_network)
         confined_program_add_proxies(environment + FIXED_VARIABLES);
-    log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // the caller says once what this host lacks
+    log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // the caller says once what this host is missing
     int r = sandbox_shut(&allowed, &err);
     if (!r && fchdir(p->directory) != 0)
         r = error_set_errno(&err, errno, "cannot change directory");
@@ -127,7 +127,7 @@ static void become_program(const struct confined_program *p, uid_t user, const s
         if (r)
             error_set_errno(&err, -r, "cannot set resource limits");
     }
-    // Ends with the caller. Becoming another user would have reset this.
+    // Exits with the caller. Becoming another user would have reset this.
     prctl(PR_SET_PDEATHSIG, SIGKILL);
     if (getppid() != caller)
         _exit(127);
@@ -168,7 +168,7 @@ static int give_directory(int directory, uid_t user, gid_t group)
     return r;
 }
 
-// Keeps the last line of what the program reports. It ends with a newline until the next begins.
+// Keeps the last line of what the program reports. It ends with a newline until the next starts.
 static void confined_program_read_errors(struct confined_program *p, const char *bytes,
                                          size_t length)
 {
@@ -287,7 +287,7 @@ int confined_program_run(struct confined_program *p, struct error *err)
     p->complaint[0] = 0;
     if (access(p->arguments[0], X_OK) != 0)
         return error_set(err, ENOENT, "%s is not installed", p->arguments[0]);
-    // In containers that lack such IDs, the program stays root, without capabilities.
+    // In containers that don't have such IDs, the program stays root, without capabilities.
     if (geteuid() == 0 && sandbox_user_take(p->arguments[0], &user, &lock, NULL) != 0)
         user = 0;
     int r = user ? give_directory(p->directory, user, user) : 0;

@@ -3,7 +3,7 @@
 // The program has a machine's sandbox (base/sandbox/sandbox.h): a user of its own if root starts
 // it, no network, no capabilities, and a root directory with nothing but /usr and one directory.
 // System call filters keep it from starting further processes. So nothing of it is left when it
-// ends. Its memory, CPU time and files are limited.
+// exits. Its memory, CPU time and files are limited.
 #pragma once
 
 #include <stdbool.h>
@@ -29,13 +29,13 @@ struct confined_program {
     // It uses the host's network and proxies, and reads what the resolver and TLS need. It has no
     // namespaces then, so only landlock hides the other files.
     bool has_network;
-    // Receives what it writes to standard output. Returns 0, or -errno to end the program. May be
-    // NULL.
+    // Receives what it writes to standard output. Returns 0, or -errno to terminate the program.
+    // May be NULL.
     int (*output)(const void *bytes, size_t length, void *opaque);
     // Collects standard output instead of output(). The run fails with -EMSGSIZE if it's too small.
     struct byte_writer collected;
-    // Called several times a second while it runs. Returns 0, or -errno to end the program. May be
-    // NULL.
+    // Called several times a second while it runs. Returns 0, or -errno to terminate the program.
+    // May be NULL.
     int (*tick)(void *opaque);
     void *opaque;
     // Result: the last line that it wrote to standard error.
@@ -46,8 +46,8 @@ struct confined_program {
 // them, and *why says what is missing.
 bool confined_program_hides_files(struct error *why);
 
-// Runs the program and waits for its end. The files in the directory belong to the program's user
-// meanwhile. Must not be called while other threads run. Returns the exit status, or -errno with a
-// message: -ENOENT if the program is not installed, the result of output() or tick() without one,
-// or -ECANCELED if a signal ended the program, such as one for an exceeded limit.
+// Runs the program and waits for it to exit. The files in the directory belong to the program's
+// user meanwhile. Must not be called while other threads run. Returns the exit status, or -errno
+// with a message: -ENOENT if the program is not installed, the result of output() or tick() without
+// one, or -ECANCELED if a signal terminated the program, such as one for an exceeded limit.
 int confined_program_run(struct confined_program *program, struct error *err);

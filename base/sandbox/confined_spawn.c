@@ -135,7 +135,7 @@ pid_t confined_spawn(const struct process_spawn *spawn, const struct confinement
     const pid_t child = process_fork(&forking);
     if (child != 0)
         return child;
-    log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // `ferry doctor` says what this host lacks
+    log_open(STDERR_FILENO, LOG_LEVEL_ERROR); // `ferry doctor` says what this host is missing
     if (confined_spawn_enter(program, confinement, &err) == 0) {
         execve(program, (char *const *)spawn->arguments,
                (char *const *)(spawn->environment ? spawn->environment : empty));

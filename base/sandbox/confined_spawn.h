@@ -27,5 +27,5 @@ struct confinement {
 };
 
 // As process_spawn(). If the program can't be confined, the process says so on its standard error,
-// and ends with status 127.
+// and exits with status 127.
 pid_t confined_spawn(const struct process_spawn *spawn, const struct confinement *confinement);

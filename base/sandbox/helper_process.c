@@ -53,10 +53,10 @@ int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err
     static const struct sandbox_readable nothing[] = {{0}};
     struct sandbox_access own =
         allowed ? *allowed : (struct sandbox_access){.machine_dir = -1, .readable = nothing};
-    int lock; // held until the process ends
+    int lock; // held until the process exits
     if (!thread_filter_is_available())
         return 0; // such a kernel runs machines only with --sandbox off
-    // In containers that lack such IDs, the helper stays root, without capabilities.
+    // In containers that don't have such IDs, the helper stays root, without capabilities.
     if (geteuid() == 0 && !own.user && !own.capabilities &&
         sandbox_user_take(program_invocation_name, &own.user, &lock, NULL) != 0)
         own.user = 0;

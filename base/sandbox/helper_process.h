@@ -2,9 +2,9 @@
 // ferryd, often on hostile input.
 //
 // A helper is a new execution of the running program. So it has none of its parent's memory, and
-// both are the same version, also after an upgrade has replaced the program's file. It gets only
+// both are the same version, even after an upgrade has replaced the program's file. It gets only
 // the arguments and descriptors of its request, and the environment variables that its kind lists.
-// It has no terminal, and enters a system call filter before its task begins.
+// It has no terminal, and enters a system call filter before its task starts.
 //
 // tests/machine/cli/helpers.py must start each kind, and lists what the kind may have.
 #pragma once
@@ -61,23 +61,23 @@ void helper_main(int argc, char **argv);
 // Whether main() has made that call, and this process is no helper whose filter forbids processes.
 bool helper_can_start(void);
 
-// Starts a helper that nobody waits for. It should end when the other end of its socket closes.
+// Starts a helper that nobody waits for. It should exit when the other end of its socket closes.
 // *socket is that end: SOCK_SEQPACKET, close-on-exec and non-blocking. Other threads may run.
 // Returns 0, or -errno with a message.
 int helper_start(const struct helper_request *request, int *socket, struct error *err);
 
-// A helper that is the caller's child. It is killed when the thread that has started it ends.
+// A helper that is the caller's child. It is killed when the thread that has started it exits.
 struct helper_child {
     pid_t pid;  // 0: none, or the caller has reaped it
     int socket; // as for helper_start()
-    // Its arguments, for progress and results. The helper can write anything there until it ends.
+    // Its arguments, for progress and results. The helper can write anything there until it exits.
     void *shared;
     size_t size;
 };
 // Returns 0, or -errno with a message. After 0, the caller must call helper_child_close().
 int helper_child_start(const struct helper_request *request, struct helper_child *child,
                        struct error *err);
-// Waits for its end. Returns its result with its message, or -ECANCELED if it was killed.
+// Waits for it to exit. Returns its result with its message, or -ECANCELED if it was killed.
 int helper_child_wait(struct helper_child *child, struct error *err);
 // Kills and reaps the helper if it still runs, and frees the rest. Ignores a zeroed struct.
 void helper_child_close(struct helper_child *child);
@@ -88,9 +88,9 @@ int helper_send(int socket, const void *message, size_t length, int fd);
 // `allowed` keeps no capabilities. NULL: without any files or network. Returns 0, or -errno with a
 // message.
 int helper_enter_sandbox(const struct sandbox_access *allowed, struct error *err);
-// Ignores the signals that a machine survives. If they ended its helpers, it would lose devices.
-// That includes SIGTERM, which systemd sends to all processes of a unit while the guest still has
-// to shut down. So a helper is ended by closing its socket, or by SIGKILL.
+// Ignores the signals that a machine survives. If they terminated its helpers, it would lose
+// devices. That includes SIGTERM, which systemd sends to all processes of a unit while the guest
+// still has to shut down. So a helper is stopped by closing its socket, or by SIGKILL.
 void helper_ignore_signals(void);
 // For helpers that last as long as a machine: the user must be able to unmount the directory in
 // which the command ran. Stays there only if `path`, which the helper opens later, is relative. May

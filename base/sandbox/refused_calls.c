@@ -181,7 +181,8 @@ static void refused_calls_add_arguments(struct sock_fprog *filter, unsigned allo
         // New threads, but no new processes. And it can't outlive its parent.
         {CALLS_PROGRAMS, SYS_clone, 0, HAS_NONE, CLONE_THREAD},
         {CALLS_PROGRAMS, SYS_prctl, 0, IS, PR_SET_PDEATHSIG},
-        // The other ways to end a process of the same user: signals to its threads, new limits, and
+        // The other ways to terminate a process of the same user: signals to its threads, new
+        // limits, and
         // signals of a descriptor.
         {CALLS_PROGRAMS, SYS_tgkill, 0, IS_NOT, self},
         {CALLS_PROGRAMS, SYS_rt_tgsigqueueinfo, 0, IS_NOT, self},

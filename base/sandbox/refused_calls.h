@@ -14,7 +14,7 @@ enum allowed_calls {
     CALLS_INTERNET = 1 << 2 | CALLS_CONNECT, // also listen on them
     CALLS_SOCKETS = 1 << 3 | CALLS_INTERNET, // Unix sockets, too
     CALLS_EXEC = 1 << 4,                     // become another program
-    // Start and end programs, which inherit the filter and may build sandboxes of their own.
+    // Start and stop programs, which inherit the filter and may build sandboxes of their own.
     CALLS_PROGRAMS = 1 << 5 | CALLS_EXEC | CALLS_FILES | CALLS_SOCKETS,
 };
 

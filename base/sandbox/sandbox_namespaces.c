@@ -282,8 +282,8 @@ static int become_root(void)
 {
     if (syscall(SYS_pivot_root, ".", ".") == 0)
         return umount2(".", UMOUNT_DETACH) < 0 ? -errno : 0;
-    // pivot_root(2) cannot replace an initramfs. So the new root is moved over it, and no path
-    // leads to the initramfs any more.
+    // pivot_root(2) cannot replace an initramfs. So the new root is moved over it, and
+    // the initramfs no longer has a path.
     return mount(".", "/", NULL, MS_MOVE, NULL) < 0 || chroot(".") < 0 ? -errno : 0;
 }
 

@@ -23,7 +23,7 @@ int sandbox_enter_namespaces(const struct sandbox_access *allowed, struct error 
 // only afterwards.
 //
 // For other processes: `inside` is the ID that this user and its group have in the namespace, and
-// the process needs rights there. 0: they keep theirs.
+// the process needs privileges there. 0: they keep theirs.
 int sandbox_enter_user_namespace(uid_t inside, struct error *err);
 // Tries in a child process whether namespaces are available. Returns 0 or -errno with a message.
 int sandbox_try_namespaces(struct error *err);

@@ -9,8 +9,8 @@
 #include "base/error.h"
 
 // Reserves an ID that no other machine on this host uses. The same name usually gets the same ID.
-// The ID stays reserved until the process ends: *lock returns a descriptor that must stay open, and
-// that cannot be written to. Returns -errno with a message that ends with the reason if this
+// The ID stays reserved until the process exits: *lock returns a descriptor that must stay open,
+// and that cannot be written to. Returns -errno with a message that ends with the reason if this
 // process may not use such IDs.
 int sandbox_user_take(const char *name, uid_t *user, int *lock, struct error *err);
 // Whether this is one of these IDs.

@@ -9,7 +9,7 @@ enum {
 };
 
 // Prints a line of `text`, and breaks it before words that would exceed LINE_WIDTH. `column` is
-// where the output is. What follows a break begins at `indent`. Returns the column after the text.
+// where the output is. What follows a break starts at `indent`. Returns the column after the text.
 static int print_words(FILE *out, const char *text, int indent, int column)
 {
     const char *gap = column == 0 || column == indent ? "" : " ";

@@ -3,7 +3,7 @@
 // never use it.
 //
 // Include this instead of <gnutls/gnutls.h>. Calls look the same, but go through a table that
-// gnutls_library_load() fills. No call can come earlier, because each use of TLS begins with
+// gnutls_library_load() fills. No call can come earlier, because each use of TLS starts with
 // loading certificates. A GnuTLS function that ferry did not use before must be added to the list
 // below.
 #pragma once

@@ -404,7 +404,7 @@ bool tls_session_subject(gnutls_session_t session, struct tls_subject *subject)
 
 // ---- reasons of failures ----
 
-// Names the certificate's dates and the present time. Either clock may be wrong: this one, or the
+// Names the certificate's dates and the current time. Either clock may be wrong: this one, or the
 // one of the host that made the certificate.
 static void describe_times(gnutls_session_t session, char text[TLS_FAILURE_SIZE])
 {

@@ -251,7 +251,7 @@ void tls_signer_end_soon(int socket, unsigned seconds)
     struct iovec part = {(void *)(uintptr_t)&request, offsetof(struct request, data)};
     struct msghdr message = {.msg_iov = &part, .msg_iovlen = 1};
     if (sendmsg(socket, &message, MSG_NOSIGNAL) < 0)
-        return; // the signer has already ended
+        return; // the signer has already exited
 }
 
 int tls_signer_sign(int socket, bool is_hash, gnutls_sign_algorithm_t algorithm,

@@ -3,10 +3,10 @@
 // guest that takes over the process later cannot find it.
 //
 // While a process has the socket, it can prove to others that it is this host. It closes the socket
-// when its migration has ended. A guest that has taken over the process would not do so. Therefore
-// the signer also ends by itself. A client's signer ends after a day, or after more signatures than
-// a migration needs. A server's signer ends soon after the guest's first instruction, which the
-// process announces before.
+// when its migration has finished. A guest that has taken over the process would not do so.
+// Therefore the signer also exits on its own. A client's signer exits after a day, or after more
+// signatures than a migration needs. A server's signer exits soon after the guest's first
+// instruction, which the process announces before.
 #pragma once
 
 #include <stdbool.h>
@@ -32,7 +32,7 @@ int tls_signer_start_process(const struct tls_files *files, enum tls_signer_role
 int tls_signer_start_thread(const struct tls_files *files, enum tls_signer_role role, int *socket,
                             struct error *err);
 
-// Ends the signer after that many seconds. This cannot be undone.
+// Stops the signer after that many seconds. This cannot be undone.
 void tls_signer_end_soon(int socket, unsigned seconds);
 // Lets the signer behind `socket` sign a hash, or the data themselves if the algorithm needs that.
 // The signature is allocated with malloc(). Returns 0 or an error code of GnuTLS.

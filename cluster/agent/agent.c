@@ -111,7 +111,7 @@ bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct m
     if (local->process != LOCAL_NONE || owner->stage != OWNER_STARTED || !owner->pid_ns[0] ||
         strcmp(owner->host, self->host) != 0 || stopped)
         return false;
-    // A reboot has ended all processes of the previous boot.
+    // A reboot has killed all processes of the previous boot.
     return strncmp(owner->pid_ns, self->pid_ns, boot + 1) == 0 &&
            strcmp(owner->pid_ns, self->pid_ns) != 0 &&
            strcmp(self->pid_ns + boot + 1, FIRST_PID_NAMESPACE) != 0;
@@ -128,7 +128,7 @@ static bool may_run_out_of_sight(const struct step *s)
         s->machine->unseen_at = s->now;
     const struct settings_record *settings = &s->view->settings;
     // While the lease times are being changed, the process may have a longer deadline than the
-    // present one.
+    // current one.
     const uint64_t longest =
         settings->next_lease_ns ? settings->lease_ns : settings->deadline_ns + settings->stop_ns;
     return s->owner->unbounded || s->now < s->machine->unseen_at + longest;
@@ -158,8 +158,8 @@ enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// The machine's process has ended, so the changes pending for its next start take effect, and a
-// requested restore may begin. `stop` also changes the desired state.
+// The machine's process has exited, so the changes pending for its next start take effect, and a
+// requested restore may start. `stop` also changes the desired state.
 static void change_machine(struct step *s, struct owner_record *owner, bool stop)
 {
     const struct machine_record *old = &s->entry->machine;
@@ -197,7 +197,7 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     s->machine->committing_release = true;
     struct owner_record *owner = agent_change_owner(s);
     agent_forget_migration(s, owner);
-    // The process has ended, so nothing is left on this host, except stale disks: a copy, or the
+    // The process has exited, so nothing is left on this host, except stale disks: a copy, or the
     // disks of a machine that never ran and will get new disks on its next host. The host is only
     // listed so that deleting the machine also removes them.
     if (s->local->has_own_disks && !owner->ran)
@@ -226,8 +226,8 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
     return agent_commit(s);
 }
 
-// The guest has ended for a restart or a restore. The machine goes straight to the host on which
-// its start was tried, so that no other machine takes its room.
+// The guest has stopped for a restart or a restore. The machine goes straight to the host on which
+// its start was tried, so that no other machine takes its capacity.
 static enum agent_action commit_requested_end(struct step *s)
 {
     const struct host_entry *next = record_view_host(s->view, s->entry->machine.end.host);
@@ -382,7 +382,7 @@ static void agent_note_storage(const struct step *s, struct disk_record *record)
     record->protection = local->protection;
 }
 
-// Whether the record lacks the disks that the process has claimed, or their new state.
+// Whether the record is missing the disks that the process has claimed, or their new state.
 static bool agent_disk_record_is_behind(const struct step *s)
 {
     const struct disk_record *record = &s->owner->disks;
@@ -498,7 +498,7 @@ static enum agent_action step_assigned(struct step *s)
     return s->local->process == LOCAL_NONE ? commit_start(s, 0) : AGENT_DESTROY;
 }
 
-// The target owns the machine, but its process has ended without running it. The source still has
+// The target owns the machine, but its process has exited without running it. The source still has
 // its copy, so the machine returns there if the source is alive, or starts again here.
 static enum agent_action return_to_source(struct step *s)
 {
@@ -545,7 +545,7 @@ static enum agent_action step_without_process(struct step *s)
         s->local->epoch == s->owner->epoch &&
         !agent_machine_is_out_of_sight(s->self, s->entry, s->local))
         return return_to_source(s);
-    // The guest has ended before this agent saw it run. What it has written is only on this host.
+    // The guest has stopped before this agent saw it run. What it has written is only on this host.
     if ((s->local->has_own_disks || s->local->has_shared_disks) && s->local->end == END_CLEAN &&
         s->local->epoch == s->owner->epoch && (!s->owner->ran || has_another_holder(s)))
         return commit_ran(s);
@@ -575,7 +575,7 @@ static enum agent_action step_without_process(struct step *s)
     agent_count_failure(s);
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);
-    // A machine that needs more resources than before may not fit here any more, so the manager
+    // A machine that needs more resources than before may no longer fit here, so the manager
     // places it.
     bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
     return is_placed ? commit_release(s, false) : commit_start(s, 0);
@@ -686,7 +686,7 @@ static enum agent_action step_foreign(struct step *s)
     return AGENT_DESTROY;
 }
 
-// Ends the process of a deleted machine, the last epoch of which is `epoch`.
+// Terminates the process of a deleted machine, the last epoch of which is `epoch`.
 static enum agent_action end_local(const struct step *s, uint64_t epoch)
 {
     if (s->local->process == LOCAL_STARTING)
@@ -705,7 +705,7 @@ static enum agent_action step_tombstone(struct step *s, bool mine)
     return mine ? commit_removal(s) : AGENT_WAIT;
 }
 
-// Only the tombstone exists any more. The hosts in its list have to confirm the cleanup.
+// Only the tombstone remains. The hosts in its list have to confirm the cleanup.
 static enum agent_action step_deleted(struct step *s)
 {
     const struct tombstone_record *tombstone = &s->entry->tombstone;

@@ -3,12 +3,12 @@
 // (agent_driver.c, or the simulator) carries out the action and calls the function again.
 //
 // These rules always hold:
-//   - A process starts only if the owner record names this host and its present incarnation. Each
+//   - A process starts only if the owner record names this host and its current incarnation. Each
 //     start has its own epoch, which this agent has written and knows to be committed.
-//   - The agent releases a machine only after its process is gone, by compare-and-set.
+//   - The agent releases a machine only after its process has exited, by compare-and-set.
 //   - A machine without a deadline stays with its host when the host is fenced. Its agent takes it
 //     over under the new incarnation and in the same epoch, whether its process still runs or not.
-//   - The agent ends a process only if a committed record says that the process no longer owns the
+//   - The agent kills a process only if a committed record says the process no longer owns the
 //     machine: a larger epoch, or a tombstone. A missing record proves nothing.
 //   - Finding no process only counts as proof if the agent can see the PID namespace in which the
 //     process was started. Otherwise the machine restarts after its last deadline, or not at all if
@@ -39,10 +39,10 @@ enum local_process {
     LOCAL_INCOMING, // the target of a migration, not started yet
 };
 
-// How the last process ended.
+// How the last process exited.
 enum local_end {
     END_UNKNOWN, // it was killed, or never started
-    END_CLEAN,   // the guest switched itself off
+    END_CLEAN,   // the guest powered itself off
     END_FAILED,
     END_NOT_STARTED, // the target of a migration, which has never run and never will
 };
@@ -78,7 +78,7 @@ struct local_view {
     uint64_t stopped_at;
     uint64_t disk_mib;                // with `ran`: size of its writable disks
     char disks[DISK_SIZES_SIZE];      // size of each disk; "" for an older process
-    bool keeps_deleted_disk;          // its guest has ended, and it has the only copy of a disk
+    bool keeps_deleted_disk;          // its guest has stopped, and it has the only copy of a disk
     bool writes_disks;                // with `ran`: it has claimed writable disks
     struct recorded_disks identities; // identities of the claimed disks
     // See deadline.h.
@@ -95,7 +95,7 @@ struct agent_machine {
     // this epoch or a later one.
     uint64_t not_started;
     uint64_t started_at;
-    uint64_t exited_at;     // when this agent first saw that the process had ended; 0: it hasn't
+    uint64_t exited_at;     // when this agent first saw that the process had exited; 0: it hasn't
     uint64_t not_before;    // earliest time for the next start
     uint64_t unseen_at;     // when agent_machine_is_out_of_sight() first held, or 0
     uint32_t failures;      // consecutive failures
@@ -151,7 +151,7 @@ bool agent_machine_is_renewed(const struct agent_self *self, const struct machin
                               const struct local_view *local);
 
 // Whether the machine may still have a process, although this agent sees none: it was started in
-// another PID namespace, and nothing says that it has ended.
+// another PID namespace, and nothing says that it has exited.
 bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct machine_entry *entry,
                                    const struct local_view *local);
 

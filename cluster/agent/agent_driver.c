@@ -294,7 +294,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
                 const struct machine_entry *entry, const struct agent_self *self,
                 enum agent_action action)
 {
-    // Stop a preparation that isn't needed any more, for example because the machine was stopped.
+    // Stop a preparation that is no longer needed, for example because the machine was stopped.
     if (action != AGENT_PREPARE)
         preparation_stop(&slot->workers[WORKER_PREPARES]);
     if ((action == AGENT_SPAWN || action == AGENT_SPAWN_INCOMING) && driver->networks.is_pending &&
@@ -348,7 +348,7 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
     }
 }
 
-// Returns true if the change was committed, so that the next step can follow at once.
+// Returns true if the change was committed, so that the next step can follow immediately.
 static bool agent_driver_commit(struct agent_driver *driver, struct agent_slot *slot,
                                 struct change *change)
 {
@@ -385,7 +385,7 @@ static bool agent_phase_is_open(const char *phase)
     return strcmp(phase, "failed") != 0 && strcmp(phase, "none") != 0;
 }
 
-// Recognises a process that waits for the outcome of a migration which this agent doesn't remember,
+// Recognizes a process that waits for the outcome of a migration which this agent doesn't remember,
 // for example after a restart of ferryd.
 static void agent_find_undecided(struct agent_driver *driver, struct agent_slot *slot,
                                  const struct owner_record *owner)
@@ -454,7 +454,7 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
         slot->machine.failures = slot->machine.failed_starts = 0;
 }
 
-// Completes the report of a deleted machine. If its files can't be removed, the deletion goes on.
+// Completes the report of a deleted machine. If its files can't be removed, the deletion continues.
 static void check_removal(struct agent_driver *driver, struct agent_slot *slot)
 {
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
@@ -590,7 +590,7 @@ static void forget_unseen(struct agent_driver *driver)
             at = &slot->next;
             continue;
         }
-        // The machine was deleted by another host, after it had ended here.
+        // The machine was deleted by another host, after it had stopped here.
         if (slot->known && !record_view_machine(&driver->view, slot->uuid) &&
             !atomic_load(&driver->thread.stop))
             local_forget(&driver->local, slot->uuid);

@@ -131,7 +131,7 @@ enum agent_action agent_step_target(struct step *s)
         return AGENT_WAIT;
     if (local->process == LOCAL_LOST && local->epoch == s->owner->epoch + 1)
         return step_expired_receiver(s);
-    // A source in another cluster would ask this cluster to take a machine whose memory is gone.
+    // A source in another cluster would ask this cluster to take a machine whose memory is lost.
     if (local->process == LOCAL_NONE &&
         (migration->stage != MIGRATION_RESERVED || migration->awaits_source))
         return owner_is_arriving(s->owner) ? commit_abort(s, s->local->failure) : AGENT_WAIT;

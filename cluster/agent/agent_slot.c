@@ -64,7 +64,7 @@ void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
     }
     if (now < slot->kill_at)
         return;
-    // A process of an earlier epoch must end, even if it has the only copy of a deleted disk.
+    // A process of an earlier epoch must exit, even if it has the only copy of a deleted disk.
     const bool may_keep_disks = !agent_must_kill(entry) && entry->owner.epoch == local->epoch;
     const int r = may_keep_disks ? local_finish(&driver->local, slot->uuid, &err)
                                  : local_kill(&driver->local, slot->uuid, &err);
@@ -162,7 +162,8 @@ void agent_slot_report_state(struct agent_driver *driver, const struct machine_e
         record_view_apply(&driver->view, &change, revision);
 }
 
-// Returns the new desired_version if the change stops a machine whose guest hasn't ended by itself.
+// Returns the new desired_version if the change stops a machine whose guest hasn't stopped on its
+// own.
 static uint64_t agent_slot_find_giving_up(const struct change *change,
                                           const struct agent_slot *slot,
                                           const struct machine_entry *entry)

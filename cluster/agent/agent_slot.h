@@ -23,14 +23,14 @@ struct agent_slot {
     struct preparation workers[SLOT_WORKERS];
     uint64_t records; // sum of the revisions of its records in the last step
     int32_t priority; // of the machine; the list of slots is sorted by it, the highest first
-    bool has_space;   // WORKER_RECLAIMS has run for the present action
+    bool has_space;   // WORKER_RECLAIMS has run for the current action
     bool seen;        // in this poll: a record names this host, or a process is alive here
     bool known;       // the machine had a record
-    bool unread;      // the view is filtered and lacks this machine, so its records are unknown
+    bool unread; // the view is filtered and doesn't have this machine, so its records are unknown
     char migrating_id[UUID_TEXT_SIZE];        // ID of the process's outgoing migration, or ""
     char migration_failure[RECORD_TEXT_SIZE]; // why the last migration from here failed, or ""
     char resume_failure[RECORD_TEXT_SIZE];    // why the paused guest couldn't continue, or ""
-    bool lacks_pool; // this host has the machine's disks, but ferryd's options lack their pool
+    bool lacks_pool; // this host has the machine's disks, but ferryd's options omit their pool
     struct arbiter_listener listener;
     struct outbound_slot outbound;
     uint64_t asked_to_end;    // when the power button was first pressed, or 0
@@ -55,7 +55,7 @@ struct agent_slot {
 
 // Whether one of its workers runs.
 bool agent_slot_is_working(const struct agent_slot *slot);
-// Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has ended.
+// Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has exited.
 void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry);
 // Classifies the machine's files and NICs again if its records or those of any host have changed.

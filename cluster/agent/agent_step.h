@@ -19,11 +19,11 @@ struct step {
 
 // Whether the machine needs a process.
 bool agent_should_run(const struct machine_entry *entry);
-// Whether the machine's present guest is still wanted, which it isn't during a restart.
+// Whether the machine's current guest is still wanted, which it isn't during a restart.
 bool agent_guest_may_go_on(const struct machine_entry *entry);
-// This host shuts down, so its machines end here and start elsewhere.
+// This host shuts down, so its machines stop here and start elsewhere.
 bool agent_host_is_stopping(const struct step *s);
-// Begins a change, and returns the new owner record. The change is refused if the record has
+// Starts a change, and returns the new owner record. The change is refused if the record has
 // changed, or if this incarnation is over.
 struct owner_record *agent_change_owner(struct step *s);
 // Clears the migration. Its other host may still have a copy of the machine, so that host is listed

@@ -19,7 +19,7 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
                  strcmp(migration->id, migration_id) == 0;
     if (named && migration->stage == MIGRATION_DONE && owner->epoch == source_epoch + 1)
         return SWITCH_TO_TARGET;
-    // The record doesn't wait for this migration any more. Then the target can never become the
+    // The record no longer waits for this migration. Then the target can never become the
     // owner. The source may only continue if it still is the owner. Otherwise it stays paused until
     // its agent decides.
     if (!named || owner->epoch != source_epoch || migration->stage == MIGRATION_ABORTED) {

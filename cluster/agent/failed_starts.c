@@ -37,7 +37,7 @@ static bool failed_starts_have_new_host(const struct record_view *view,
     return false;
 }
 
-// Whether the list of hosts that have failed must begin again: it has this host, or is full.
+// Whether the list of hosts that have failed must start again: it has this host, or is full.
 static bool failed_starts_end_round(const struct agent_self *self, const struct owner_record *owner)
 {
     return text_list_has(owner->failed_hosts, ' ', self->host) ||

@@ -81,7 +81,7 @@ static int end_as_copy(struct host_lease *lease, struct error *err)
     return -ENOTUNIQ;
 }
 
-// This host has replaced a dead host, whose store member still counts towards the quorum.
+// This host has replaced a dead host, whose store member still counts toward the quorum.
 static void remove_replaced_members(struct host_lease *lease)
 {
     struct store_members members;
@@ -131,8 +131,8 @@ static void host_lease_send_grant(struct host_lease *lease)
 
 // Reads the settings and this host's records into `own`, and adds the renewals to what the agent
 // knows of the peers. The agent of a client host doesn't follow renewals. After a power failure,
-// all hosts poll these records at once for longer than a lease, so it is only one request. The
-// caller frees the views.
+// all hosts poll these records at the same time for longer than a lease, so it is only one request.
+// The caller frees the views.
 static int host_lease_read_records(struct host_lease *lease, struct record_view *own,
                                    struct record_view *peers, struct error *err)
 {

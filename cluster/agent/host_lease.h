@@ -36,7 +36,7 @@ struct host_lease {
     // A machine's socket is missing. The agent clears the flag, and looks for another path to the
     // machine.
     atomic_bool misses_socket;
-    atomic_bool is_abandoned; // don't start a heartbeat any more
+    atomic_bool is_abandoned; // don't start another heartbeat
     // Signs of the host's health, which the renewals report.
     atomic_ulong agent_busy_since; // the agent's last progress (CLOCK_BOOTTIME); 0: it has no work
     atomic_bool disk_full;         // the disk of this host's member of the store is full
@@ -74,14 +74,14 @@ void host_lease_stop(struct host_lease *lease);
 enum host_leaves {
     HOST_STAYS,
     HOST_LEAVES,   // the host neither registers nor renews its lease
-    HOST_HAS_LEFT, // no record names the host: the thread removes its member, which ends ferryd
+    HOST_HAS_LEFT, // no record names the host: the thread removes its member, which stops ferryd
 };
 // Sets how far this host has got with leaving its cluster. With HOST_LEAVES, waits until
 // host_lease_self() shows the host as unregistered.
 void host_lease_leave(struct host_lease *lease, enum host_leaves leaves);
 // Sets the sleeper to wake when this host registers or its lease ends. NULL removes it.
 void host_lease_set_agent(struct host_lease *lease, const struct sleeper *agent);
-// Copies the present state.
+// Copies the current state.
 void host_lease_self(struct host_lease *lease, struct agent_self *self,
                      char trouble[RECORD_TEXT_SIZE]);
 // Sets the machines that get deadlines from now on. `has_machines` also counts machines without a

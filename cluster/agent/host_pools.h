@@ -9,7 +9,7 @@
 struct host_pools {
     struct worker_process process;
     uint64_t started_at; // CLOCK_BOOTTIME
-    bool is_stale;       // much data has been written, so measure again at once
+    bool is_stale;       // much data has been written, so measure again immediately
     bool has_failed;     // a pool has an error, or is full
     bool is_short;       // a pool that has old copies is nearly full (old_copies.h)
     const char *host;    // this host's name

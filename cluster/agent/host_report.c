@@ -76,7 +76,7 @@ void host_report_commit(struct agent_driver *driver, const struct agent_self *se
         record_view_apply(&driver->view, &change, revision);
 }
 
-// The store's log has space reserved, so it can go on for a long time on a disk that is too full
+// The store's log has space reserved, so it can continue for a long time on a disk that is too full
 // for logs, images and certificates. A client host has no such log at all.
 static bool host_report_disk_is_full(const char *path)
 {

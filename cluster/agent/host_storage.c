@@ -283,7 +283,7 @@ static bool host_storage_others_have(const json_t *summary, const char *marker)
     return false;
 }
 
-// The name begins with the time, so that older proofs sort first.
+// The name starts with the time, so that older proofs sort first.
 static json_t *host_storage_new_proof(void)
 {
     uint64_t number;
@@ -450,7 +450,7 @@ static void host_storage_settle(struct host_storage *storage, json_t *directorie
 
 // ---- the worker ----
 
-// A worker on storage that hangs may not end at once.
+// A worker on storage that hangs may not exit immediately.
 static void host_storage_stop_worker(struct host_storage *storage)
 {
     pid_t pid = storage->process.pid;
@@ -464,7 +464,7 @@ static void host_storage_stop_worker(struct host_storage *storage)
         }
 }
 
-// Reads what the worker has printed so far. Returns whether a worker runs or has just ended.
+// Reads what the worker has printed so far. Returns whether a worker runs or has just exited.
 static bool host_storage_read_worker(struct host_storage *storage)
 {
     for (size_t i = 0; i < sizeof(storage->killed) / sizeof(storage->killed[0]); i++)

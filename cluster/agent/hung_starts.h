@@ -1,8 +1,8 @@
-// Ends starts that hang because this host's storage doesn't answer. Such a start never fails by
-// itself, so the machine would wait here for ever, although another host could run it.
+// Ends starts that hang because this host's storage doesn't answer. Such a start never fails on
+// its own, so the machine would wait here for ever, although another host could run it.
 //
-// Only a new process whose guest hasn't run is ended. A guest that runs, or is paused, waits for
-// its storage for any time.
+// Only a new process whose guest hasn't run is terminated. A guest that runs, or is paused, waits
+// for its storage for any time.
 #pragma once
 
 #include "cluster/agent/agent_slot.h"

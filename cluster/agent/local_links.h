@@ -4,7 +4,8 @@
 // has changed; the agent then queries the full status. It also queries occasionally without an
 // event, in case one was lost.
 //
-// The end of a connection proves nothing: only the machine's lock shows that its process has ended.
+// The end of a connection proves nothing: only the machine's lock shows that its process has
+// exited.
 #pragma once
 
 #include "base/control/control_client.h"

@@ -38,7 +38,7 @@ enum { CALL_TIMEOUT_MS = 300, KILL_TIMEOUT_MS = 2000 };
 struct local_spawn {
     struct local_spawn *next;
     char uuid[UUID_TEXT_SIZE];
-    pid_t pid;  // 0 once it has ended
+    pid_t pid;  // 0 once it has exited
     int errors; // its standard error, a memfd
     int output; // its standard output, a memfd
     uint64_t epoch;
@@ -134,7 +134,7 @@ static bool start_is_under_way(const struct local_machines *machines, const char
     return (spawn && spawn->pid) || start_lock_is_held(machines, uuid);
 }
 
-// Reads the answer of a start that has ended (host/machines/machine_program.h).
+// Reads the answer of a start that has finished (host/machines/machine_program.h).
 static void local_machines_read_answer(struct local_spawn *spawn, int status)
 {
     json_auto_t *answer =
@@ -173,7 +173,7 @@ void local_reap(struct local_machines *machines)
         spawn->pid = 0;
         local_machines_read_answer(spawn, status);
         close_outputs(spawn);
-        // A receiver keeps running in the background, and holds the lock until it ends.
+        // A receiver keeps running in the background, and holds the lock until it exits.
         if (start_is_under_way(machines, spawn->uuid))
             continue;
         char lock[64];
@@ -219,7 +219,7 @@ static int local_call(struct local_machines *machines, const char *uuid, const c
     return r;
 }
 
-// Reports how the last process ended. `existed` is false if there never was one on this host.
+// Reports how the last process exited. `existed` is false if there never was one on this host.
 static void read_end(const struct local_machines *machines, const char *uuid, bool existed,
                      struct local_report *report)
 {
@@ -452,7 +452,7 @@ static int take_start_lock(const struct local_machines *machines, const char *uu
 }
 
 // Prepares the entry of a machine for its next start. Returns NULL if the previous start hasn't
-// ended.
+// finished.
 static struct local_spawn *new_spawn(struct local_machines *machines, const char *uuid,
                                      const char *migration_id, uint64_t epoch, struct error *err)
 {

@@ -47,7 +47,7 @@ struct local_machines {
 int local_open(struct local_machines *machines, const char *runtime_dir, const char *program,
                const char *boot_id, struct error *err);
 void local_close(struct local_machines *machines);
-// Collects the results of starts that have ended. Call it regularly.
+// Collects the results of starts that have finished. Call it regularly.
 void local_reap(struct local_machines *machines);
 // Visits the UUID of each machine here that may belong to the cluster, even if it isn't alive.
 int local_list(struct local_machines *machines,
@@ -60,7 +60,7 @@ struct local_report {
     bool settled;                  // the machine is running, and sends an event on any change
     bool is_blocked;               // the guest can't run until what `reason` names has changed
     char state[24];                // as the machine reports it, or ""
-    char reason[RECORD_TEXT_SIZE]; // how it ended, why its start failed, or what it waits for
+    char reason[RECORD_TEXT_SIZE]; // how it exited, why its start failed, or what it waits for
 };
 // *report must be empty or hold the previous call's result, which avoids repeated work: a machine
 // without a process isn't searched for again, and a `settled` machine isn't queried unless it has
@@ -100,12 +100,12 @@ int local_outbound_path(const struct local_machines *machines, const char *uuid,
                         char out[PATH_MAX]);
 // Writes the path of the machine's control socket to `out`. Returns 0 or -ENAMETOOLONG.
 int local_control_path(const struct local_machines *machines, const char *uuid, char out[PATH_MAX]);
-// Begins to start a machine.
+// Starts launching a machine.
 int local_spawn(struct local_machines *machines, const struct local_start *start,
                 struct error *err);
-// Begins to start a receiver for the migration `id`, which local_query() reports as LOCAL_INCOMING.
-// `peer` identifies the certificate that the other host must have, as its host record says; "":
-// any.
+// Starts launching a receiver for the migration `id`, which local_query() reports as
+// LOCAL_INCOMING. `peer` identifies the certificate that the other host must have, as its host
+// record says; "": any.
 int local_receive(struct local_machines *machines, const struct local_start *start, const char *id,
                   const char *peer, struct error *err);
 // Reads the last line that a worker has written to its stdout or stderr.
@@ -135,5 +135,5 @@ int local_press_power(struct local_machines *machines, const char *uuid, bool re
 int local_kill(struct local_machines *machines, const char *uuid, struct error *err);
 // Like local_kill(), but a machine that has the only copy of a deleted disk is paused instead.
 int local_finish(struct local_machines *machines, const char *uuid, struct error *err);
-// Removes the files of a machine that has ended for good.
+// Removes the files of a machine that has stopped for good.
 void local_forget(struct local_machines *machines, const char *uuid);

@@ -1,4 +1,4 @@
-// Machines that run here although the runtime directory doesn't have them any more: it was emptied,
+// Machines that run here although the runtime directory no longer has them: it was emptied,
 // or ferryd has been given a different directory. The agent's thread reaches them through /proc.
 #pragma once
 

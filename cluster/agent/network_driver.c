@@ -237,8 +237,8 @@ bool network_driver_apply(struct network_driver *driver, const struct record_vie
 {
     const uint64_t now = clock_boottime_ns();
     const bool is_due = view->network_count && now - driver->checked_at >= CHECK_INTERVAL_NS;
-    // Plans from a filtered view lack the other hosts' machines. Applying them would disconnect
-    // this host's machines from those.
+    // Plans from a filtered view are missing the other hosts' machines. Applying them would
+    // disconnect this host's machines from those.
     if (!driver->plans || (driver->is_partial && json_object_size(driver->plans)) ||
         !(driver->is_pending || driver->has_unused || is_due))
         return false;

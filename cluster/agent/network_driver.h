@@ -8,14 +8,14 @@
 #include "host/networks/network_cluster.h"
 #include "host/networks/wireguard.h"
 
-// Initialise with zeros.
+// Initialize with zeros.
 struct network_driver {
     const char *host;
     uint64_t version;      // network_plans_version() of `plans`
     json_t *plans, *hosts; // from network_plans_make() and network_plans_hosts()
     bool is_partial;       // the plans come from a filtered view
     bool is_pending;       // the plans aren't applied yet, so machines with addresses must wait
-    bool has_unused;       // a network that isn't needed any more couldn't be removed yet
+    bool has_unused;       // a network that is no longer needed couldn't be removed yet
     uint64_t checked_at;   // when the plans were last compared with the host (CLOCK_BOOTTIME)
     json_t *applied;       // the set of networks whose plans were last applied successfully
     json_t *probes;        // by network, while a foreign firewall exists: what it drops, or ""

@@ -9,6 +9,6 @@ uint64_t network_plans_version(const struct record_view *view);
 // Returns a new array with an object for each host that has an IP address: its "name", its
 // "address" and, if it has WireGuard, its "key".
 json_t *network_plans_hosts(const struct record_view *view);
-// Returns a new object with a plan for each network that `host` needs now. The plans lack "local".
-// `hosts` is the result of network_plans_hosts().
+// Returns a new object with a plan for each network that `host` needs now. The plans don't have
+// "local". `hosts` is the result of network_plans_hosts().
 json_t *network_plans_make(const struct record_view *view, const json_t *hosts, const char *host);

@@ -12,7 +12,7 @@
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_spec.h"
 
-#define PATIENCE_NS (20 * NSEC_PER_SEC) // then the machine goes on, because storage may hang
+#define PATIENCE_NS (20 * NSEC_PER_SEC) // then the machine continues, because storage may hang
 #define ALL_SPACE   (UINT64_C(1) << 56)
 
 static bool old_copies_may_exist(const struct agent_driver *driver)
@@ -68,7 +68,8 @@ static void old_copies_start(struct agent_driver *driver, struct preparation *wo
     json_decref(request);
 }
 
-// Reaps the worker, or ends it when its time is over. Returns whether it is worth waiting for.
+// Reaps the worker, or terminates it when its time is over. Returns whether it is worth waiting
+// for.
 static bool old_copies_is_working(struct preparation *worker)
 {
     if (preparation_poll(worker) == -EIO)

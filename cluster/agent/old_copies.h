@@ -10,7 +10,7 @@ struct agent_slot;
 
 // Frees the space for the disks of a machine that is about to be received or prepared here. Call it
 // in each step, with `entry` as NULL if the machine needs no space. Returns whether the machine may
-// go on.
+// continue.
 bool old_copies_make_space(struct agent_driver *driver, struct agent_slot *slot,
                            const struct machine_entry *entry);
 // Frees some space in the pools that are nearly full, because the disks of guests grow.

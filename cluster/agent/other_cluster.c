@@ -56,7 +56,7 @@ int other_cluster_open(struct other_cluster *other, const char *host, struct err
     return r;
 }
 
-// Sanitises text from the other cluster, which ends up in records, logs and terminals.
+// Sanitizes text from the other cluster, which ends up in records, logs and terminals.
 static void other_cluster_clean(char *text)
 {
     for (; *text; text++)
@@ -69,7 +69,7 @@ json_t *other_cluster_call(struct other_cluster *other, const char *host, const 
 {
     json_t *result = NULL;
     int r = other_cluster_open(other, host, err);
-    // Only one host is tried in each call, so that the caller's thread can end soon.
+    // Only one host is tried in each call, so that the caller's thread can exit soon.
     if (!r && !other->client)
         r = cluster_access_control_at(
             &other->access, other->access.addresses[other->access.first++ % other->access.count],

@@ -215,8 +215,8 @@ static bool outbound_advance(struct outbound *d)
     d->migration = entry->owner.migration;
     if (action == OUTBOUND_OFFER)
         outbound_offer(d, entry);
-    // Skip the first round, so that the arbiter asks first. Recording the decision may end the
-    // machine's process, which needs a moment after the arbiter's answer to send COMMIT.
+    // Skip the first round, so that the arbiter asks first. Recording the decision may terminate
+    // the machine's process, which needs a moment after the arbiter's answer to send COMMIT.
     if (action == OUTBOUND_ASK && !is_new)
         outbound_ask(d, entry);
     return action == OUTBOUND_OVER;

@@ -3,7 +3,7 @@
 // machine gets no process and no new epoch until the worker has finished.
 //
 // The worker only creates files that don't exist yet. So nothing goes wrong if it also runs on
-// another host, or if it is killed at any time. It ends with the agent's thread.
+// another host, or if it is killed at any time. It exits with the agent's thread.
 #pragma once
 
 #include "cluster/agent/local_machines.h"
@@ -31,10 +31,10 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 int preparation_start(struct preparation *preparation, struct local_machines *machines,
                       const struct record_view *view, const struct machine_entry *entry,
                       struct error *err);
-// Begins a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
+// Starts a removal as cluster_disk_remove() does it. Takes ownership of `removal`.
 int preparation_remove(struct preparation *preparation, struct local_machines *machines,
                        const char *uuid, json_t *removal, struct error *err);
-// Begins to remove the files and volumes of a deleted machine. Its tombstone names them. Those
+// Starts removing the files and volumes of a deleted machine. Its tombstone names them. Those
 // that `users` (cluster/records/disk_users.h) need are kept.
 int preparation_undo(struct preparation *preparation, struct local_machines *machines,
                      const struct machine_entry *entry, json_t *users, struct error *err);
@@ -45,5 +45,5 @@ json_t *preparation_read_users(struct agent_driver *driver);
 // Updates `text` and `done`. Returns -EAGAIN while the worker runs, 0 if it doesn't, and -EIO if it
 // has failed since the last call.
 int preparation_poll(struct preparation *preparation);
-// Kills the worker. If it doesn't exit at once, preparation_poll() reaps it later.
+// Kills the worker. If it doesn't exit immediately, preparation_poll() reaps it later.
 void preparation_stop(struct preparation *preparation);

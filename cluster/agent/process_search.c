@@ -106,7 +106,7 @@ static int process_search_add(struct process_search *search, pid_t pid, const ch
     return 0;
 }
 
-// A process that has ended, or that we may not inspect, can't be one of our machines. But without
+// A process that has exited, or that we may not inspect, can't be one of our machines. But without
 // free descriptors or memory, nothing can be said about any process.
 static bool search_is_blind(int error)
 {

@@ -1,6 +1,6 @@
 // Finds the processes of this host's machines, whatever has happened to their files: the runtime
 // directory may have been emptied, or ferryd may have been given a different directory. A missing
-// file is no proof that a process has ended.
+// file is no proof that a process has exited.
 //
 // A machine has a lock (vmm/machine_lock.h), which identifies its process. But the lock of a
 // machine in another network namespace can't be seen, and a process that has outlived several

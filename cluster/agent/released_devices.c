@@ -24,7 +24,7 @@ static bool released_device_remove(struct agent_driver *driver, const char *uuid
     return machine_config_remove_device(now, id, &(struct error){0}) == 0;
 }
 
-// Returns the present configuration without the released devices, or NULL if there are none.
+// Returns the current configuration without the released devices, or NULL if there are none.
 static char *released_devices_describe(struct agent_driver *driver,
                                        const struct machine_entry *entry)
 {
@@ -55,7 +55,7 @@ void released_devices_commit(struct agent_driver *driver, const struct machine_e
     const struct machine_record *before = &entry->machine;
     struct change change;
     uint64_t revision;
-    // The bits of `new_disks` refer to the present list of disks.
+    // The bits of `new_disks` refer to the current list of disks.
     if (!before->next || !entry->owner.ran || entry->owner.new_disks || entry->owner.offline)
         return;
     auto_free char *config_text = released_devices_describe(driver, entry);

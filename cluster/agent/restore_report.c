@@ -145,7 +145,7 @@ static int restore_report_search(struct agent_driver *driver, const char *identi
     return r;
 }
 
-// Whether all processes from before the restore that must end on this host have ended. If not,
+// Whether all processes from before the restore that must exit on this host have done so. If not,
 // `err` says what remains.
 static bool restore_report_is_ready(struct agent_driver *driver, const char *identity,
                                     struct error *err)

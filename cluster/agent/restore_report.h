@@ -7,7 +7,7 @@
 
 struct agent_driver;
 
-// Initialise with zeros. Only the agent's thread uses it.
+// Initialize with zeros. Only the agent's thread uses it.
 struct restore_report {
     uint32_t note_checksum;
     bool has_named_clusters;       // the clusters configured on this host are recorded

@@ -1,5 +1,5 @@
 // Removes the stale disk copies that a migration has left on this host. The process that made them
-// can't always do that: it may have been killed, or ended without knowing the outcome.
+// can't always do that: it may have been killed, or exited without knowing the outcome.
 //
 // A worker removes them, because storage can hang. No receiver for the machine may start while the
 // worker runs.

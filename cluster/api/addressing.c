@@ -86,8 +86,8 @@ static int addressing_check_unique(const json_t *nic, const json_t *others, stru
     return 0;
 }
 
-// Chooses a free address. A NIC that is in both the current and the next description gets the same
-// address in both.
+// Chooses a free address. A NIC that is in both the current and the next configuration gets the
+// same address in both.
 static int addressing_choose(struct addressing *state, const struct subnet *subnet, json_t *nic,
                              const json_t *others, struct error *err)
 {

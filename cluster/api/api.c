@@ -46,7 +46,7 @@ struct api_jobs {
     struct job_list waiting, limited; // limited jobs (is_limited()): waiting, and started
     struct change_waiters waiters;
     pthread_mutex_t lock;    // guards `running`
-    pthread_cond_t finished; // signalled when a job ends
+    pthread_cond_t finished; // signaled when a job ends
     unsigned running;        // started jobs whose method hasn't returned
     _Atomic bool is_stopping;
 };
@@ -135,7 +135,7 @@ json_t *api_store_status(struct api_call *call)
     return object;
 }
 
-// Completes a read with the result `r`. Fails if the cluster isn't initialised.
+// Completes a read with the result `r`. Fails if the cluster isn't initialized.
 static int check_read(struct api_call *call, int r)
 {
     if (r)

@@ -86,20 +86,20 @@ struct api {
     struct slow_result *surveys, *schedule_verdicts; // (slow_result.h)
 };
 
-// Returns the identity and rights of a valid certificate's owner. The peer address isn't set.
+// Returns the identity and permissions of a valid certificate's owner. The peer address isn't set.
 struct api_caller api_caller_of(const struct api *api, const struct tls_subject *subject);
 // Fills in the service for a caller, which must outlive the service.
 void api_service(struct api_caller *caller, struct control_service *service);
 
-// Listens at the Unix socket `path`. Returns 0, or a negative errno and the message in `err`.
+// Listens on the Unix socket `path`. Returns 0, or a negative errno and the message in `err`.
 int api_start(struct api *api, uv_loop_t *loop, const char *path, struct error *err);
 // Accepts no further requests.
 void api_stop(struct api *api);
-// Whether ferryd is ending. Methods that wait for long must return then.
+// Whether ferryd is exiting. Methods that wait for long must return then.
 bool api_is_stopping(const struct api *api);
-// Waits until no method runs any more for the socket. Don't call this on the loop's thread.
+// Waits until no method is still running for the socket. Don't call this on the loop's thread.
 void api_await_end(const struct api *api);
-// Frees the API, after the loop has ended.
+// Frees the API, after the loop has finished.
 void api_free(struct api *api);
 
 // ---- for the methods ----
@@ -206,7 +206,7 @@ const struct machine_entry *api_find_machine(struct api_call *call);
 int api_check_revision(struct api_call *call, const struct machine_entry *entry);
 // Returns the trust level for paths that the caller adds (path_policy.h).
 enum trust_level api_trust_level(const struct api_call *call);
-// Fails if the machine's descriptions, placement rules or path access policy are too long for the
+// Fails if the machine's configurations, placement rules or path access policy are too long for the
 // store, or give the guest access that only an administrator can grant.
 int api_check_texts(struct api_call *call, const struct machine_record *machine);
 // Calls quota_reserve() with call->view and call->err. call->view must have all machines of the
@@ -214,7 +214,7 @@ int api_check_texts(struct api_call *call, const struct machine_record *machine)
 int api_reserve(struct api_call *call, const char *uuid, const struct machine_record *after,
                 struct change *change);
 // Reads all records into call->view. Read-only methods that aren't `slow` get the shared view
-// instead of a copy, and must not modify it. Fails if the cluster isn't initialised.
+// instead of a copy, and must not modify it. Fails if the cluster isn't initialized.
 int api_read(struct api_call *call);
 // Like api_read(), but if the view is copied, other tenants' machines are left out.
 int api_read_machines_of(struct api_call *call, const char *tenant);

@@ -32,7 +32,7 @@ json_t *api_worker_config_json(struct api_call *call, const struct machine_entry
     return machine_config_to_request(&spec.config, &call->err);
 }
 
-// Waits for the worker's end, and returns its standard output, which the caller frees.
+// Waits for the worker to exit, and returns its standard output, which the caller frees.
 static int ask_worker_collect(const struct worker_process *worker, const char *doing, char **output,
                               struct error *err)
 {

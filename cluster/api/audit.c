@@ -23,7 +23,7 @@ void audit_init(struct audit *audit)
                          clock_monotonic_ns());
 }
 
-// IDs begin with the time in milliseconds, so that they sort by time.
+// IDs start with the time in milliseconds, so that they sort by time.
 static void format_time_id(uint64_t ms, char id[AUDIT_ID_SIZE])
 {
     snprintf(id, AUDIT_ID_SIZE, "%012" PRIx64, ms & UINT64_C(0xffffffffffff));
@@ -268,7 +268,7 @@ static bool take_next(struct page pages[2], json_t *out)
     return true;
 }
 
-// Returns the ID after which the next page begins, or "" if there is none.
+// Returns the ID after which the next page starts, or "" if there is none.
 static const char *next_page(const struct page pages[2], const json_t *out, size_t limit)
 {
     const char *last = "";

@@ -31,7 +31,7 @@ void audit_init(struct audit *audit);
 // Prepares the call's audit entry. Does nothing for read-only methods.
 void api_audit_begin(struct api_call *call);
 // Writes the entry before the first of several steps. Returns 0, or an error: then the call must
-// not go on.
+// not continue.
 int api_audit_first(struct api_call *call);
 // Sets the entry's target to a name, for callers that gave an ID. So the entry still makes sense
 // after the machine or token is deleted.

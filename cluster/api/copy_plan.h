@@ -14,7 +14,7 @@ struct copy_plan {
 };
 #define auto_copy_plan __attribute__((cleanup(copy_plan_free)))
 
-// Begins with a configuration's settings, and takes the name and the login from `image`, which may
+// Starts with a configuration's settings, and takes the name and the login from `image`, which may
 // be NULL or hostile. Free the plan even after a failure.
 int copy_plan_begin(struct copy_plan *plan, const struct machine_config *config,
                     const json_t *image, struct error *err);

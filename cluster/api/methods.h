@@ -1,5 +1,5 @@
 // The methods of ferryd's API. One table has all that is known about them (method_table.h). It
-// drives the parameter checks of the socket and of HTTPS, the rights, the audit log, the HTTP
+// drives the parameter checks of the socket and of HTTPS, the permissions, the audit log, the HTTP
 // routes, /openapi.json, the reference page, `ferry cluster api`, and the control proxy to
 // machines.
 //
@@ -136,16 +136,16 @@ int api_check_call(const struct api_caller *caller, const struct api_method_entr
 int api_run(const struct api_caller *caller, const char *method, const json_t *params,
             json_t **result, struct error *err);
 
-// Lets a caller begin a stream of the machine with this name or UUID, such as a console. `method`
-// is the stream's entry in the table, by which the caller's rights, the tenant's budget and the
-// audit log are handled as in api_run(). If the stream is allowed, this calls `open`, unless that
-// is NULL, and returns its result, which may be a descriptor. Otherwise it returns a negative
+// Lets a caller start a stream of the machine with this name or UUID, such as a console. `method`
+// is the stream's entry in the table, by which the caller's permissions, the tenant's budget and
+// the audit log are handled as in api_run(). If the stream is allowed, this calls `open`, unless
+// that is NULL, and returns its result, which may be a descriptor. Otherwise it returns a negative
 // errno, and the error.
 int api_run_stream(const struct api_caller *caller, const char *method, const char *machine,
                    api_method *open, struct error *err);
 
 // Runs another method as a step of this call, without checks of the role and without an entry in
-// the audit. Takes ownership of `params`. The caller releases *result, also after an error.
+// the audit. Takes ownership of `params`. The caller releases *result, even after an error.
 int api_step(struct api_call *call, const char *method, json_t *params, json_t **result);
 
 // Describes the methods that HTTP offers as an OpenAPI 3.1 document. NULL if out of memory.
@@ -159,7 +159,7 @@ int api_image_describe(struct api_call *call, json_t **config_json);
 // releases *version.
 int api_image_find_version(struct api_call *call, const char *name, json_t **version);
 // Fails if downloading a configuration's "image" (may be NULL) would bind a name of the cluster or
-// of the catalogue to different contents.
+// of the catalog to different contents.
 int api_image_check_version(struct api_call *call, const json_t *version);
 // Reads the list of images that image.copies returns. The caller releases *images.
 int api_image_read_copies(struct api_call *call, json_t **images);

@@ -150,7 +150,7 @@ static int record_rules_check_not_deleted(struct api_call *call, const char *pat
     return r;
 }
 
-// Refuses a disk or a base that is being deleted. If the deletion begins after this check, its
+// Refuses a disk or a base that is being deleted. If the deletion starts after this check, its
 // hosts either see the new record and keep the file, or have deleted the file before the change.
 static int record_rules_check_deletions(struct api_call *call, const char *known,
                                         const struct machine_record *machine)

@@ -21,7 +21,7 @@ struct remote_client {
     struct tls_subject subject;
     struct api_caller caller;
     struct control_service service;
-    struct bridge *bridge; // NULL once it has ended
+    struct bridge *bridge; // NULL once it has stopped
     unsigned users;
 };
 

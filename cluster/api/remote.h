@@ -25,7 +25,7 @@ struct remote_client;
 struct remote {
     // Set before the start, and constant afterwards.
     struct api *api;
-    // Returns why a certificate isn't valid any more, or NULL if it is.
+    // Returns why a certificate is no longer valid, or NULL if it is.
     const char *(*fault)(void *context, const struct tls_subject *subject);
     void *context;
     struct streams streams; // for PROTOCOL_STREAM

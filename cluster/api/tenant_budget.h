@@ -25,7 +25,7 @@ struct tenant_budgets {
 void tenant_budgets_init(struct tenant_budgets *budgets);
 void tenant_budgets_free(struct tenant_budgets *budgets);
 
-// Whether the tenant may begin a change at `now_ns` (CLOCK_MONOTONIC). "" has no limit. Returns 0,
+// Whether the tenant may start a change at `now_ns` (CLOCK_MONOTONIC). "" has no limit. Returns 0,
 // -ENOMEM, or -EDQUOT with the code "busy" and a message that says how long to wait.
 int tenant_budget_check(struct tenant_budgets *budgets, const char *tenant, uint64_t now_ns,
                         struct error *err);

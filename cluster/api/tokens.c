@@ -137,7 +137,7 @@ static void tokens_read_list(struct token_cache *cache)
 }
 
 // Waits until the list is recent enough for this token. Returns false if the store doesn't answer.
-// Only one thread waits for an unresponsive store; the others return at once.
+// Only one thread waits for an unresponsive store; the others return immediately.
 static bool update_list(struct token_cache *cache, const char *id)
 {
     uint64_t begun_ns = clock_monotonic_ns();

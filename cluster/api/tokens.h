@@ -37,9 +37,9 @@ struct token_cache {
 };
 
 // Checks a token, and fills in who its owner is, except for the peer address. Returns 0, -EPERM if
-// the token isn't valid (any more), or -EAGAIN if the store doesn't answer. It may have to wait for
-// the store, so the loop's thread must not call it. Any other thread may. Without `may_ask`, a
-// token that isn't in the cache is rejected without asking the store.
+// the token is invalid or no longer valid, or -EAGAIN if the store doesn't answer. It may have to
+// wait for the store, so the loop's thread must not call it. Any other thread may. Without
+// `may_ask`, a token that isn't in the cache is rejected without asking the store.
 int api_token_check(const struct api *api, const char *token, bool may_ask,
                     struct api_caller *caller, struct error *err);
 

@@ -261,7 +261,7 @@ static void confirmations_note_claim(struct heartbeat_promise *promise,
 // recorded question, anybody could keep a dead host from being fenced.
 //
 // The times of questions can only be compared within one boot. The name and the incarnation don't
-// identify a boot, because a host that was removed begins with the first incarnation again.
+// identify a boot, because a host that was removed starts with the first incarnation again.
 static bool confirmations_is_outdated(const struct confirmations *confirmations,
                                       const struct datagram *question)
 {

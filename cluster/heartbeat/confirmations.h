@@ -34,12 +34,12 @@ int confirmations_open(struct confirmations *confirmations, struct heartbeat_pag
 int confirmations_listen(struct confirmations *confirmations,
                          const union heartbeat_address *address);
 void confirmations_close(struct confirmations *confirmations);
-// Takes ownership of the view and its peers. Earlier confirmations don't count any more.
+// Takes ownership of the view and its peers. Earlier confirmations no longer count.
 void confirmations_set_view(struct confirmations *confirmations, struct heartbeat_view *view,
                             struct confirmation_peer *peers);
 
 // Makes this machine's owner record the claim of later questions (owner_claim.h), if it is newer
-// than the present claim. Then answers to earlier questions don't count any more.
+// than the current claim. Then answers to earlier questions no longer count.
 void confirmations_claim(struct confirmations *confirmations, const struct lease_target *target);
 
 // Asks all peers to confirm this host, whose name is `self`.

@@ -56,7 +56,7 @@ static void deadline_link_drop_answers(struct deadline_link *link)
 }
 
 // `path` is the machine's control socket. The socket beside it is served even while the machine
-// waits for its storage. A machine that has lost its directory lacks that socket.
+// waits for its storage. A machine that has lost its directory doesn't have that socket.
 static int deadline_link_connect(const char *path)
 {
     char beside[LOCAL_SOCKET_PATH_LIMIT + sizeof(LEASE_SOCKET)];

@@ -3,13 +3,13 @@
 
 #include "cluster/heartbeat/messages.h"
 
-// Initialise with zeros.
+// Initialize with zeros.
 struct deadlines {
     struct deadline_link {
         struct lease_target target;
         int fd;              // connection to the control socket, or -errno
         uint64_t sent;       // the last deadline that was sent
-        uint64_t gone_since; // since when nothing has listened at its sockets, or 0
+        uint64_t gone_since; // since when nothing has listened on its sockets, or 0
     } *links;
     size_t count;
 };
@@ -22,8 +22,8 @@ int deadlines_set_targets(struct deadlines *deadlines, const struct lease_target
 // than `revision`. Returns false if the socket of a machine doesn't exist.
 bool deadlines_send(struct deadlines *deadlines, const char *boot_id, uint64_t deadline,
                     uint64_t revision);
-// Whether no machine has listened at its sockets for `patience_ns`, as far as the calls of this
-// function have seen. A machine with a deadline has ended then, or has paused itself.
+// Whether no machine has listened on its sockets for `patience_ns`, as far as the calls of this
+// function have seen. A machine with a deadline has stopped then, or has paused itself.
 bool deadlines_all_have_stopped(struct deadlines *deadlines, uint64_t now, uint64_t patience_ns);
 // Returns the machine with the newest owner record, or NULL.
 const struct lease_target *deadlines_newest(const struct deadlines *deadlines);

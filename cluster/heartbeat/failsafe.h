@@ -34,7 +34,7 @@ struct failsafe {
 
 void failsafe_free(struct failsafe *failsafe);
 // Takes the list of peers from a view. The view must be unmodified: a view to which the caller has
-// applied its own changes has a later revision, but may lack earlier changes by other hosts.
+// applied its own changes has a later revision, but may be missing earlier changes by other hosts.
 // Returns 0, or -ENOMEM, after which the mode is off until the next call.
 int failsafe_learn(struct failsafe *failsafe, const struct record_view *view, const char *host,
                    uint64_t incarnation);
@@ -50,7 +50,7 @@ uint64_t failsafe_seen(const struct failsafe *failsafe, const struct renewal *re
 uint64_t failsafe_least_incarnation(const struct host_status_record *status);
 // A peer has confirmed the question that was sent after `asked_at`.
 void failsafe_confirmed(struct failsafe *failsafe, const char *host, uint64_t asked_at);
-// The confirmations so far don't count any more.
+// The confirmations so far no longer count.
 void failsafe_forget_confirmations(struct failsafe *failsafe);
 // Returns the time since which all peers have confirmed this host, or 0. That is `now` if there are
 // no peers.

@@ -212,7 +212,7 @@ static bool heartbeat_is_needed(const struct heartbeat *heartbeat)
         return !heartbeat->ends;
     if (heartbeat->listener < 0 || !renewal->incarnation || renewal->over)
         return false;
-    // A host whose data directory was emptied doesn't belong to its cluster any more.
+    // A host whose data directory was emptied no longer belongs to its cluster.
     if (fstat(heartbeat->identity, &identity) == 0 && !identity.st_nlink)
         return false;
     return !heartbeat->is_empty || (!heartbeat->state.setup.client_host && view && view->count &&

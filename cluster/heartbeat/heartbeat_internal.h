@@ -21,13 +21,13 @@ struct heartbeat {
     uint64_t unread_since; // since when ferryd has left reports unread, or 0
     struct heartbeat_report state;
     uint64_t term;     // grows when a grant replaces `state.renewal`
-    uint64_t renew_at; // time of the next renewal attempt; 0: at once
+    uint64_t renew_at; // time of the next renewal attempt; 0: immediately
     uint64_t ask_at;   // when to ask the other hosts for confirmations next
     uint64_t read_at;  // with `rests`: when the store last answered
     uint64_t verified; // the store is known to have the owner records up to this revision
     uint64_t claimed;  // the last confirmations were for the owner records up to this revision
     bool has_machines; // as ferryd has last reported, or true before its first report
-    bool is_empty;     // the host has no machines, or all have ended while ferryd was away
+    bool is_empty;     // the host has no machines, or all have stopped while ferryd was away
     bool rests;        // there is no ferryd and no machine, so let the lease expire
     bool ends;
     struct deadlines deadlines;
@@ -47,7 +47,7 @@ struct heartbeat {
 // The caller of these three functions holds the lock.
 bool heartbeat_has_unread_reports(const struct heartbeat *heartbeat);
 void heartbeat_send_report(struct heartbeat *heartbeat);
-// Sends the present deadline to the machines.
+// Sends the current deadline to the machines.
 void heartbeat_forward(struct heartbeat *heartbeat);
 
 void *renewer_main(void *opaque);

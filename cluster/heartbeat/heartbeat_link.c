@@ -127,7 +127,7 @@ static bool heartbeat_link_await_greeting(struct heartbeat_link *link, int limit
 }
 
 // A heartbeat from another PID namespace gives deadlines to machines that this ferryd can't see.
-// The agent restarts those machines after their last deadline, so that heartbeat must end first.
+// The agent restarts those machines after their last deadline, so that heartbeat must exit first.
 static bool heartbeat_link_adopt(struct heartbeat_link *link, const struct sockaddr_un *address,
                                  const struct heartbeat_setup *setup)
 {

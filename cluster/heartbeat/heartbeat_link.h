@@ -8,7 +8,7 @@
 
 struct heartbeat_link {
     const char *data; // ferryd's data directory
-    // NULL: the heartbeat is a thread that ends with the link, for programs that simulate many
+    // NULL: the heartbeat is a thread that exits with the link, for programs that simulate many
     // hosts.
     const char *runtime_dir;
     int fd;                         // -1: not connected
@@ -33,14 +33,14 @@ struct heartbeat_link {
 void heartbeat_link_init(struct heartbeat_link *link, const char *data, const char *runtime_dir);
 // Frees the link. A heartbeat process keeps running.
 void heartbeat_link_free(struct heartbeat_link *link);
-// Connects to the host's heartbeat if it matches `setup`. Otherwise ends it, and starts a new one.
+// Connects to the host's heartbeat if it matches `setup`. Otherwise stops it, and starts a new one.
 // Returns 0 or -errno with a message.
 int heartbeat_link_open(struct heartbeat_link *link, const struct heartbeat_setup *setup,
                         struct error *err);
-// Ends the heartbeat. Returns false if it still runs after a few seconds.
+// Stops the heartbeat. Returns false if it still runs after a few seconds.
 bool heartbeat_link_end(struct heartbeat_link *link);
-// Sends the inputs that the heartbeat lacks, and reads its reports, without waiting. Returns the
-// number of reports, or -EPIPE if the heartbeat has ended.
+// Sends the inputs that the heartbeat is missing, and reads its reports, without waiting. Returns
+// the number of reports, or -EPIPE if the heartbeat has exited.
 int heartbeat_link_exchange(struct heartbeat_link *link);
 // Returns the highest renewal counter that a heartbeat of this link may have sent.
 uint64_t heartbeat_link_sent(struct heartbeat_link *link);

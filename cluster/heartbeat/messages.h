@@ -6,7 +6,7 @@
 //
 // Both processes run on one computer and trust each other, so the structs are sent as they are. Any
 // change to their layout needs a new HEARTBEAT_VERSION. ferryd replaces a heartbeat that has
-// another version. A message without a file descriptor ends a heartbeat of any version.
+// another version. A message without a file descriptor stops a heartbeat of any version.
 #pragma once
 
 #include <netinet/in.h>

@@ -159,7 +159,7 @@ static int refuse_copy(const struct registration *registration, const char *what
                      registration->host);
 }
 
-// After a boot: waits until the last incarnation has been silent for the length of its lease.
+// After a boot: waits until the last incarnation has been unresponsive for the length of its lease.
 static int await_lease(struct registration *registration, const struct renewal_record *last,
                        const struct settings_record *settings, uint64_t now, struct error *err)
 {
@@ -280,7 +280,7 @@ static bool renewal_observe_peers(struct registration *registration,
     registration->survivors_mod = MAX(registration->survivors_mod, reports.newest_survivor);
     registration->peers_mod = MAX(registration->peers_mod, reports.newest);
     // Only peers' reports from after the end of the lease count. Until then, the last incarnation
-    // could still begin to ask for confirmations.
+    // could still start to ask for confirmations.
     if (!registration->lease_end_mod &&
         registration->peers_read_at >= registration->renewed_at + lease_ns)
         registration->lease_end_mod = registration->peers_mod;

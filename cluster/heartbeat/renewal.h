@@ -43,7 +43,7 @@ struct renewal {
 };
 
 struct registration;
-// Begins with the incarnation in `status`, the host's status record.
+// Starts with the incarnation in `status`, the host's status record.
 void renewal_init(struct renewal *renewal, struct registration *registration,
                   const struct host_status_record *status, const struct settings_record *settings);
 // Passes the result of a registration to a heartbeat. If the heartbeat already has this lease, it
@@ -110,7 +110,7 @@ struct registration {
     uint64_t survivors_mod; // the same, among peers that haven't rebooted
     bool most_have_booted;  // at the last read, most members had rebooted
     uint64_t booted_ns; // for how long most_have_booted has held, with `survivors_mod` unchanged
-    uint64_t lease_end_mod; // `peers_mod` when the last incarnation's lease had ended; 0: not yet
+    uint64_t lease_end_mod; // `peers_mod` when the last incarnation's lease had expired; 0: not yet
 };
 
 // Whether the host has booted, and its last incarnation could still run on confirmations.

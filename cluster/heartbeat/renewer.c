@@ -201,8 +201,8 @@ static void renewer_await_fence(struct heartbeat *heartbeat)
         heartbeat->state.renewal.over = true;
 }
 
-// When many client hosts start at once, a handshake can take longer than a lease. So the heartbeat
-// connects while ferryd registers the host, and not afterwards.
+// When many client hosts start at the same time, a handshake can take longer than a lease. So the
+// heartbeat connects while ferryd registers the host, and not afterwards.
 static void renewer_connect_early(struct heartbeat *heartbeat)
 {
     struct error err;
@@ -223,7 +223,8 @@ static uint64_t renewer_step(struct heartbeat *heartbeat)
         renewer_connect_early(heartbeat);
     if (!renewal->incarnation || renewal->over)
         return began + NSEC_PER_SEC;
-    // One renewal reports that ferryd is gone, so that the host gets no machines until its fence.
+    // One renewal reports that ferryd has exited, so that the host gets no machines until its
+    // fence.
     const bool reported = renewal->unattended && renewal->record_mod;
     renewal->unattended = renewer_is_unattended(heartbeat);
     renewal->stalled = atomic_load(&heartbeat->page->stalled);
@@ -258,7 +259,7 @@ void *renewer_main(void *opaque)
         if (clock_boottime_ns() >= heartbeat->renew_at) {
             heartbeat->renew_at = UINT64_MAX;
             const uint64_t next = renewer_step(heartbeat), now = clock_boottime_ns();
-            if (heartbeat->renew_at) // 0 means that the main thread wants another renewal at once
+            if (heartbeat->renew_at) // 0: the main thread wants another renewal immediately
                 heartbeat->renew_at = next;
             heartbeat->state.next_by = (next > now ? next : now) + heartbeat->records.timeout_ns;
             heartbeat_send_report(heartbeat);

@@ -192,7 +192,7 @@ static bool image_context_may_rename(const struct image_context *context, const 
 }
 
 // Writes the image's record if it is missing, or if the image has got a name here. This happens
-// before the list of pieces is computed, so that other hosts know the name at once. `record`
+// before the list of pieces is computed, so that other hosts know the name immediately. `record`
 // returns the record.
 static int image_context_announce(struct image_context *context, const struct image *image,
                                   const char *name, const struct image_copy_record *copy,

@@ -50,7 +50,7 @@ static void image_runner_fail(struct image_runner *runner, const char *reason)
     runner->pause_ns = runner->pause_ns ? 2 * runner->pause_ns : RETRY_NS;
     if (runner->pause_ns > runner->longest_pause_ns)
         runner->pause_ns = runner->longest_pause_ns;
-    // Add jitter, so that hosts that overloaded the store don't all retry at once.
+    // Add jitter, so that hosts that overloaded the store don't all retry at the same time.
     uint64_t chance = 0;
     random_bytes(&chance, sizeof(chance));
     runner->retry_ns = clock_boottime_ns() + runner->pause_ns / 2 + chance % runner->pause_ns;
@@ -102,7 +102,7 @@ static uint64_t image_runner_limit_sleep(const struct image_runner *runner, uint
     return next && next < until ? next : until;
 }
 
-// A worker whose storage hangs doesn't end at once, so nothing waits for it.
+// A worker whose storage hangs doesn't exit immediately, so nothing waits for it.
 static void image_runner_stop(struct image_runner *runner)
 {
     if (!runner->process.pid)
@@ -210,7 +210,7 @@ int image_driver_start(struct image_driver **out, const json_t *cluster,
         return error_set(err, ENOMEM, "out of memory");
     driver->cluster = json_deep_copy(cluster);
     driver->records = *records;
-    driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts query at once after a new job
+    driver->records.timeout_ns = 5 * NSEC_PER_SEC; // all hosts query together after a new job
     driver->shared = shared;
     driver->report = (struct image_runner){
         .task = "report-images", .is_due = true, .longest_pause_ns = 300 * NSEC_PER_SEC};

@@ -12,7 +12,7 @@ struct image_driver;
 int image_driver_start(struct image_driver **driver, const json_t *cluster,
                        const struct record_client *records, struct shared_view *shared,
                        struct error *err);
-// Ends the thread and its workers. NULL is allowed.
+// Stops the thread and its workers. NULL is allowed.
 void image_driver_stop(struct image_driver *driver);
 
 // The `migrates` callback for image_server_create(). Its context is the shared view.

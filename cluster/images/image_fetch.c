@@ -85,8 +85,8 @@ static void fetch_check_end(struct fetch *fetch)
 // ---- peers ----
 
 // Chooses among the peers with the fewest links. The first link prefers a host that has the whole
-// image. Otherwise, a group of receivers that all lack the same pieces might only ask each other.
-// The caller holds the lock.
+// image. Otherwise, a group of receivers that are all missing the same pieces might only ask each
+// other. The caller holds the lock.
 static struct fetch_peer *fetch_choose_peer(struct fetch *fetch, bool prefers_complete)
 {
     const uint64_t now = clock_monotonic_ns();

@@ -22,7 +22,7 @@ struct image_server;
 // may call it. Returns NULL if out of memory.
 struct image_server *image_server_create(bool (*migrates)(void *context, const char *host),
                                          void *context);
-// Begins to serve a peer with a valid certificate. Returns the socket that the caller must bridge
+// Starts serving a peer with a valid certificate. Returns the socket that the caller must bridge
 // to that peer, or -errno with a message. `server` may be NULL.
 int image_server_accept(struct image_server *server, const struct tls_subject *subject,
                         const json_t *question, struct error *err);

@@ -188,7 +188,7 @@ static int obtaining_fetch(struct obtaining *obtaining, struct image *image, str
     return r;
 }
 
-// Waits until the record of an image changes. The first call only begins the watch, so that the
+// Waits until the record of an image changes. The first call only starts the watch, so that the
 // caller reads any earlier changes. No event reports that the other host has died, so this returns
 // after a second at most.
 static void obtaining_await_record(struct obtaining *obtaining)
@@ -206,7 +206,7 @@ static void obtaining_await_record(struct obtaining *obtaining)
     }
 }
 
-// Returns 0 with the image, 1 if this host has to get the image by itself, or an error.
+// Returns 0 with the image, 1 if this host has to get the image on its own, or an error.
 static int obtaining_ask_hosts(struct obtaining *obtaining, struct image *image, struct error *err)
 {
     const bool has_address = obtaining->version->url[0];

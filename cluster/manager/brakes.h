@@ -2,8 +2,8 @@
 // the hosts. A fence reboots machines that could have resumed. A later fence is always safe.
 //
 //   BRAKE_OUTAGE    The store was down for longer than a deadline: no fence for the brake time.
-//   BRAKE_MANY      More than two hosts are silent together: each gets the brake time.
-//   BRAKE_MAJORITY  More than half of the unfenced hosts are silent: no fence while that lasts.
+//   BRAKE_MANY      More than two hosts are unresponsive together: each gets the brake time.
+//   BRAKE_MAJORITY  Over half of the unfenced hosts are unresponsive: no fence while that lasts.
 //                   Its end counts as the end of an outage.
 //
 // This code is pure. Times are the manager's CLOCK_BOOTTIME in nanoseconds.
@@ -17,16 +17,16 @@ struct brakes {
     unsigned leases;            // the brake time, in lease periods; 0: no brakes
     uint64_t until;             // no host is fenced before this time
     struct manager_record last; // the manager record of the last view
-    // Numbers of hosts in the last view. A quiet host has been silent for half a lease, an overdue
-    // one for longer than a deadline.
+    // Numbers of hosts in the last view. A quiet host has been unresponsive for half a lease, an
+    // overdue one for longer than a deadline.
     unsigned unfenced, quiet, overdue;
 };
 
-// Begins with a new view. `gap` is the time since the manager last saw a change of the store, or 0
+// Starts with a new view. `gap` is the time since the manager last saw a change of the store, or 0
 // for its first view.
 void brakes_begin_view(struct brakes *brakes, const struct record_view *view, uint64_t gap,
                        uint64_t now);
-// Counts an unfenced host of that view, which has been silent for `silence`.
+// Counts an unfenced host of that view, which has been unresponsive for `silence`.
 void brakes_count_host(struct brakes *brakes, const struct settings_record *settings,
                        uint64_t silence);
 // Ends the view, after all hosts were counted.

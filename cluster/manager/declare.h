@@ -27,6 +27,6 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
 // there is no such host.
 int declare_host_dead(const struct record_view *view, const struct declaration *seen,
                       struct change *change, struct error *err);
-// Whether a host that isn't fenced is silent, and only an operator can fence it now: a brake delays
-// fences, or in failsafe mode no living member may fence it. The view needs `time_ms`.
+// Whether a host that isn't fenced is unresponsive, and only an operator can fence it now: a brake
+// delays fences, or in failsafe mode no living member may fence it. The view needs `time_ms`.
 bool declare_is_needed(const struct record_view *view, const struct host_entry *host);

@@ -35,7 +35,7 @@ int lease_upkeep_begin_times(const struct record_view *view, const struct settin
     return 0;
 }
 
-// Returns a host that isn't fenced and hasn't acknowledged the present settings, or NULL.
+// Returns a host that isn't fenced and hasn't acknowledged the current settings, or NULL.
 static const struct host_entry *lease_upkeep_find_unconfirmed(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++) {

@@ -140,7 +140,7 @@ static bool is_silent(struct manager *manager, const struct record_view *view,
            now >= watch->observed_at + view->settings.lease_ns;
 }
 
-// Whether a brake delays the fence of a silent host.
+// Whether a brake delays the fence of an unresponsive host.
 static bool manager_delays_fence(struct manager *manager, const struct record_view *view,
                                  const struct host_entry *host, uint64_t now)
 {
@@ -161,7 +161,7 @@ static const struct host_entry *manager_find_self(const struct manager *manager,
     return self;
 }
 
-// Whether only other hosts may fence a silent host.
+// Whether only other hosts may fence an unresponsive host.
 static bool leaves_fence_to_others(struct manager *manager, const struct record_view *view,
                                    const char *host, uint64_t now)
 {
@@ -186,7 +186,7 @@ static bool manager_host_shuts_down(const struct host_entry *host)
            host->host.stop_incarnation == host->status.incarnation;
 }
 
-// A host that shuts down releases machines that need a manager just after its own one has ended.
+// A host that shuts down releases machines that need a manager just after its own one has stopped.
 static bool manager_should_relieve(const struct record_view *view, const char *host)
 {
     const struct host_entry *self = record_view_host(view, host);
@@ -270,8 +270,8 @@ static void fence_silent_hosts(struct manager *manager, const struct record_view
     }
 }
 
-// Whether the host's renewals are missing. A host stays silent until it renews or registers, also
-// for a manager that has only just begun to count.
+// Whether the host's renewals are missing. A host stays unresponsive until it renews or registers,
+// also for a manager that has only just begun to count.
 static bool manager_misses_renewals(struct manager *manager, const struct record_view *view,
                                     const struct host_entry *host, uint64_t now)
 {
@@ -283,7 +283,7 @@ static bool manager_misses_renewals(struct manager *manager, const struct record
 }
 
 // Updates the signs of health in the hosts' records. A step changes few of them, because many hosts
-// fall silent together when the store is overloaded.
+// become unresponsive together when the store is overloaded.
 static void manager_follow_health(struct manager *manager, const struct record_view *view,
                                   uint64_t now, struct manager_changes *changes)
 {
@@ -353,7 +353,7 @@ static int manager_compare_starts(const void *a, const void *b)
                                     &((const struct manager_start *)b)->start);
 }
 
-// Sorts the unsettled machines, so that those with a higher priority get the room that is left.
+// Sorts the unsettled machines, so that those with a higher priority get the capacity that is left.
 // Returns false if out of memory.
 static bool manager_sort_unsettled(struct manager *manager, const struct record_view *view)
 {
@@ -377,7 +377,7 @@ static bool manager_sort_unsettled(struct manager *manager, const struct record_
     return true;
 }
 
-// Begins a change of the owner record, with a new epoch.
+// Starts a change of the owner record, with a new epoch.
 static struct owner_record *manager_change_owner(struct record_view *view,
                                                  struct machine_entry *entry, struct change *change)
 {
@@ -512,7 +512,7 @@ static void manager_report_state(struct record_view *view, struct machine_entry 
     snprintf(state->reason, sizeof(state->reason), "%s", reason);
 }
 
-// Clears the owner of a machine whose process has certainly ended.
+// Clears the owner of a machine whose process has certainly exited.
 static void release_machine(struct record_view *view, struct machine_entry *entry,
                             struct manager_changes *changes)
 {
@@ -535,7 +535,8 @@ static bool manager_has_just_stopped(const struct record_view *view,
            strcmp(state->state, "stopped") == 0;
 }
 
-// Whether a machine that has waited for room must leave the room on this host alone for a moment.
+// Whether a machine that has waited for capacity must leave the capacity on this host alone for a
+// moment.
 static bool manager_capacity_is_held(const struct record_view *view,
                                      const struct machine_entry *entry, const char *host)
 {
@@ -549,7 +550,7 @@ static bool manager_capacity_is_held(const struct record_view *view,
 }
 
 // Whether this step places a machine that restarts. Then waiting machines skip the step, because
-// their placement would reserve its room, even if they don't get that room.
+// their placement would reserve its capacity, even if they don't get that capacity.
 static bool manager_places_a_restart(const struct manager *manager, const struct record_view *view)
 {
     for (const struct machine_entry **entry = manager->unsettled; *entry; entry++)
@@ -651,7 +652,7 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_HOST_STATUS, to, target->status.mod);
-    // Fails if the target begins to drain.
+    // Fails if the target starts to drain.
     change_compare(change, RECORD_HOST, to, target->host.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *owner = entry->owner;
@@ -692,7 +693,7 @@ static void manager_withdraw_request(const struct record_view *view,
     after->migrate_to[0] = 0;
 }
 
-// Begins a requested migration, if that is possible now. Otherwise an operator's request stays
+// Starts a requested migration, if that is possible now. Otherwise an operator's request stays
 // queued. One of balancing doesn't wait for its target, because the load will have changed by then.
 static void begin_requested_migration(struct manager *manager, struct record_view *view,
                                       struct machine_entry *entry, const char *id,
@@ -720,7 +721,7 @@ static void begin_requested_migrations(struct manager *manager, struct record_vi
                                   new_id(id_opaque), changes);
 }
 
-// Begins to migrate a machine away from a host that is drained.
+// Starts migrating a machine away from a host that is drained.
 static void drain_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, uint64_t now,
                           const char *(*new_id)(void *opaque), void *id_opaque,
@@ -763,7 +764,7 @@ static void drain_hosts(struct manager *manager, struct record_view *view, uint6
     }
 }
 
-// Begins offline migrations. They come last, because no guest waits for them.
+// Starts offline migrations. They come last, because no guest waits for them.
 static void manager_migrate_stopped(struct manager *manager, struct record_view *view, uint64_t now,
                                     const char *(*new_id)(void *opaque), void *id_opaque,
                                     struct manager_changes *changes)

@@ -1,5 +1,5 @@
-// The cluster's manager fences silent hosts, assigns machines to hosts, and begins migrations. It
-// is a pure step function from a view of the store to changes.
+// The cluster's manager fences unresponsive hosts, assigns machines to hosts, and starts
+// migrations. It is a pure step function from a view of the store to changes.
 //
 // One manager acts at a time. The manager record names it, and each of its changes compares that
 // record. So a manager that was replaced can't change anything. The owner records themselves are
@@ -102,8 +102,8 @@ void manager_confirm(struct manager *manager, const char *host, uint64_t now);
 
 // Returns true if *change should be committed, to become the manager or to stay the manager. This
 // only keeps the number of managers near one. The cluster is safe with two managers, and without
-// any. In failsafe mode, a host leaves the role to other hosts if only they may fence a silent
-// host. It takes the role at once from a host that shuts down.
+// any. In failsafe mode, a host leaves the role to other hosts if only they may fence an
+// unresponsive host. It takes the role immediately from a host that shuts down.
 bool manager_lead(struct manager *manager, const struct record_view *view, const char *host,
                   const char *instance, uint64_t now, struct change *change);
 
@@ -113,7 +113,7 @@ bool manager_lead(struct manager *manager, const struct record_view *view, const
 void manager_step(struct manager *manager, struct record_view *view, uint64_t now,
                   const char *(*new_id)(void *opaque), void *id_opaque,
                   struct manager_changes *changes);
-// Does only that part of a step which visits no machines: it fences silent hosts, follows the
+// Does only that part of a step which visits no machines: it fences unresponsive hosts, follows the
 // hosts' health (cluster/records/host_health.h), and does what lease_upkeep.h describes.
 void manager_step_hosts(struct manager *manager, const struct record_view *view, uint64_t now,
                         struct manager_changes *changes);

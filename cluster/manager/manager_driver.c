@@ -194,7 +194,7 @@ static void manager_plan(struct manager_driver *driver, struct record_view *view
     open_operations_check(&driver->operations, view);
 }
 
-// All changes are sent at once, so a step takes the time of one commit.
+// All changes are sent together, so a step takes the time of one commit.
 static void manager_commit(struct manager_driver *driver)
 {
     struct manager_changes *changes = driver->changes;

@@ -1,7 +1,7 @@
 // The migration queue limits how many machines migrate at a time, because each migration uses the
 // hosts' network and makes the downtime of the others longer.
 //
-// This code is pure. The manager uses it to begin migrations, and the API to explain why a
+// This code is pure. The manager uses it to start migrations, and the API to explain why a
 // migration waits.
 #pragma once
 
@@ -29,7 +29,7 @@ void migration_queue_free(struct migration_queue *queue);
 // Returns the machine's position in the queue, from 1, or 0 if it isn't queued.
 size_t migration_queue_position(const struct migration_queue *queue, const struct record_view *view,
                                 const struct machine_entry *entry);
-// Whether one more migration may begin. If not, `reason` says what it waits for. `to` may be NULL,
+// Whether one more migration may start. If not, `reason` says what it waits for. `to` may be NULL,
 // if the target isn't chosen yet.
 bool migration_may_begin(const struct migration_queue *queue, const struct record_view *view,
                          const char *from, const char *to, char reason[RECORD_TEXT_SIZE]);

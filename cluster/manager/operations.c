@@ -111,7 +111,7 @@ static struct operation_status operations_check_power(const struct record_view *
     const bool is_killed = machine->end.has_grace && !machine->end.grace_ns;
     if (machine->desired_version != operation->desired_version)
         return operations_check_superseded(entry, operation);
-    // Only a kill ends these processes, as on a single host.
+    // Only a kill terminates these processes, as on a single host.
     if (!is_killed && runs(view, entry) && entry->state.keeps_deleted_disk)
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     if (!is_killed && machine_record_ends_guest(machine) && has_state(view, entry, "hung"))
@@ -150,7 +150,7 @@ static struct operation_status operations_check_migration(const struct record_vi
     if (migration->stage == MIGRATION_ABORTED && strcmp(migration->id, operation->before) != 0) {
         char text[RECORD_TEXT_SIZE];
         migration_describe_failure(migration, text, sizeof(text));
-        // Another offline migration is refused until the source's process has ended.
+        // Another offline migration is refused until the source's process has exited.
         return operations_say(owner->offline ? OPERATION_RUNNING : OPERATION_FAILED, "%s", text);
     }
     if (owner->stage == OWNER_NONE && strcmp(whereabouts_holder(owner), to) == 0)
@@ -360,7 +360,7 @@ void open_operations_check(struct open_operations *operations, const struct reco
     pthread_mutex_unlock(&operations->lock);
 }
 
-// Copies the next operation that has ended.
+// Copies the next operation that has finished.
 static bool next_finished(struct open_operations *operations, struct open_operation *out)
 {
     size_t i = 0;

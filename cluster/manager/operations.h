@@ -17,13 +17,13 @@ struct operation_status {
     enum operation_state state;
     int percent;                 // -1: not known
     bool has_cut_power;          // as in struct operation_record
-    char text[RECORD_TEXT_SIZE]; // what it is doing, or why it has failed or was cancelled
+    char text[RECORD_TEXT_SIZE]; // what it is doing, or why it has failed or was canceled
 };
 
 // Computes an operation's status. The view must not be older than the operation's record.
 struct operation_status operation_check(const struct record_view *view,
                                         const struct operation_record *operation);
-// Writes that an operation has ended. A refusal means that its record has changed.
+// Writes that an operation has finished. A refusal means that its record has changed.
 enum change_outcome operation_end(struct record_client *records, const struct record *record,
                                   const struct operation_status *status, struct error *err);
 
@@ -47,9 +47,9 @@ void open_operations_init(struct open_operations *operations);
 void open_operations_take(struct open_operations *operations, const struct record *record);
 // Forgets all operations, because changes were missed, or another host is the manager.
 void open_operations_reset(struct open_operations *operations);
-// Finds out which operations have ended.
+// Finds out which operations have finished.
 void open_operations_check(struct open_operations *operations, const struct record_view *view);
-// Stores the results that open_operations_check() has found, and removes old operations. It begins
+// Stores the results that open_operations_check() has found, and removes old operations. It starts
 // no change after `limit` (CLOCK_BOOTTIME), because the manager has other things to do.
 void open_operations_step(struct open_operations *operations, struct record_client *records,
                           uint64_t now, uint64_t limit);

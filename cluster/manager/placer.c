@@ -275,7 +275,8 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
     };
 }
 
-// While its guest shuts down, a machine keeps room for its next start, on the host that was tried.
+// While its guest shuts down, a machine keeps capacity for its next start, on the host that was
+// tried.
 static void placer_reserve_restart(struct placement_machine *machine,
                                    const struct machine_record *record)
 {

@@ -13,7 +13,7 @@
 struct member_backend {
     // Opens the existing data that the directory contains or refers to.
     int (*open)(struct member *member, struct error *err);
-    // Begins to work on the member's loop. After a failure, stop() follows.
+    // Starts working on the member's loop. After a failure, stop() follows.
     int (*start)(struct member *member, struct error *err);
     void (*tick)(struct member *member);
     void (*stop)(struct member *member);
@@ -46,7 +46,7 @@ struct member_backend {
 
 extern const struct member_backend raft_backend, etcd_backend;
 
-// Creates the log of a new member, whose data begins with `machine`.
+// Creates the log of a new member, whose data starts with `machine`.
 int raft_backend_create(const struct wal_options *options, const struct wal_identity *identity,
                         const struct raft_snapshot *first, struct state_machine *machine,
                         struct error *err);

@@ -26,6 +26,6 @@ int client_host_file_load(struct client_host_file *file, const char *directory, 
 // Replaces the file atomically and syncs it.
 int client_host_file_save(const struct client_host_file *file, const char *directory,
                           struct error *err);
-// Adds a member's address for clients. Leaves it out if the list is full or if the address can't be
+// Adds a member's address for clients. Omits it if the list is full or if the address can't be
 // written in one line.
 void client_host_file_add(struct client_host_file *file, const char *address);

@@ -37,7 +37,7 @@ void member_each_client_host(struct member *member,
             each(context, &record);
 }
 
-// ---- rights ----
+// ---- permissions ----
 
 static bool client_hosts_begins_with(struct store_bytes key, const char *prefix)
 {

@@ -2,13 +2,13 @@
 // have their own kind of record. They connect to the port for clients with a host's certificate,
 // whose organisational unit (OU) marks them as client hosts.
 //
-// They have only the rights that an agent needs. They may read and watch the records of machines
-// and hosts. They may write them too, but only those host records that have their own name. Their
-// machine descriptions have only an operator's access to other hosts' files. They can't admit hosts
-// or clients, change members or read the whole store.
+// They have only the permissions that an agent needs. They may read and watch the records of
+// machines and hosts. They may write them too, but only those host records that have their own
+// name. Their machine configurations have only an operator's access to other hosts' files. They
+// can't admit hosts or clients, change members or read the whole store.
 //
 // A client host is identified by its certificate, not by a record. Otherwise a lagging member could
-// mistake it for a host with all rights.
+// mistake it for a host with all permissions.
 #pragma once
 
 #include "base/tls/tls.h"

@@ -1,5 +1,5 @@
 // An index with which a member finds the records for a filtered watch (watch_filter.h), without
-// visiting all records. All watches share the index. It is updated only when a watch begins, so it
+// visiting all records. All watches share the index. It is updated only when a watch starts, so it
 // costs nothing in between.
 //
 // It may list more records than a filter needs, but never fewer. Records are not decoded for it.
@@ -31,7 +31,7 @@ void filter_index_clear(struct filter_index *index);
 // Whether the record contains the host's name. This is a text search, so it also matches a field
 // that doesn't refer to a host.
 bool stored_record_names(const struct mvcc_version *version, const char *host);
-// Finds the next text that could be a host's name, from the offset `*at` on. Begin with 0.
+// Finds the next text that could be a host's name, from the offset `*at` on. Start with 0.
 bool stored_record_next_name(const struct mvcc_version *version, size_t *at,
                              char name[NAME_LIMIT + 1]);
 bool stored_owner_is_switching(const struct mvcc_version *owner);

@@ -13,7 +13,7 @@
 struct certificate_pair;
 struct member_options;
 
-// Writes a file in the folder "tls", which it creates if necessary (host_file_write()).
+// Writes a file in the directory "tls", which it creates if necessary (host_file_write()).
 int member_write_tls_file(const char *directory, const char *name, const char *text,
                           struct error *err);
 // Writes the host's key, its certificate `own` and the CA's certificate.

@@ -1,5 +1,5 @@
 // Detects members whose disks have lost data. If a disk was restored from an older copy, or lost
-// its last writes, its member has forgotten votes and acknowledgements that others rely on. If it
+// its last writes, its member has forgotten votes and acknowledgments that others rely on. If it
 // continued, acknowledged writes could be lost, and two leaders could be elected.
 //
 // The leader's heartbeats detect some of these cases (APP7 in cluster/store/raft/raft.h). For the
@@ -41,7 +41,7 @@ struct lost_writes {
 
 enum { LOST_WRITES_FRAME = 24 };
 
-// Returns 0, or an error if this directory must not be used any more.
+// Returns 0, or an error if this directory must no longer be used.
 int lost_writes_check(const char *directory, struct error *err);
 // Remembers the state that a message from the peer `id` relies on.
 void lost_writes_note(struct lost_writes *lost_writes, const struct member *member, uint64_t id,

@@ -66,7 +66,7 @@ struct member_options {
     const char *tls_name; // the name that other members' certificates must have; NULL: any name
     uint64_t certificate_seconds; // lifetime of new certificates for hosts
     // If set, clients' certificates are valid only for the protocols of `remote`, not for the
-    // store. If not, clients have the same rights as hosts.
+    // store. If not, clients have the same permissions as hosts.
     bool hosts_only;
     // Takes over a connection that speaks PROTOCOL_CONTROL or PROTOCOL_STREAM. `refusal` is the
     // reason why its certificate isn't valid for that, or NULL if it is. Without this callback, the
@@ -82,7 +82,7 @@ struct member_options {
     uint32_t newest_command; // STORE_COMMAND_VERSION, except in tests of upgrades
     // Replaces the directory's files in tests. NULL: the real files.
     struct files *files;
-    // Called when the member ends by itself. `error` is 0 if it was removed from the cluster,
+    // Called when the member stops on its own. `error` is 0 if it was removed from the cluster,
     // otherwise an errno. May be NULL.
     void (*stopped)(void *context, int error);
     // Called when another computer was refused, because it runs with a copy of a member's disk.

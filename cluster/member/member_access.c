@@ -154,8 +154,8 @@ static enum store_status propose_client(struct member *member, const struct requ
     return status;
 }
 
-// Writes the certificate's organisational unit (OU), which states its owner's rights (member.h). ""
-// means all rights.
+// Writes the certificate's organisational unit (OU), which states its owner's permissions
+// (member.h). "" means all permissions.
 static void format_unit(const struct client_record *record, char unit[TLS_NAME_SIZE])
 {
     bool tenant = record->tenant[0];

@@ -10,7 +10,7 @@
 //   the key is on its disk (membership.c). So all voters have the key, and removing voters one by
 //   one can't lose it.
 // - A voter that has lost the key asks another voter for it.
-// - A member that isn't a voter any more removes the key after a while.
+// - A member that is no longer a voter removes the key after a while.
 //
 // With etcd, the key is stored with the other data. Anyone who can read that data can also write
 // it, and so already controls the machines.

@@ -550,7 +550,7 @@ static void member_clients_count_host(void *context, const struct member_record 
     ++*(unsigned *)context;
 }
 
-// Ends connections whose certificates aren't valid any more, and answers the client hosts that have
+// Ends connections whose certificates are no longer valid, and answers the client hosts that have
 // something new to poll. Checks the certificates of hosts only if `all` is set.
 static void member_clients_check_access(struct member *member, bool leads, bool all)
 {

@@ -47,14 +47,14 @@ void member_client_end(struct client *client, size_t bytes);
 const struct tls_subject *member_client_subject(const struct client *client);
 // Whether the client may get a new certificate now. It may get the next one a second later.
 bool member_client_may_renew(struct client *client);
-// Calls member_end_token() at each poll of a client host, until its join token is gone. So a failed
-// removal is retried, and later polls don't have to search the tokens.
+// Calls member_end_token() at each poll of a client host, until its join token is deleted. So a
+// failed removal is retried, and later polls don't have to search the tokens.
 void member_client_end_token(struct client *client, uint64_t id);
 // Returns member_access_sum(), usually from a cache. A member's new address may take a second to
 // show.
 uint32_t member_clients_access_sum(struct member *member);
 
-// Whether no leader has been known for so long that clients shouldn't wait any more.
+// Whether no leader has been known for so long that clients should no longer wait.
 bool member_lacks_leader(const struct member *member);
 
 request_handler member_request_txn; // member_requests.c

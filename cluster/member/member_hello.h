@@ -18,5 +18,5 @@ struct member_hello {
 void member_hello_send(struct member *member, struct connection *connection, uint64_t to);
 // Returns false if the frame is malformed, or has another version.
 bool member_hello_decode(struct member_hello *hello, const uint8_t *payload, size_t length);
-// Whether the peer lacks PEER_REQUIRED. Such a member is older than the previous release.
+// Whether the peer is missing PEER_REQUIRED. Such a member is older than the previous release.
 bool member_hello_is_too_old(const struct member_hello *hello);

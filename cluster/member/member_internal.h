@@ -6,7 +6,7 @@
 //   member_peers.h         connections with other members
 //   lost_writes.h          detects a disk that lost votes or acknowledged entries
 //   member_clients.h       connections with clients: requests and watches
-//   member_certificates.h  the CA's key, certificates, and the rights that they give
+//   member_certificates.h  the CA's key, certificates, and the permissions that they give
 //   member_snapshot.h      snapshots of the store: taking and receiving them
 //   membership.h           the members' records, joining, removal, Raft's configuration
 //   backend.h              where the data is: in the members' own log, or in etcd
@@ -55,7 +55,7 @@ struct member {
     uv_timer_t timer;
     unsigned ticks_at_once; // ticks to count when the timer next fires
     uv_async_t wal_event;
-    uv_poll_t wal_poll;          // becomes readable when a write that the loop began has ended
+    uv_poll_t wal_poll;          // becomes readable when a write that the loop began has finished
     uint64_t run;                // random id of this process
     struct durable_state loaded; // what was on the disk at the start
     uint64_t tick_ns;
@@ -81,8 +81,8 @@ struct member {
     struct etcd_store *etcd; // NULL with the members' own log
 };
 
-// member.c: Logs the reason, ends the member and notifies its owner. Afterwards, only member_stop()
-// may follow.
+// member.c: Logs the reason, stops the member and notifies its owner. Afterwards, only
+// member_stop() may follow.
 void member_end(struct member *member, int error, const char *format, ...)
     __attribute__((format(printf, 3, 4)));
 // Logs a refused connection, at most once a second.
@@ -138,14 +138,14 @@ void member_reads_forget_client(struct member *member, const struct client *clie
 // member_raft.c
 int member_raft_create(struct member *member, struct error *err);
 void member_raft_free(struct member *member);
-// Ends the member because its Raft core has stopped.
+// Stops the member because its Raft core has stopped.
 void member_raft_failed(struct member *member, int error);
 // Handles everything that the Raft core has ready, then answers reads and sends events of watches.
 // Call it after each input to the core. A call from inside itself does nothing.
 void member_pump(struct member *member);
 // Handles the results of the log's threads.
 void member_wal_events(struct member *member);
-// Reports to the Raft core that a batch is on the disk. Ends the member if that fails.
+// Reports to the Raft core that a batch is on the disk. Stops the member if that fails.
 void member_written(struct member *member, struct wal_batch *batch);
 void member_raft_tick(struct member *member);
 // Proposes a command, and frees it. Returns a refusal, or STORE_OK if the command is in progress.
@@ -169,8 +169,8 @@ bool raft_backend_take_passed_on(struct member *member, const uint8_t *payload, 
 enum store_status member_raft_confirm(struct member *member, uint64_t number);
 void member_forget_client(struct member *member, const struct client *client);
 // Renews the key lease whose id is in `body`. This member was still the leader after it had
-// received the request, so no other leader can have ended the lease by then. The TTL restarts now,
-// which is later than the holder assumes, so the lease can't end too early.
+// received the request, so no other leader can have expired the lease by then. The TTL restarts
+// now, which is later than the holder assumes, so the lease can't end too early.
 read_handler member_renew_lease;
 // Call it when a snapshot that ends with `last` has replaced entries that were never applied here.
 void member_pending_skipped(struct member *member, struct raft_position last);

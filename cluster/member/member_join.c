@@ -131,9 +131,9 @@ static void compare_name(void *context, const struct member_record *other)
         namesake->found = true;
 }
 
-// The rights of a client host depend on its name, so no other host may have that name. (Two members
-// may have the same name here: their ids differ, and the conflict is handled when their hosts
-// register.)
+// The permissions of a client host depend on its name, so no other host may have that name. (Two
+// members may have the same name here: their ids differ, and the conflict is handled when their
+// hosts register.)
 static bool name_is_taken(struct member *member, const struct member_record *record,
                           const struct member_record *members, unsigned count)
 {
@@ -310,7 +310,7 @@ static bool has_added_member(struct member *member, const struct member_record *
 }
 
 // A new member needs etcd's URL and login. Client hosts must not get the login, because it grants
-// all rights.
+// all permissions.
 static void put_etcd_location(const struct member *member, struct byte_writer *w)
 {
     char *text = json_dumps(member->backend->location(member), JSON_COMPACT);

@@ -262,8 +262,8 @@ static void meet(struct peer *peer, uint64_t run)
         connection_send(peer->connection, PROTOCOL_PROMISED, reminder, sizeof(reminder));
 }
 
-// Returns how long a peer may be silent before its connection is closed. Votes and heartbeats that
-// wait longer than an election timeout on a broken connection would arrive too late anyway.
+// Returns how long a peer may be unresponsive before its connection is closed. Votes and heartbeats
+// that wait longer than an election timeout on a broken connection would arrive too late anyway.
 static uint64_t silence_limit(const struct member *member)
 {
     uint64_t limit = member->options.election_max_ns;
@@ -287,7 +287,7 @@ static bool is_copy(const struct member *member, uint64_t id, uint64_t run)
 
 // Notes a refusal. Returns whether the refusals have gone on for so long that the other process
 // certainly runs. A member that was restarted is also refused, until the connection of its last
-// process has ended.
+// process has closed.
 static bool refusals_prove_copy(struct refusals *refusals, const struct member *member,
                                 unsigned patience)
 {
@@ -659,7 +659,7 @@ static void member_peers_end_unauthenticated(struct member *member)
 }
 
 // Removed members have been notified before (notify_removed()), so a well-behaved member has closed
-// its connections by itself.
+// its connections on its own.
 void member_peers_check_access(struct member *member)
 {
     struct inbound *inbound, *next;
@@ -767,8 +767,7 @@ void member_peers_refresh(struct member *member)
     for (unsigned i = 0; i < count; i++)
         take_recorded(member, records[i].id, records[i].peer);
     raft_inspect(member->raft, &status);
-    // A removed member is dropped when neither its record nor Raft's configuration names it any
-    // more.
+    // A removed member is dropped when neither its record nor Raft's configuration still names it.
     LIST_FOREACH_SAFE (peer, &member->peers->list, link, next)
         if (peer->id && !is_known(member, &status, peer->id))
             peer_free(peer);

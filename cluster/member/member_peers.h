@@ -20,14 +20,14 @@ void member_peers_try_given(struct member *member);
 void member_peers_tick(struct member *member);
 // Updates the list of peers from the store. Call it when a record of a member has changed.
 void member_peers_refresh(struct member *member);
-// Ends connections whose certificates aren't valid any more, and those of removed members.
+// Ends connections whose certificates are no longer valid, and those of removed members.
 void member_peers_check_access(struct member *member);
 // On the leader: sends the hash of the applied entries, so that peers can detect a different state.
 void member_peers_send_hash(struct member *member);
 
 // Returns NULL if the peer isn't known.
 struct peer *member_peer_find(struct member *member, uint64_t id);
-// Whether another member listens at the host of this address, "HOST:PORT".
+// Whether another member listens on the host of this address, "HOST:PORT".
 bool member_peers_have_host(const struct member *member, const char *address);
 // Whether the peer sent something within the longest election timeout. Only useful on the leader,
 // because other members don't hear from each other.

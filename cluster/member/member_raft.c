@@ -217,13 +217,13 @@ void member_forget_client(struct member *member, const struct client *client)
 
 // ---- Renewals that are passed on ----
 //
-// The leader doesn't answer. The follower recognises the renewal in the log by its bytes, which
+// The leader doesn't answer. The follower recognizes the renewal in the log by its bytes, which
 // differ from those of all other renewals, and computes the outcome as every member does.
 
 enum store_status member_pass_on(struct member *member, const struct byte_writer *txn,
                                  struct byte_writer *command, const struct request *request)
 {
-    enum { HEARTBEATS = 3 }; // a leader that is silent for longer may be dead
+    enum { HEARTBEATS = 3 }; // a leader that is unresponsive for longer may be dead
     struct raft_status status;
     raft_inspect(member->raft, &status);
     if (command->failed ||

@@ -32,7 +32,7 @@ static int decode_machine(const void *bytes, size_t length, struct state_machine
 // Starts a new range of revisions. Changes that were committed after the snapshot are lost, but
 // clients may have seen their revisions. A client that watched up to such a revision must neither
 // miss new changes nor mistake them for old ones. So the new revisions are larger than all that can
-// have existed, also after an earlier restore of the same snapshot. They follow the clock, with a
+// have existed, even after an earlier restore of the same snapshot. They follow the clock, with a
 // million for each second, but are at least 1,000,000,000 above the old ones. All earlier revisions
 // are compacted.
 static void begin_revisions_anew(struct state_machine *machine)

@@ -7,7 +7,7 @@
 enum { SNAPSHOT_PIECE_BYTES = 256 << 10 };
 
 bool member_snapshots_create(struct member *member);
-// Counts an applied entry of this length towards the next snapshot.
+// Counts an applied entry of this length toward the next snapshot.
 void member_snapshot_count(struct member *member, size_t length);
 void member_snapshot_tick(struct member *member);
 void member_snapshot_written(struct member *member, const struct wal_event *event);

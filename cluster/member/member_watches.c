@@ -89,7 +89,7 @@ static void send_events(struct watch *watch, enum store_status status, uint64_t 
     struct mvcc *mvcc = &client->member->state_machine->mvcc;
     byte_writer_init_fixed(&head, buffer, sizeof(buffer));
     byte_writer_u64(&head, watch->request.id);
-    // The state at a compacted revision can still be read, but its changes are gone.
+    // The state at a compacted revision can still be read, but its changes are lost.
     uint64_t oldest = watch->next > mvcc->compacted ? watch->next : mvcc->compacted + 1;
     store_answer_status(&head, status, through, oldest);
     byte_writer_u32(&head, count);
@@ -147,7 +147,7 @@ static bool watch_has_to_report(const struct watch *watch, uint64_t revision)
 }
 
 // Sends events while the client has capacity for them, always whole revisions. Returns false if the
-// watch has ended. `changed` is NULL, or covers all revisions that the watch lacks.
+// watch has closed. `changed` is NULL, or covers all revisions that the watch is missing.
 static bool serve_watch(struct watch *watch, const struct changed_names *changed)
 {
     struct client *client = watch->request.client;
@@ -239,7 +239,7 @@ static enum store_status watch_decode(struct watch *wanted, struct byte_reader *
                                                                          : STORE_OK;
 }
 
-// Answers with `answer`, and begins the watch. After STORE_OK the watch owns the filter.
+// Answers with `answer`, and starts the watch. After STORE_OK the watch owns the filter.
 static enum store_status watch_begin(struct member *member, struct watch *wanted,
                                      const struct byte_writer *answer)
 {

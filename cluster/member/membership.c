@@ -168,7 +168,7 @@ static void membership_end_used_tokens(struct member *member)
 // ---- Roles ----
 //
 // The records contain the desired roles, and Raft's configuration follows them step by step. New
-// members become learners at once. All changes of voters are made in one joint change, when the
+// members become learners immediately. All changes of voters are made in one joint change, when the
 // future voters have caught up.
 
 // Whether this member leads, and both the records and the configuration that it sees are final.
@@ -220,7 +220,7 @@ struct plan {
 };
 
 // Whether a learner has caught up. A member without contact would delay the whole change.
-// Raft counts a member as active for a while after its connection has ended.
+// Raft counts a member as active for a while after its connection has closed.
 static bool has_caught_up(struct member *member, uint64_t id)
 {
     struct raft_peer_status peer;
@@ -407,12 +407,12 @@ enum store_status member_request_roles(struct member *member, const struct reque
 
 // ---- Removing ----
 //
-// A removed member is refused at once, and ends. So it must not be needed for any majority: only
-// members without a vote are removed. A voter first becomes a learner, by an ordinary change of
-// roles. Until that is committed, the answer is STORE_BUSY, and the client repeats its request.
+// A removed member is refused immediately, and stops. So it must not be needed for any majority:
+// only members without a vote are removed. A voter first becomes a learner, by an ordinary change
+// of roles. Until that is committed, the answer is STORE_BUSY, and the client repeats its request.
 
 // Whether this member was removed and has nothing left to do: its removal is committed, and no
-// configuration names it any more. The configuration alone proves nothing. A new member that
+// configuration still names it. The configuration alone proves nothing. A new member that
 // catches up applies all configurations from before it joined, and they don't name it either.
 static bool is_removed(struct member *member)
 {

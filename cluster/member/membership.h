@@ -12,7 +12,7 @@ bool membership_create(struct member *member);
 void membership_reconcile(struct member *member);
 // Corrects the addresses in this member's own record.
 void membership_correct_own(struct member *member);
-// Ends this member some time after its removal.
+// Stops this member some time after its removal.
 void membership_tick(struct member *member);
 bool member_find_record(struct member *member, uint64_t id, struct member_record *record);
 // Lists the records in the order of their ids. Returns their number.
@@ -32,7 +32,7 @@ request_handler member_request_remove, member_request_retire, member_request_rol
 request_handler member_request_token, member_request_join;
 // Removes the token with which a host has joined. Call it once the host is up and running: then it
 // has its identity, and no other host may ask for that identity again. The removal may fail
-// silently, so call this again later. Returns false if the store has no such token (any more).
+// silently, so call this again later. Returns false if the store has no such token.
 bool member_end_token(struct member *member, uint64_t id);
 // Converts the answer of a transaction into the answer to the administrative request that caused
 // it.

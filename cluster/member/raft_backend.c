@@ -248,7 +248,7 @@ static enum store_status raft_backend_write(struct member *member, const struct 
     struct raft_status raft;
     enum store_status status = STORE_OK;
     raft_inspect(member->raft, &raft);
-    // The members' own changes must get through, also when the store is full. A follower refers the
+    // The members' own changes must get through, even when the store is full. A follower refers the
     // client to the leader, whose disk may have space.
     if (request && request->kind == REQUEST_TXN && raft.role == RAFT_LEADER)
         status = raft_backend_check_capacity(member, txn);

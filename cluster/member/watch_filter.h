@@ -27,7 +27,7 @@ struct watch_filter {
     json_t *hosts, *machines; // sets of names
     uint8_t
         name_bits[FILTER_BITS / 8]; // a bit for each name, by its hash: see struct changed_names
-    bool has_state;                 // watch_filter_write_state() has ended
+    bool has_state;                 // watch_filter_write_state() has finished
     // The events are incomplete: the filter is too large, memory was short, or a record can't be
     // decoded. The watch has to end.
     bool failed;
@@ -39,7 +39,7 @@ void watch_filter_free(struct watch_filter *filter);
 // Returns the approximate memory use of the filter's names.
 size_t watch_filter_bytes(const struct watch_filter *filter);
 
-// Writes the events that make up the present state, and returns their number. Call it before
+// Writes the events that make up the current state, and returns their number. Call it before
 // watch_filter_write_change(). It updates `index`, which belongs to this store.
 uint32_t watch_filter_write_state(struct watch_filter *filter, const struct mvcc *mvcc,
                                   struct filter_index *index, struct byte_writer *w);

@@ -13,7 +13,7 @@
 enum {
     FULL_PERCENT = 92,      // of a large host's CPUs; the rest absorbs the changes of the load
     SMALL_HOST_BONUS = 400, // a small host may be fuller, or no busy vCPU would ever fit
-    RELIEVED_PERCENT = 88,  // the goal for a source, so that it doesn't suffer again at once
+    RELIEVED_PERCENT = 88,  // the goal for a source, so that it isn't overloaded again immediately
     RELIEVED_BONUS = 700,
     NOISE = 150,                    // what the host's own services may use beyond its CPUs
     LEAST_DEMAND = 100,             // moving a machine that wants less helps no guest
@@ -21,7 +21,7 @@ enum {
     MOVES_PER_HOST = 4,             // in one plan; then the host is measured again
     COPY_BYTES_PER_MS = 100 * 1000, // about 1 Gbit/s
     LOSSES_PLAYED = 16,             // for each move, besides the loss of its target
-    CAPACITY_TRIES = 8,             // moves for one host that may fail for lack of room
+    CAPACITY_TRIES = 8,             // moves for one host that may fail for lack of capacity
     CAPACITY_CHECKS = 200,          // in one plan, which bounds its time
 };
 
@@ -58,7 +58,7 @@ struct planner {
     struct balance_machine *machines; // likewise
     struct known_host *fullest[LOSSES_PLAYED];
     unsigned fullest_count, capacity_checks;
-    // The moves that have failed for lack of room, for the present host.
+    // The moves that have failed for lack of capacity, for the current host.
     struct {
         unsigned machine;
         const struct balance_host *to;
@@ -152,7 +152,7 @@ static void balance_read(struct planner *b)
             balance_read_machine(b, i);
 }
 
-// The most demand with which a host's guests aren't expected to suffer.
+// The most demand with which a host's guests aren't expected to be slowed down.
 static int64_t balance_cpu_limit(const struct load_host *load)
 {
     return MIN((int64_t)load->cpus + NOISE,
@@ -245,7 +245,7 @@ static void balance_move_all(struct planner *b, struct known_machine *const *mem
         placement_migrate(b->p, *members, to);
 }
 
-// Moves the machines in the placement, unless that takes room for a failure. The list ends with
+// Moves the machines in the placement, unless that takes capacity for a failure. The list ends with
 // NULL. Returns 1 if they have moved, 0 if not, or -ENOMEM.
 static int balance_move_with_capacity(struct planner *b, struct known_machine *const *members,
                                       struct known_host *to)
@@ -299,7 +299,8 @@ static void balance_add_move(struct planner *b, const struct known_machine *m,
     to->available -= (int64_t)m->memory;
 }
 
-// Adds the moves of the group to the plan if they leave room. Returns 1 if so, else 0 or -ENOMEM.
+// Adds the moves of the group to the plan if they leave capacity. Returns 1 if so, else 0 or
+// -ENOMEM.
 static int balance_take(struct planner *b, const struct balance_choice *choice, const char *reason)
 {
     struct known_machine *members[BALANCE_MOVES_LIMIT + 1] = {b->p->machines[choice->machine]};
@@ -328,7 +329,7 @@ static void balance_keep_better(struct balance_choice *best, struct balance_choi
         *best = choice;
 }
 
-// ---- hosts whose guests suffer ----
+// ---- overloaded hosts ----
 
 static bool balance_is_overloaded(const struct planner *b, const struct balance_host *host)
 {
@@ -337,7 +338,7 @@ static bool balance_is_overloaded(const struct planner *b, const struct balance_
            (load_lacks_cpus(host->load) || load_lacks_memory(host->load));
 }
 
-// Returns how much has still to leave the host: bytes if it lacks memory, else CPU time.
+// Returns how much has still to leave the host: bytes if it is short of memory, else CPU time.
 static int64_t balance_excess(const struct balance_host *host)
 {
     if (load_lacks_memory(host->load))
@@ -389,12 +390,12 @@ static enum balance_obstacle balance_judge(const struct planner *b, unsigned ind
     *choice = balance_choose_target(b, index, &group, from);
     if (!choice->to)
         return OBSTACLE_TARGETS;
-    // Suffering that has lasted for some time will probably last as long again.
+    // Overload that has lasted for some time will probably last as long again.
     if (disks / COPY_BYTES_PER_MS > from->load->suffered_ms)
         return OBSTACLE_DISKS;
     // Copying disks is a drawback, and breaking a soft rule a larger one.
     choice->drawbacks = 2 * choice->drawbacks + (disks > 0);
-    // Few moves should end the suffering. Of equally busy machines, the smallest migrates fastest.
+    // Few moves should end the overload. Of equally busy machines, the smallest migrates fastest.
     const int64_t mib = (int64_t)MIN(group.memory >> 20, (UINT64_C(1) << 30) - 1);
     if (!load_lacks_memory(from->load))
         choice->benefit = (group.demand / LEAST_DEMAND << 30) - mib;
@@ -535,7 +536,7 @@ static int64_t balance_fullness(const struct known_host *h, const struct balance
 }
 
 // Takes from the fullest host, as long as the target doesn't become fuller than the source. Soft
-// rules aren't broken, because no guest suffers.
+// rules aren't broken, because no host is overloaded.
 static struct balance_choice balance_choose_refill(const struct planner *b, struct balance_host *to)
 {
     struct balance_choice best = {0};

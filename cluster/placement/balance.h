@@ -1,9 +1,9 @@
 // Balancing decides which running machines should migrate. This is pure code.
 //
-// A machine migrates only if guests on its host suffer (load.h), and only to a host on which
+// A machine migrates only if its host is overloaded (load.h), and only to a host on which
 // neither it nor the guests there will. Hosts with equal load are no goal. Each move passes the
-// filters of placement, and leaves no more machines without room for a failure (capacity.h) than
-// before. docs/internals/placement.md has the reasons for the limits.
+// filters of placement, and leaves no more machines without capacity for a failure (capacity.h)
+// than before. docs/internals/placement.md has the reasons for the limits.
 #pragma once
 
 #include "cluster/placement/capacity.h"
@@ -11,7 +11,7 @@
 
 enum {
     BALANCE_MOVES_LIMIT = 64,      // in one plan
-    BALANCE_OVERLOADS_LIMIT = 16,  // hosts in one plan, those that have suffered longest
+    BALANCE_OVERLOADS_LIMIT = 16,  // hosts in one plan, those that have been overloaded longest
     BALANCE_REST_MS = 3600 * 1000, // before a machine migrates for its host's load again
     BALANCE_TEXT_SIZE = 160,
 };
@@ -26,7 +26,7 @@ struct balance_question {
     const struct balance_report *reports;
     unsigned report_count;
     uint64_t now_ms;      // on the clock of placement_traits.balanced_ms
-    uint64_t patience_ms; // how long guests must have suffered
+    uint64_t patience_ms; // how long a host must have been overloaded
     const char *refill;   // a host that gets machines until it is as full as the others; or NULL
 };
 

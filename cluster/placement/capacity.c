@@ -139,7 +139,7 @@ static bool capacity_is_lacking(const struct placement_decision *decision)
            decision->rejected[PLACEMENT_COMPANIONS];
 }
 
-// Returns why the machine can't leave the host, however much room there is; or NULL.
+// Returns why the machine can't leave the host, however much capacity there is; or NULL.
 static const char *capacity_find_bond(const struct placement *p, const struct known_machine *m,
                                       const struct known_host *host)
 {

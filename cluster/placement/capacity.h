@@ -1,4 +1,4 @@
-// Room for a failure: would the machines of a host find a place if that host were lost?
+// Capacity for a failure: would the machines of a host find a place if that host were lost?
 //
 // The answer comes from playing the loss through placement_decide(), in the order in which the
 // manager places machines. These functions change the placement, so they are for a
@@ -10,8 +10,8 @@
 // A machine that would stay down.
 struct capacity_stranded {
     const char *name;
-    // No amount of room would help: the machine is bound to the host, or has its disks there, or
-    // waits for an operator, or the cluster has no other host.
+    // No amount of capacity would help: the machine is bound to the host, or has its disks there,
+    // or waits for an operator, or the cluster has no other host.
     bool is_bound;
     bool lacks_capacity; // some host would take it with more free CPUs or memory
     char reason[PLACEMENT_REASON_SIZE];
@@ -42,7 +42,7 @@ struct capacity_fate {
 
 // Plays the loss of the host of the machine `id`, which should run. Returns 0, -ENOENT or -ENOMEM.
 int capacity_play_fate(struct placement *placement, const char *id, struct capacity_fate *fate);
-// Decides whether a cluster that keeps room may start the machine `id`, which the placement has
+// Decides whether a cluster that keeps capacity may start the machine `id`, which the placement has
 // already. It may not if afterwards a loss would leave any machine without capacity, or more
 // machines than before without a host for other reasons. Calls capacity_anticipate(). Returns 0,
 // -ENOMEM, or -ENOSPC with a sentence in `reason`.

@@ -169,7 +169,7 @@ struct gathering {
 };
 
 // How much speaks for a host, because members are there already. A member whose last migration has
-// failed or was cancelled should stay. Between equals, `first` is the one that migrates.
+// failed or was canceled should stay. Between equals, `first` is the one that migrates.
 static unsigned group_weigh_host(const struct known_machine *first, const struct known_host *h)
 {
     unsigned weight = 0;
@@ -223,7 +223,7 @@ static bool group_fits_on(struct placement *p, struct known_machine *m, const st
 }
 
 // Counts the collected members that wait for a host as bound for `to`. Otherwise two groups could
-// both migrate to the same room, and back again.
+// both migrate to the same capacity, and back again.
 static void group_claim_capacity(struct placement *p, const struct known_machine *first,
                                  const struct known_host *to)
 {
@@ -365,7 +365,8 @@ void placement_visit_violations(struct placement *p, const char *only,
 
 // ---- members that wait for their turn to migrate ----
 
-// Reserves its group's host for a machine on a drained host. Returns whether that host has room.
+// Reserves its group's host for a machine on a drained host. Returns whether that host has
+// capacity.
 static bool group_reserve_for(struct placement *p, const struct known_machine *m)
 {
     struct placement_decision decision;

@@ -92,7 +92,7 @@ static void load_count_suffering(struct load_host *load, bool suffers, uint64_t 
                                  uint64_t patience_ms)
 {
     load->calm_ms = suffers ? 0 : load->calm_ms + elapsed_ms;
-    // A sample that is late says little about how long the suffering has lasted.
+    // A sample that is late says little about how long the overload has lasted.
     if (suffers)
         load->suffered_ms += MIN(elapsed_ms, patience_ms / 2);
     else if (load->calm_ms >= patience_ms / 2)
@@ -125,7 +125,7 @@ int load_add_sample(struct load_host *load, const struct load_host *sample, uint
     next.memory_stalls =
         load_average(load->memory_stalls, sample->memory_stalls, elapsed_ms, recent_ms);
     next.calm_ms = load->calm_ms;
-    // After a machine has left, the others have to show anew that they suffer.
+    // After a machine has left, the host has to show anew that it is overloaded.
     next.suffered_ms = load_is_relieved(load, &next) ? 0 : load->suffered_ms;
     load_count_suffering(&next, load_lacks_cpus(sample) || load_lacks_memory(sample), elapsed_ms,
                          patience_ms);

@@ -1,8 +1,8 @@
-// The load of a host, and whether its guests suffer from it. This is pure code: the caller
+// The load of a host, and whether it is overloaded. This is pure code: the caller
 // measures.
 //
-// CPU time is in thousandths of a CPU. Guests suffer if the host's CPUs are saturated and vCPUs
-// wait for them, or if the host stalls for lack of memory. High use alone is no suffering.
+// CPU time is in thousandths of a CPU. A host is overloaded if its CPUs are saturated and vCPUs
+// wait for them, or if the host stalls for lack of memory. High use alone isn't overload.
 #pragma once
 
 #include <stdbool.h>
@@ -26,7 +26,7 @@ struct load_host {
     struct load_machine *machines; // in the order of their IDs
     unsigned machine_count;
     // Not part of a sample:
-    uint64_t suffered_ms; // for how long guests have suffered; 0: they don't
+    uint64_t suffered_ms; // for how long it has been overloaded; 0: it isn't
     uint64_t calm_ms;     // time since the last sample in which they did
 };
 
@@ -39,8 +39,8 @@ bool load_lacks_memory(const struct load_host *load);
 // Returns NULL if the load doesn't list the machine.
 const struct load_machine *load_find_machine(const struct load_host *load, const char *id);
 
-// Adds a sample of the last `elapsed_ms` to the averages, which begin as all zero. The sample's
-// machines may be in any order. `patience_ms` is how long guests must suffer before a machine
+// Adds a sample of the last `elapsed_ms` to the averages, which start as all zero. The sample's
+// machines may be in any order. `patience_ms` is how long overload must last before a machine
 // migrates, and sets the lengths of the averages. Returns 0, or -ENOMEM and changes nothing.
 int load_add_sample(struct load_host *load, const struct load_host *sample, uint64_t elapsed_ms,
                     uint64_t patience_ms);

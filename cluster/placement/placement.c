@@ -263,7 +263,7 @@ static void charge_hosts(struct placement *p, const struct known_machine *m, boo
     p->knows_influential = p->knows_influential && !is_influential(m);
 }
 
-// Removes the machine's share from its old hosts, and adds it to the present ones.
+// Removes the machine's share from its old hosts, and adds it to the current ones.
 static void placement_settle(struct placement *p, struct known_machine *m)
 {
     charge_hosts(p, m, false);

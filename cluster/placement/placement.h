@@ -80,14 +80,14 @@ struct placement_claim {
 // What mainly capacity.h and balance.h need to know about a machine.
 struct placement_traits {
     bool should_run;            // its desired state
-    bool runs;                  // and could begin a live migration now
-    bool no_ha;                 // it doesn't start elsewhere by itself
+    bool runs;                  // and could start a live migration now
+    bool no_ha;                 // it doesn't start elsewhere automatically
     bool is_unbounded;          // its owner record forbids a takeover
     bool may_balance;           // balancing may migrate it
     bool returns;               // `near` is the host that it has had, which wins over other scores
     int32_t priority;           // see placement_compare_starts()
     uint64_t balanced_ms;       // when balancing last tried to migrate it; 0: never
-    bool has_aborted;           // its last migration has failed, or was cancelled
+    bool has_aborted;           // its last migration has failed, or was canceled
     uint64_t failed_request_ms; // `balanced_ms` if the machine hasn't moved since; else 0
     unsigned ruled_pools, ruled_nets; // how many leading `pools` and `nets` come from its rules
     // What it needs when it boots again.
@@ -200,11 +200,11 @@ struct placement_decision {
 };
 
 // Chooses a host for a machine. If the machine has a host already, this chooses the target of a
-// migration, so its present host is excluded. Returns 0 or -ENOENT.
+// migration, so its current host is excluded. Returns 0 or -ENOENT.
 int placement_decide(struct placement *placement, const char *id,
                      struct placement_decision *decision);
 // Reserves the chosen host for the companions that have to follow the machine there, so that other
-// machines don't take their room. Call it before the machine gets that host. Returns whether a
+// machines don't take their capacity. Call it before the machine gets that host. Returns whether a
 // companion was changed, as by placement_set_machine_host().
 bool placement_reserve_group(struct placement *placement, const char *id,
                              const struct placement_decision *decision);
@@ -216,7 +216,7 @@ struct placement_request {
     const char *id, *to;
 };
 
-// Finds groups that are split, or of which a member migrates, or waits for room on the group's
+// Finds groups that are split, or of which a member migrates, or waits for capacity on the group's
 // host. Writes up to `limit` migrations that bring them together, and returns their number. These
 // machines then count as requested, and their versions become 0. Ends the reservations of machines
 // without a host.
@@ -229,7 +229,7 @@ typedef void placement_violation_visitor(void *opaque, const char *name, const c
                                          const char *object);
 void placement_visit_violations(struct placement *placement, const char *only,
                                 placement_violation_visitor *visit, void *opaque);
-// Writes a summary such as "no host fits: 3 are draining, 5 lack memory". Returns `out`.
+// Writes a summary such as "no host fits: 3 are draining, 5 are short of memory". Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 
 struct placement_verdict {

@@ -50,7 +50,7 @@ struct known_host {
     struct words labels, pools, failed_pools, nets, proofs;
     struct spaces space;
     struct known_machine *first_machine; // see placement_link_machines()
-    // For the present decision.
+    // For the current decision.
     uint32_t with_rules; // bits of the machine's strict rules that this host meets
     word away;           // the machine or host that excludes this host through a strict rule
     int64_t rule_score;

@@ -118,7 +118,7 @@ void inbound_begin(const struct record_view *view, const char *uuid,
     const struct host_entry *target = record_view_host(view, offer->target);
     change_compare(change, RECORD_OWNER, uuid, 0);
     change_compare(change, RECORD_TOMBSTONE, uuid, 0);
-    // Fails if the target begins to drain.
+    // Fails if the target starts to drain.
     change_compare(change, RECORD_HOST, target->name, target->host.mod);
     change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, uuid)->owner;

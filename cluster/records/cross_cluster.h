@@ -47,7 +47,7 @@ enum outbound_action {
 // Returns the next action for the migration `id`. `entry` may be NULL.
 enum outbound_action outbound_step(const struct machine_entry *entry, const char *id);
 
-// Begins a migration to the cluster `to`. This function and the following ones add to *change.
+// Starts a migration to the cluster `to`. This function and the following ones add to *change.
 void outbound_begin(const struct record_view *view, const struct machine_entry *entry,
                     const char *to, const char *id, struct change *change);
 // After OUTBOUND_OFFER: the target has given a ticket, and its host at `address` listens.

@@ -3,7 +3,7 @@
 //
 //   labels, nets     lists of words
 //   pools            list of {name, path, shared, type, size, free} (host/pools/pools.h);
-//                    `POOL:FILE` in a description is FILE below path
+//                    `POOL:FILE` in a configuration is FILE below path
 //   directories      list of {role, path, read_only}: what clients may name (path_policy.h)
 //   clusters         names of the other clusters to which its machines can migrate
 //   cpu_level, cpu_features, cpu_id   with the names of Linux and the x86-64 psABI

@@ -88,8 +88,8 @@ static bool host_file_is_history(const char *name)
     return strcmp(name, HOST_HISTORY_FILE) == 0 || uuid_parse(name, &machine) == 0;
 }
 
-// Removes the files in a folder of the data directory that `is_own` accepts (NULL: all), and the
-// folder if it is empty then.
+// Removes the files in a directory of the data directory that `is_own` accepts (NULL: all), and the
+// directory if it is empty then.
 static int host_directory_remove_files(const char *directory, const char *folder,
                                        bool (*is_own)(const char *name), struct error *err)
 {

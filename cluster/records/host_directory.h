@@ -18,7 +18,7 @@ int host_file_remove(const char *directory, const char *name, struct error *err)
 #define HOST_HISTORY_FILE      "host" // the files of machines have their UUIDs as names
 
 // This file is created before `ferry cluster leave` changes the store. It is removed when the host
-// registers again. With it, a host whose records or member are gone knows that it has left.
+// registers again. With it, a host whose records or member no longer exist knows that it has left.
 #define HOST_LEAVING_FILE "leaving"
 // This file marks the directory of a host that has left its cluster.
 #define HOST_LEFT_FILE "left"

@@ -37,7 +37,8 @@ enum { HOST_PROBLEM_SIZE = 1024 };
 struct host_health host_health_of(const struct host_entry *host);
 // Returns "healthy", "degraded", "unmanaged", "silent", "dead" or "unknown".
 const char *host_condition_name(enum host_condition condition);
-// Writes what is wrong with a degraded, unmanaged or silent host, and otherwise "". Returns `text`.
+// Writes what is wrong with a degraded, unmanaged or unresponsive host, and otherwise "". Returns
+// `text`.
 const char *host_health_describe(const struct host_entry *host, char text[HOST_PROBLEM_SIZE]);
 
 // The manager's part. Sets *next to the host's record with up-to-date signs, and returns whether it

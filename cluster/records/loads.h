@@ -1,6 +1,6 @@
 // The records of balancing (docs/internals/placement.md).
 //
-// While no guest suffers, no host writes anything. A host whose guests do suffer rewrites
+// While no host is overloaded, none writes anything. A host that is overloaded rewrites
 // RECORD_OVERLOAD from time to time. All hosts see that in their views, and answer by keeping their
 // RECORD_LOAD up to date. Both records are hints that expire: a wrong one can only cause a needless
 // migration.
@@ -9,7 +9,7 @@
 #include "cluster/placement/balance.h"
 #include "cluster/records/view.h"
 
-// Returns how long guests must suffer before a machine migrates.
+// Returns how long overload must last before a machine migrates.
 uint64_t loads_patience_ms(const struct settings_record *settings);
 // Whether a record of load that was written at `time_ms` is still valid at `now_ms`.
 bool loads_are_recent(const struct settings_record *settings, uint64_t time_ms, uint64_t now_ms);

@@ -28,7 +28,7 @@ const char *machine_state_of(const struct record_view *view, const struct machin
     if (!owner_is_for_guest(owner))
         return entry->state.mod && strcmp(state->state, "failed") == 0 ? "failed" : "stopped";
     const struct host_entry *host = record_view_host(view, owner->host);
-    // The last report of an agent that no longer works says nothing about the present.
+    // The last report of an agent that no longer works says nothing about the current state.
     if (host && host->status.mod && !host_health_of(host).takes_machines)
         return "unknown";
     return entry->state.mod && strcmp(state->host, owner->host) == 0 ? state->state : "starting";
@@ -68,7 +68,7 @@ const char *migration_source_of(const struct owner_record *owner)
 uint32_t migration_failed_tries(const struct record_view *view, const struct owner_record *owner)
 {
     const struct host_entry *host = record_view_host(view, migration_source_of(owner));
-    // Revisions begin again after a restore, so `drain_revision` can be from the future.
+    // Revisions start again after a restore, so `drain_revision` can be from the future.
     const bool is_of_earlier_drain = host && owner->mod <= host->host.drain_revision &&
                                      host->host.drain_revision < host->host.mod;
     return owner->migration.stage != MIGRATION_ABORTED || is_of_earlier_drain
@@ -88,7 +88,7 @@ bool machine_involves_host(const struct record_view *view, const struct machine_
     return other && strcmp(other, host) == 0 && !record_view_owner_is_over(view, owner);
 }
 
-// The target's process outlasts an offline migration by a moment. Until it has ended, the machine
+// The target's process outlasts an offline migration by a moment. Until it has exited, the machine
 // can't be changed, restored or migrated again.
 static bool machine_ends_offline_migration(const struct record_view *view,
                                            const struct owner_record *owner, const char *source)

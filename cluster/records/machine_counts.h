@@ -15,7 +15,7 @@ struct machine_counts {
 const char *machine_state_of(const struct record_view *view, const struct machine_entry *entry);
 // Whether the machine runs and should, on a host of this cluster, and isn't migrating.
 bool machine_may_migrate_live(const struct record_view *view, const struct machine_entry *entry);
-// Whether an operator has requested a migration of this machine that can still begin. It begins
+// Whether an operator has requested a migration of this machine that can still start. It starts
 // when both hosts have a free migration slot, so a later request between other hosts may come
 // first.
 bool migration_is_waiting(const struct record_view *view, const struct machine_entry *entry);

@@ -223,8 +223,8 @@ char *path_policy_update(const struct machine_record *before, const struct machi
     return json_dumps(path_policy, JSON_COMPACT | JSON_SORT_KEYS);
 }
 
-// Whether the policy has a level that the one before lacks. A configuration that this version can't
-// read completely may hide the path that such a level is meant for.
+// Whether the policy has a level that the one before doesn't have. A configuration that this
+// version can't read completely may hide the path that such a level is meant for.
 static bool path_policy_has_grown(const struct machine_record *before,
                                   const struct machine_record *after)
 {

@@ -29,10 +29,10 @@ bool cleanup_hosts_has(const struct cleanup_hosts *hosts, const char *host, uint
 // Removes the host if it is listed with this incarnation or an earlier one.
 void cleanup_hosts_remove(struct cleanup_hosts *hosts, const char *host, uint64_t incarnation);
 
-// Returns why a host needn't confirm its cleanup any more, such as "was declared dead", or NULL if
-// it still must.
+// Returns why a host no longer needs to confirm its cleanup, such as "was declared dead", or NULL
+// if it still must.
 const char *cleanup_host_excuse(const struct record_view *view, const struct cleanup_host *host);
-// Removes the hosts that needn't confirm any more.
+// Removes the hosts that no longer need to confirm.
 void cleanup_hosts_remove_excused(const struct record_view *view, struct cleanup_hosts *hosts);
 
 // Deletes a machine's records as part of a change. If `hosts` isn't empty, the tombstone stays and

@@ -8,7 +8,7 @@
 // and holds from a machine's next start on.
 //
 // Machines and their disks count as long as they exist. CPUs, memory and labels count while a
-// machine runs or should run. So a stopped machine needs no licence.
+// machine runs or should run. So a stopped machine needs no license.
 //
 // What is in use isn't stored anywhere. It is always added up from the machines' records, so it
 // can't become wrong. For this to be safe, every change that uses more also rewrites the tenant's

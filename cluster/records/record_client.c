@@ -81,8 +81,9 @@ static struct store_watch record_client_quiet_watch(uint64_t from)
                                 .from = from};
 }
 
-// If many client hosts start at once, they get the records in turn. A host that gave up would lose
-// its position in the queue. So it uses a long timeout, once it knows that the store answers.
+// If many client hosts start at the same time, they get the records in turn. A host that gave up
+// would lose its position in the queue. So it uses a long timeout, once it knows that the store
+// answers.
 static int record_client_begin_turn(struct record_client *records, struct error *err)
 {
     uint64_t revision;
@@ -668,7 +669,7 @@ struct encoded_change {
     struct store_op ops[CHANGE_PUTS];
 };
 
-// `encoded` is all zero. The caller frees it, also after an error.
+// `encoded` is all zero. The caller frees it, even after an error.
 static int change_encode(const struct change *change, struct encoded_change *encoded,
                          struct store_txn *txn, struct error *err)
 {

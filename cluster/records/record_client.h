@@ -46,7 +46,7 @@ int record_client_learn(struct record_client *records, const struct record_view 
 // Reads everything that a view holds.
 int record_client_read(struct record_client *records, struct record_view *view, struct error *err);
 // Reads about `limit` machines that follow the UUID `after`, or the first ones if it is "", and all
-// else that a view holds. If there are `more`, the next page begins after `last`.
+// else that a view holds. If there are `more`, the next page starts after `last`.
 int record_client_read_page(struct record_client *records, const char *after, unsigned limit,
                             struct record_view *view, char last[UUID_TEXT_SIZE], bool *more,
                             struct error *err);
@@ -78,14 +78,14 @@ int record_client_list(struct record_client *records, enum record_kind kind, con
                        unsigned limit,
                        int (*take)(void *context, struct record *record, uint64_t written_ms),
                        void *context, bool *more, struct error *err);
-// Reads the keys of a kind in their order, as of `revision` (0: the present one). `take` gets each
+// Reads the keys of a kind in their order, as of `revision` (0: the current one). `take` gets each
 // of them. It returns 0, or 1 to end, or a negative errno with a message. Returns -ENODATA if that
 // revision was compacted.
 typedef int record_taker(void *opaque, const struct store_key_value *kv, struct error *err);
 int record_client_scan(struct record_client *records, enum record_kind kind, uint64_t revision,
                        record_taker *take, void *opaque, struct error *err);
 // Visits the records of a kind in the order of their names, from `from` up to, but not including,
-// `to` ("": to the last one), as of `revision` (0: the present one). `visit` returns 0, or 1 to end
+// `to` ("": to the last one), as of `revision` (0: the current one). `visit` returns 0, or 1 to end
 // the visit, or a negative errno with a message.
 int record_client_visit(struct record_client *records, enum record_kind kind, const char *from,
                         const char *to, uint64_t revision,
@@ -99,14 +99,14 @@ int record_client_trim(struct record_client *records, enum record_kind kind, uns
 int record_client_revision(struct record_client *records, uint64_t *revision, struct error *err);
 
 // Watches all records from the revision `from` on. The caller closes *client. Normally that is a
-// new connection to this host's member, and the watch reports its progress by itself. With
+// new connection to this host's member, and the watch reports its progress automatically. With
 // `without_renewals`, the watch takes over the connection of `records`, and reports progress only
 // after store_client_ask_progress().
 int record_client_watch(struct record_client *records, uint64_t from, struct store_client **client,
                         struct error *err);
 // Starts a filtered watch of one host's records (cluster/member/watch_filter.h) from now on, and
 // takes over the connection of `records`. `machines` is an array of UUIDs, or NULL. `state` gets
-// the present records as a frame of the watch. Returns -EINVAL if the host has to watch all records
+// the current records as a frame of the watch. Returns -EINVAL if the host has to watch all records
 // instead.
 int record_client_watch_filtered(struct record_client *records, const char *host,
                                  const struct json_t *machines, struct store_client **client,

@@ -38,7 +38,7 @@ enum {
 
 enum record_kind {
     RECORD_SETTINGS,    // a single record: the cluster's settings
-    RECORD_MANAGER,     // a single record: the present manager
+    RECORD_MANAGER,     // a single record: the current manager
     RECORD_HOST,        // by host name: its resources
     RECORD_HOST_STATUS, // by host name: its incarnation, and whether it is fenced
     RECORD_RENEWAL,     // by host name: rewritten by each renewal of the host's lease
@@ -64,9 +64,9 @@ enum record_kind {
     RECORD_REPOSITORY,  // by ID: a place for backups (backup_records.h)
     RECORD_SCHEDULE,    // by repository and machine: when to make backups
     RECORD_BACKUP,      // by subject: its last good backup, and its last job
-    RECORD_LOAD,        // by host name: its load, while guests suffer anywhere (loads.h)
-    RECORD_OVERLOAD,    // a single record: when guests last suffered
-    RECORD_ADMISSION,   // a single record, rewritten by each start that is checked for room
+    RECORD_LOAD,        // by host name: its load, while any host is overloaded (loads.h)
+    RECORD_OVERLOAD,    // a single record: when a host was last overloaded
+    RECORD_ADMISSION,   // a single record, rewritten by each start that is checked for capacity
     RECORD_VERDICT,     // by object: its last verdict, for events (cluster/api/verdicts/)
     RECORD_KINDS
 };
@@ -76,7 +76,7 @@ struct record_key {
     char name[RECORD_NAME_SIZE]; // "" for kinds with a single record
 };
 
-// Each record begins with `mod`, the store's revision of its last change, or 0 if there is no such
+// Each record starts with `mod`, the store's revision of its last change, or 0 if there is no such
 // record. It is not part of the stored value.
 
 enum { FAILSAFE_ASK_MS = 500 }; // minimum interval between confirmation requests
@@ -86,7 +86,7 @@ enum { FAILSAFE_ASK_MS = 500 }; // minimum interval between confirmation request
 // NEVER is for clusters of versions without a heartbeat, and becomes ON after their upgrade.
 enum failsafe_mode { FAILSAFE_NEVER, FAILSAFE_ON, FAILSAFE_OFF };
 
-// What the cluster does if guests suffer from their host's load (cluster/placement/balance.h).
+// What the cluster does if a host is overloaded (cluster/placement/balance.h).
 enum balance_mode { BALANCE_PROPOSE, BALANCE_AUTO, BALANCE_OFF };
 
 struct settings_record {
@@ -154,7 +154,7 @@ struct host_record {
     // It stops with the whole cluster, whose machines then wait for it (cluster/manager/restart.h).
     bool stops_with_cluster;
     // The boot in which `ferry cluster stop` has stopped the host, or "". The stop outlasts a
-    // fence, which also begins a new incarnation.
+    // fence, which also starts a new incarnation.
     char stop_boot_id[UUID_TEXT_SIZE];
     bool client;     // a client host, which has no member of the store
     uint32_t format; // the newest format of records that it reads; 0: it runs an older version
@@ -189,8 +189,8 @@ struct host_status_record {
     char lock_id[HOST_LOCK_ID_SIZE];
     bool fenced;
     bool revoked; // an operator has revoked the lease: renewals fail, and a fence will follow
-    // After the fence an operator has confirmed that nothing runs there any more, not even machines
-    // without a deadline. The host's next registration clears the flag.
+    // After the fence an operator has confirmed that nothing is still running there, not even
+    // machines without a deadline. The host's next registration clears the flag.
     bool declared_dead;
     // The host is known from a backup, and hasn't joined since the cluster was restored. It is also
     // fenced, but may still run machines.
@@ -255,22 +255,22 @@ struct migration_options {
     bool no_snapshots;
 };
 
-// How the machine's present guest is to end. A stop only sets the grace period. A restart or a
+// How the machine's current guest is to stop. A stop only sets the grace period. A restart or a
 // restore also sets `is_requested`, while the desired state stays "running". Only the agent that
-// has seen the guest's process end clears such a request, so it survives migrations and failovers.
+// has seen the guest's process exit clears such a request, so it survives migrations and failovers.
 struct end_request {
     bool is_requested;
-    char snapshot[NAME_LIMIT + 1]; // becomes the record's `restore` when the guest has ended; or ""
+    char snapshot[NAME_LIMIT + 1]; // becomes the record's `restore` when the guest stops; or ""
     char host[NAME_LIMIT + 1];     // where the next start was tried; "": the manager chooses a host
     bool has_grace;                // false: the guest gets the stop timeout of its host
     bool has_default_grace;        // another request has asked for that stop timeout
-    uint64_t grace_ns;             // from the power button to the power cut; 0 kills at once
+    uint64_t grace_ns;             // from the power button to the power cut; 0 kills immediately
 };
 
 // What happens after a snapshot has replaced a machine's disks.
 enum restore_mode {
     RESTORE_AND_START,    // the machine starts, with its pending changes
-    RESTORE_AND_CONTINUE, // the saved memory needs the present configuration, so the changes wait
+    RESTORE_AND_CONTINUE, // the saved memory needs the current configuration, so the changes wait
     RESTORE_AND_STOP,
 };
 
@@ -323,7 +323,7 @@ enum owner_stage {
 enum migration_stage {
     MIGRATION_NONE,
     MIGRATION_RESERVED,  // the manager has chosen the target
-    MIGRATION_INCOMING,  // the target listens at `address`
+    MIGRATION_INCOMING,  // the target listens on `address`
     MIGRATION_SWITCHING, // the source may pause the machine at any time
     MIGRATION_DONE, // the target owns the machine; the source keeps its copy until the guest runs
     MIGRATION_ABORTED, // the source still owns the machine
@@ -382,7 +382,7 @@ struct disk_holder {
     char identity[UUID_TEXT_SIZE]; // the host's identity when the machine last ran there
 };
 
-// How a machine's last guest has ended. Version 0.3.0 doesn't record that.
+// How a machine's last guest stopped. Version 0.3.0 doesn't record that.
 enum guest_end { GUEST_END_UNKNOWN, GUEST_SHUT_DOWN, GUEST_POWER_CUT, GUEST_STOPPED_UNASKED };
 
 struct owner_record {
@@ -408,7 +408,7 @@ struct owner_record {
     enum guest_end last_end;
     bool restore_has_booted; // its last restore has booted the guest, without saved memory
     // The machine is stopped. It has this owner only for an offline migration: its processes are
-    // paused from their start, and end with the migration.
+    // paused from their start, and stop with the migration.
     bool offline;
     struct disk_holder holder;
     struct disk_record disks;
@@ -421,10 +421,10 @@ struct owner_record {
     // namespace.
     char pid_ns[RECORD_PID_NS_SIZE];
     // The owner's agent can't see processes in `pid_ns`, and has no evidence that the process has
-    // ended. Only set with `unbounded`: an operator has to declare the machine dead.
+    // exited. Only set with `unbounded`: an operator has to declare the machine dead.
     bool unseen;
     // The hosts that have given the machine up because its starts failed, separated by spaces.
-    // Placement prefers other hosts. The list begins again when the machine has failed twice on one
+    // Placement prefers other hosts. The list starts again when the machine has failed twice on one
     // host, which sets `fails_everywhere`. Both fields are cleared when the machine runs or stops.
     char failed_hosts[RECORD_TEXT_SIZE];
     bool fails_everywhere;
@@ -443,7 +443,7 @@ struct state_record {
     bool is_blocked; // the process waits for what `reason` names, such as a lock or disk space
     // The desired_version with which the agent has stopped the machine after a failure, or 0.
     uint64_t given_up_version;
-    bool keeps_deleted_disk; // the guest has ended, but its process has the only copy of a disk
+    bool keeps_deleted_disk; // the guest has stopped, but its process has the only copy of a disk
 };
 
 struct tenant_record {
@@ -466,7 +466,7 @@ struct network_record {
     uint64_t check_ms;
 };
 
-// A usage interval that has ended (usage.h).
+// A usage interval that has finished (usage.h).
 struct usage_record {
     uint64_t mod;
     char name[NAME_LIMIT + 1]; // of the machine
@@ -586,8 +586,8 @@ struct backup_record {
     // Of the running job, or else of the last one:
     char host[NAME_LIMIT + 1], repository[REPOSITORY_ID_SIZE];
     uint64_t begun_ms;
-    char failure[3 * RECORD_TEXT_SIZE]; // of the last job that has ended, or ""
-    // For the commands that wait: the jobs that have ended last, as in vm.backup.status. A JSON
+    char failure[3 * RECORD_TEXT_SIZE]; // of the last job that has finished, or ""
+    // For the commands that wait: the jobs that have finished last, as in vm.backup.status. A JSON
     // array; owned, may be NULL.
     char *finished;
     // By repository: a struct backup_history, and the "id" of the last good backup. A JSON object;
@@ -632,10 +632,10 @@ struct operation_record {
     uint64_t desired_version;    // the machine's desired_version after the change
     uint32_t machines;           // machines on the host when its drain began
     bool had_guest;              // a guest ran when the operation began
-    bool has_cut_power;          // once it has ended: that guest was killed, and didn't shut down
+    bool has_cut_power;          // once it has stopped: that guest was killed, and didn't shut down
     enum operation_state state;
     uint64_t begun_ms, finished_ms; // CLOCK_REALTIME
-    char reason[RECORD_TEXT_SIZE];  // why it has failed or was cancelled
+    char reason[RECORD_TEXT_SIZE];  // why it has failed or was canceled
     char *result;                   // of the method: a JSON object; owned, may be NULL
 };
 
@@ -725,7 +725,7 @@ enum {
     FORMAT_NEWEST = FORMAT_EDITS
 };
 
-#define RECORD_PREFIX "ferry/" // all keys begin with it
+#define RECORD_PREFIX "ferry/" // all keys start with it
 
 struct record_key record_key_of(enum record_kind kind, const char *name);
 // Writes the name of a tenant's RECORD_NAME or RECORD_OPERATION: "acme/web", or "web" without a
@@ -743,8 +743,8 @@ const char *record_kind_prefix(enum record_kind kind);
 char *record_encode(enum record_kind kind, const union record_value *value, uint64_t written_ms);
 // Returns the `written_ms` of a stored value, or 0.
 uint64_t record_written_ms(struct store_bytes bytes);
-// Fails if the bytes are no JSON object, have a newer format, or lack a field. The caller releases
-// the value with record_free().
+// Fails if the bytes are no JSON object, have a newer format, or are missing a field. The caller
+// releases the value with record_free().
 int record_decode(enum record_kind kind, struct store_bytes bytes, union record_value *value,
                   struct error *err);
 // Frees the strings that a value owns. `value` points to a union record_value, or to the struct for
@@ -766,7 +766,7 @@ void machine_record_begin_restore(struct machine_record *machine, const char *sn
                                   uint64_t epoch);
 // Whether a restore that hasn't finished needs the snapshot.
 bool machine_record_needs_snapshot(const struct machine_record *machine, const char *snapshot);
-// Whether the machine's guest has to end, for a stop, a restart or a restore.
+// Whether the machine's guest has to stop, for a stop, a restart or a restore.
 static inline bool machine_record_ends_guest(const struct machine_record *machine)
 {
     return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
@@ -775,7 +775,7 @@ static inline bool machine_record_ends_guest(const struct machine_record *machin
 // Pending changes then wait for the start after that. `has_run` is that of the owner record.
 bool machine_record_keeps_config(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
-// run with. `new_disks` is that of the present configuration.
+// run with. `new_disks` is that of the current configuration.
 uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t new_disks);
 
 const char *owner_stage_name(enum owner_stage stage);
@@ -832,7 +832,7 @@ void change_remove(struct change *change, enum record_kind kind, const char *nam
 // ---- rules about hosts ----
 
 // An incarnation is over if it is fenced, or if the host has registered again, which it does only
-// after a boot or a fence. Then none of its machines with a deadline runs any more.
+// after a boot or a fence. Then none of its machines with a deadline is still running.
 static inline bool incarnation_is_over(const struct host_status_record *status,
                                        uint64_t incarnation)
 {
@@ -846,7 +846,7 @@ static inline uint64_t host_status_since(const struct host_status_record *status
     return status->since ? status->since : status->mod;
 }
 
-// When the deadline of a host's machines passes if it isn't renewed any more (CLOCK_REALTIME). 0:
+// When the deadline of a host's machines passes if it is no longer renewed (CLOCK_REALTIME). 0:
 // not known.
 static inline uint64_t renewal_end_ms(const struct renewal_record *last,
                                       const struct settings_record *settings)

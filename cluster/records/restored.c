@@ -13,7 +13,7 @@
 
 // ---- the restore ----
 
-// The new epoch is larger than any that may be on a host's disk. Saved memory isn't used any more,
+// The new epoch is larger than any that may be on a host's disk. Saved memory is no longer used,
 // because it may be outdated.
 void restored_edit_owner(struct owner_record *owner, const struct host_status_record *host,
                          uint32_t generation, uint64_t time_ms)

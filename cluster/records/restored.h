@@ -2,7 +2,7 @@
 // about what runs where. The cluster is held, and starts nothing, until:
 //
 //   - each host that the backup names, or that a reporting host names, has reported that its old
-//     processes have ended, or was declared dead. A host is known by its identity, not by its name;
+//     processes have exited, or was declared dead. A host is known by its identity, not its name;
 //   - each other cluster that the restored cluster knows has listed its machines.
 //
 // This code is pure. cluster/agent/restore_report.h makes the reports.
@@ -25,7 +25,7 @@ void restored_edit_host(struct host_status_record *status, bool was_held);
 bool restored_host_is_missing(const struct record_view *view, const struct host_entry *host);
 // Whether no host and no other cluster is missing.
 bool restored_is_complete(const struct record_view *view);
-// Whether a process with this epoch must end before its host reports. `entry` may be NULL: the
+// Whether a process with this epoch must exit before its host reports. `entry` may be NULL: the
 // cluster can't start a second copy of a machine that it doesn't know.
 bool restored_process_must_end(const struct record_view *view, const struct machine_entry *entry,
                                uint64_t epoch);

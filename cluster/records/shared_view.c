@@ -110,7 +110,8 @@ static int shared_view_take_event(struct shared_view *shared, uint8_t kind,
         record_view_remove(&shared->migrations, &key);
     if (kind != STORE_PUT && !gone)
         return 0;
-    // Remember that the machine is gone. If out of memory, shared_view_knows() just returns false.
+    // Remember that the machine no longer exists. If out of memory, shared_view_knows() just
+    // returns false.
     if (gone && shared->is_filtered && (key.kind == RECORD_OWNER || key.kind == RECORD_TOMBSTONE))
         json_object_set_new(shared->absent, key.name, json_true());
     if (key.kind != RECORD_RENEWAL && key.kind != RECORD_MANAGER && key.kind != RECORD_LOAD)
@@ -190,14 +191,14 @@ static int take_changes(struct shared_view *shared, struct error *err)
 
 // ---- the thread ----
 
-// What replaces the view when a watch begins.
+// What replaces the view when a watch starts.
 struct fresh_view {
     struct record_view view, migrations;
     json_t *absent; // NULL: the view has all records
     bool has_jobs;  // this host has image jobs; only set for a filtered view
 };
 
-// Replaces the view, unless its read has ended with the error `r`. Frees what isn't needed.
+// Replaces the view, unless its read failed with the error `r`. Frees what isn't needed.
 static int shared_view_replace(struct shared_view *shared, struct fresh_view *fresh, int r,
                                struct error *err)
 {
@@ -415,8 +416,8 @@ static void ask_for_wanted(struct shared_view *shared)
         shared_view_ask(shared, wanted);
 }
 
-// After a power failure, thousands of client hosts may want all records at once. Those that don't
-// get them in time retry with exponential backoff and jitter.
+// After a power failure, thousands of client hosts may want all records at the same time. Those
+// that don't get them in time retry with exponential backoff and jitter.
 static uint64_t shared_view_retry_ns(const struct shared_view *shared)
 {
     uint64_t random = 0;
@@ -604,7 +605,7 @@ static void *follow_store(void *opaque)
     while (!atomic_load(&shared->thread.stop)) {
         bool followed = shared->watch;
         shared_view_update(shared);
-        if (followed && !shared->watch) { // the watch has ended
+        if (followed && !shared->watch) { // the watch has closed
             shared_view_await_turn(shared);
             continue;
         }

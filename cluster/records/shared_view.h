@@ -82,7 +82,7 @@ struct shared_view {
     const struct sleeper *followers[SHARED_VIEW_FOLLOWERS];
 
     // Used only by the thread itself.
-    struct store_client *watch; // NULL: the watch has ended
+    struct store_client *watch; // NULL: the watch has closed
     unsigned resumes;           // how many more times the watch may be resumed
     bool filter_refused;        // the watched member has refused the filter
     uint32_t client_hosts;      // number of client hosts at the last filtered read
@@ -99,7 +99,7 @@ struct shared_view {
 
 int shared_view_start(struct shared_view *shared, const struct record_client *records,
                       struct error *err);
-// No thread may use the view any more.
+// No thread may still be using the view.
 void shared_view_stop(struct shared_view *shared);
 
 // Sets the thread to wake for one kind of changes. NULL: none.

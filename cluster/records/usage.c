@@ -41,7 +41,7 @@ static void end_interval(struct change *change, const struct machine_entry *entr
     if (!usage->since_ms || now == usage->since_ms ||
         (stopped == usage->since_ms && !usage->disk_mib))
         return;
-    // Two intervals of a machine never begin at the same time, because empty ones have no record.
+    // Two intervals of a machine never start at the same time, because empty ones have no record.
     snprintf(name, sizeof(name), "%s.%lu", entry->uuid, usage->since_ms);
     struct usage_record *record = &change_put(change, RECORD_USAGE, name)->usage;
     const struct owner_record *owner = &entry->owner;
@@ -53,7 +53,7 @@ static void end_interval(struct change *change, const struct machine_entry *entr
     record->end_ms = now;
 }
 
-// Begins an interval. `machine` has the sizes with which the machine runs from now on.
+// Starts an interval. `machine` has the sizes with which the machine runs from now on.
 static struct usage begin_interval(const struct machine_record *machine,
                                    const struct owner_record *owner, uint64_t disk_mib,
                                    const char *disks, uint64_t now)

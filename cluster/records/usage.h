@@ -1,15 +1,15 @@
 // How the cluster counts what machines use: time, vCPUs, memory and disks. Pricing is out of scope.
 //
 // The owner record of a machine says what it uses now, and since when. A change of this record
-// (a start, an end, a migration, a new size of a disk) also ends the present interval, in the same
-// transaction, and begins the next one at the same millisecond. So the intervals of a machine have
+// (a start, an end, a migration, a new size of a disk) also ends the current interval, in the same
+// transaction, and starts the next one at the same millisecond. So the intervals of a machine have
 // no gaps and no overlaps, from its creation to its deletion. A transaction that is refused or
 // repeated counts nothing twice, because it compares the owner record.
 //
 // An interval has two parts. First the machine runs, and uses vCPUs, memory and disks. Then, if it
 // stops, it uses only its disks. The next start ends the interval.
 //
-// Times are those of the host that makes the change, and never before the beginning of the present
+// Times are those of the host that makes the change, and never before the beginning of the current
 // interval. A host whose clock is far from that of most others uses their time
 // (cluster/records/common_clock.h). The code here has no clock: record_view.time_ms is its input.
 //
@@ -40,7 +40,7 @@ struct machine_config;
 // Looks up the disk with this path in `sizes` (struct usage). Returns its size, rounded up to MiB,
 // or 0 if it's unknown.
 uint64_t usage_size_of(const struct machine_config *config, const char *sizes, const char *path);
-// Computes the remaining disk sizes of a stopped machine whose description changes. Returns false
+// Computes the remaining disk sizes of a stopped machine whose configuration changes. Returns false
 // if its disks have the same sizes as before, or if these aren't known.
 bool usage_remove_disks(const struct usage *usage, const struct machine_config *before,
                         const struct machine_config *after, char disks[DISK_SIZES_SIZE],
@@ -67,8 +67,8 @@ int usage_month_parse(const char *text, int *month);
 
 // ---- sums ----
 
-// Adds the part of an interval that is in `month`. An interval that hasn't ended is passed with the
-// present time as its end.
+// Adds the part of an interval that is in `month`. An interval that hasn't finished is passed with
+// the current time as its end.
 void usage_sum_add(struct usage_month_record *sum, const struct usage *usage, uint64_t end_ms,
                    int month);
 

@@ -107,7 +107,7 @@ bool record_view_owner_has_stopped(const struct record_view *view,
 // wrong, so this is a hint for operators, not a proof.
 bool record_view_renewal_is_old(const struct record_view *view, const struct host_entry *host);
 
-// Finds the index of `name`, or where to insert it. The entries have `size` bytes each, begin with
+// Finds the index of `name`, or where to insert it. The entries have `size` bytes each, start with
 // their names, and are sorted by them.
 size_t record_view_search(const void *entries, size_t count, size_t size, const char *name,
                           bool *found);

@@ -61,7 +61,7 @@ static int cluster_copy_from_backup(void *opaque, int to, struct error *err)
          backup_open(&copying->backup, &copying->target, json_field_text(copy, "machine"),
                      json_field_text(copy, "id"), err)))
         return -err->code;
-    // Operators write descriptions, and only administrators may read the cluster's records.
+    // Operators write configurations, and only administrators may read the cluster's records.
     if (!copying->backup.record)
         return error_set(err, EPERM, "a backup of cluster records can't be restored to a machine");
     struct free_space space; // filling up the pool would pause the other guests in it

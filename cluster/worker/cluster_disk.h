@@ -1,4 +1,4 @@
-// Makes the files that a machine of a cluster begins with (cluster/worker/cluster_machine.h), and
+// Makes the files that a machine of a cluster starts with (cluster/worker/cluster_machine.h), and
 // removes them after its deletion. ferryd does that in a process of its own
 // (cluster/worker/worker_program.h).
 //
@@ -18,7 +18,7 @@ typedef int cluster_image_source(const json_t *cluster, const struct image_store
                                  const struct image_pull_options *options, struct image *image,
                                  struct error *err);
 
-// Creates a machine's files. `request` is the machine's description, plus the "volumes" to
+// Creates a machine's files. `request` is the machine's configuration, plus the "volumes" to
 // create in pools and the snapshot to "restore" (cluster_snapshots.h). The request is modified.
 // Writes a line to standard output for each step. If the request has "cluster", its image comes
 // from `source`. Returns 0 or -errno with a message.

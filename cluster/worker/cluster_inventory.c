@@ -249,8 +249,9 @@ static bool survey_is_elsewhere(const struct survey *survey, const json_t *use)
 }
 
 // Whether the file may be its machine's disk although the records name another host. The records of
-// a restored cluster lack the migrations after their backup, until the machine has run again. And a
-// file with the machine's last epoch is the disk itself if hosts share a pool that is called local.
+// a restored cluster are missing the migrations after their backup, until the machine has run
+// again. And a file with the machine's last epoch is the disk itself if hosts share a pool that is
+// called local.
 static bool finding_may_be_the_disk(const struct finding *f)
 {
     const struct disk_evidence *evidence = &f->evidence;

@@ -1,4 +1,4 @@
-// The disks that one host of a cluster can access: the files in machines' descriptions, and those
+// The disks that one host of a cluster can access: the files in machines' configurations, and those
 // that ferry has left in the host's pools. The list is made anew each time, from the records and
 // the epoch files.
 #pragma once
@@ -23,7 +23,7 @@ enum file_state { FILE_UNKNOWN, FILE_MISSING, FILE_PRESENT, FILE_CLAIMED, FILE_Q
 //              use here, or migrates), "deleted" and "returns" (its receiver is about to start).
 //              "unresolved" has the key ":FILE" for each POOL:FILE whose pool is missing here,
 //              and "attached" lists the UUIDs of the disks that it ran with and still has
-//   uses       each file that a machine names: "machine", "path" as in the description, "file" on
+//   uses       each file that a machine names: "machine", "path" as in the configuration, "file" on
 //              this host, "local", and "pinned" if it's in no pool. Its current disks also have
 //              "number", "writes", "new", "base"
 //   runtime_dir   that of ferryd, for finding the host's own machines; optional

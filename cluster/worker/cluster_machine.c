@@ -250,7 +250,7 @@ static int add_files(struct machine_config *config, const char *directory, struc
     return r;
 }
 
-// Finds the present version of the image, and adds it with the machine's disks to the
+// Finds the current version of the image, and adds it with the machine's disks to the
 // configuration. *image becomes its member "image".
 static int describe_image(struct cluster_machine *machine, json_t **image, struct error *err)
 {
@@ -393,7 +393,7 @@ json_t *cluster_machine_describe(struct cluster_machine *machine, const char *na
     int r = volumes_choose_names(config, name, err);
     if (!r)
         r = cluster_machine_complete(machine, &image, err);
-    // The common CPU model is the default, so the configuration leaves it out.
+    // The common CPU model is the default, so the configuration omits it.
     const bool is_common = strcmp(config->cpu_model, CPU_MODEL_COMMON) == 0;
     auto_spec struct machine_spec spec = {0};
     if (!r)

@@ -1,6 +1,6 @@
 // New machines of a cluster, as `ferry vm create` and `vm.create` describe them for its hosts.
 //
-// The system disk of a machine from an image begins as a copy of the image, and is in a pool, like
+// The system disk of a machine from an image starts as a copy of the image, and is in a pool, like
 // other disks of the cluster. So only the host that starts a machine for the first time needs the
 // image: later hosts find all files in the pool. Before the first start, ferryd makes the files
 // there (cluster/worker/cluster_disk.h). Everything needed for that is in the configuration:
@@ -52,7 +52,7 @@ int cluster_machine_choose_directory(const struct cluster_machine *machine, char
 int cluster_machine_check_files(struct machine_config *config, struct error *err);
 
 // Finds an image in the list of image.copies, by its name or at least 8 digits of its digest.
-// Returns NULL if there is none, or if several begin with these digits.
+// Returns NULL if there is none, or if several start with these digits.
 const json_t *cluster_machine_find_image(const json_t *images, const char *reference);
 // Like image_store_find_version(). If that finds nothing, the version is one of the cluster's
 // `images`, which may be NULL.

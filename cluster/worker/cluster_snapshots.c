@@ -186,7 +186,7 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
 }
 
 // Records the result and unlocks explicitly, because the parent process may still have the file
-// open. So the next command can begin as soon as the caller has the result.
+// open. So the next command can start as soon as the caller has the result.
 static int job_end(int job, int result, const struct error *err)
 {
     job_write(job, result ? "failed" : "done", result ? err->message : "");
@@ -740,7 +740,7 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
 {
     struct snapshot_restore restore;
     int r = snapshot_restore_begin(&restore, &location->home, name, err);
-    // The machine's last process may still be ending. After the commit, there is no way back.
+    // The machine's last process may still be exiting. After the commit, there is no way back.
     struct machine_trial trial = {.runtime_dir = runtime_dir,
                                   .predecessor = location->home.config,
                                   .is_managed = true,

@@ -60,7 +60,7 @@ static unsigned cluster_templates_prune(const struct snapshot_op *op, bool also_
     return left;
 }
 
-// Clones get the machine's present description, because that is what the cluster has checked.
+// Clones get the machine's current configuration, because that is what the cluster has checked.
 static int cluster_template_copy(const struct snapshot_op *op, const struct snapshot_home *home,
                                  const char *directory, unsigned flags, struct error *err)
 {
@@ -116,7 +116,7 @@ static int cluster_template_make(struct snapshot_op *op, struct error *err)
     return r;
 }
 
-// Reads the job first: once that has ended, the template is complete or has failed.
+// Reads the job first: once that has finished, the template is complete or has failed.
 static int cluster_template_show(const struct snapshot_op *op, json_t **result, struct error *err)
 {
     char path[PATH_MAX];

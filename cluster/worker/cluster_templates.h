@@ -10,7 +10,7 @@
 
 // Does the "template_action" of op->request, for its "template" (a UUID):
 //
-//   make    prunes, and begins the template of the machine or of its "snapshot"; then as `show`
+//   make    prunes, and starts the template of the machine or of its "snapshot"; then as `show`
 //   show    the result is {} while the template is being written. Then it has the "directory",
 //           relative to that of the first disk, and the sizes of its "files" by their names
 //   prune   deletes this template and old ones, except those in "needed"

@@ -45,7 +45,7 @@ static void cluster_trial_mark_prepared(const json_t *request, struct machine_tr
     }
 }
 
-// A trial claims no disk, so it doesn't notice by itself that a file can't be claimed.
+// A trial claims no disk, so it doesn't notice on its own that a file can't be claimed.
 static int cluster_trial_check_owners(const struct machine_trial *trial, struct error *err)
 {
     int r = 0;

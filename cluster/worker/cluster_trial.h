@@ -6,10 +6,10 @@
 
 #include "base/error.h"
 
-// The request has these members. Descriptions have this host's paths.
+// The request has these members. Configurations have this host's paths.
 //
-//   next            the description of the next start
-//   description     the description with which the machine has started
+//   next            the configuration of the next start
+//   description     the configuration with which the machine has started
 //   runs            a process of the machine runs on some host
 //   runs_here       that process is on this host
 //   has_locks       it isn't migrating, so it has the locks of its disks

@@ -3,7 +3,7 @@
 
 #include "host/disks/inventory.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct host_users {
     struct inventory inventories[2]; // of ferryd's runtime directory, and of the default one
     json_t *needs;                   // as from inventory_list_needs()

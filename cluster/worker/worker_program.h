@@ -29,7 +29,7 @@
 
 #define WORKER_PROGRAM "__worker"
 
-// Callbacks for tasks that need the cluster's records, which this folder can't access
+// Callbacks for tasks that need the cluster's records, which this directory can't access
 // (cluster/images/image_tasks.h).
 struct worker_cluster {
     cluster_image_source *source;

@@ -12,7 +12,7 @@ struct worker_process {
     int output, errors; // files in memory with its stdout and stderr
 };
 
-// Starts a child, which is killed when the calling thread ends. The caller reaps the child, and
+// Starts a child, which is killed when the calling thread exits. The caller reaps the child, and
 // calls worker_close(). Returns 0, or -errno with a message.
 int worker_start(struct worker_process *worker, const char *task, const json_t *request,
                  struct error *err);

@@ -102,12 +102,12 @@ struct block_backend_ops {
     // in flight. NULL if it has none.
     int (*reload)(struct block_backend *backend, struct error *err);
     // Finds the file that has the contents at `offset` for this file role, for up to *length bytes,
-    // and shortens *length to where another file begins. Returns its descriptor, or -1: they are
+    // and shortens *length to where another file starts. Returns its descriptor, or -1: they are
     // zero. Any thread; a range that is being written may be out of date. NULL if there are no
     // files.
     int (*find)(const struct block_backend *backend, enum block_file_role file_role,
                 uint64_t offset, uint64_t *length);
-    // Flushes for ferry itself, while the guest may go on. Returns 0 or -errno. The guest's next
+    // Flushes for ferry itself, while the guest may continue. Returns 0 or -errno. The guest's next
     // flush gets an error, too, and each call returns the error until then. Any thread except the
     // disk's.
     int (*sync)(struct block_backend *backend);
@@ -125,7 +125,7 @@ struct block_backend {
     bool holding; // after drain: requests are held, or writes that its server may still lose
     int unsaved;  // after drain: 0, or -errno if the backend could not store its own data
     int lacking;  // set by the user after drain: -ENOSPC or -EDQUOT while waiting for space, or 0
-    // Called on the I/O thread when writes begin to wait for space. Set by the user before attach.
+    // Called on the I/O thread when writes start to wait for space. Set by the user before attach.
     // NULL: such writes fail.
     void (*no_space)(void *opaque);
     void *no_space_opaque;

@@ -1,4 +1,4 @@
-// Recognises the base of an overlay by its contents (docs/internals/disks.md).
+// Recognizes the base of an overlay by its contents (docs/internals/disks.md).
 //
 // The overlay's map has the base's digest, and the inode, size and times that the base had when
 // that digest was computed. The base is read again only if one of these differs. A large base

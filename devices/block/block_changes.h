@@ -1,7 +1,7 @@
 // Which parts of a disk were written since they were copied, for a copy that is made while the
 // guest uses the disk.
 //
-// Invariant: a write is marked after it has ended. So a thread that clears a dirty bit and then
+// Invariant: a write is marked after it has finished. So a thread that clears a dirty bit and then
 // reads the disk either gets the written data, or finds the bit set again later.
 //
 // Threads: the disk's I/O thread sets bits, and any thread may fetch and clear them. There is no

@@ -1,4 +1,4 @@
-// Creates and enlarges disk images by name, before a machine opens them.
+// Creates and grows disk images by name, before a machine opens them.
 #pragma once
 
 #include <stdbool.h>
@@ -8,7 +8,7 @@
 
 // Makes sure that the image at `path` exists and has at least `size` bytes (0: any size). It never
 // becomes smaller. A missing image is created: without `base` as a sparse file of `size` bytes,
-// with `base` as a disk that begins with the contents of that raw image. Nothing is copied. After a
+// with `base` as a disk that starts with the contents of that raw image. Nothing is copied. After a
 // crash the image is either complete or missing. Returns 1 if it was created, 0 if it was there, or
 // -errno. `marks`: a new overlay gets a mark (overlay_mark.h).
 int block_create(const char *path, const char *base, uint64_t size, bool marks, struct error *err);

@@ -44,11 +44,11 @@ bool block_file_fits(const struct block_file *file, const struct block_request *
 // Whether the request changes only part of a block that O_DIRECT writes as a whole. Then no other
 // request of this disk may run: a write to the rest of the block would be lost.
 bool block_file_must_be_alone(const struct block_file *file, const struct block_request *request);
-// The fallocate mode for the present attempt, or -1 if only writing zeroes is left.
+// The fallocate mode for the current attempt, or -1 if only writing zeroes is left.
 enum { BLOCK_FILE_WRITE_THEM = 2 }; // the first attempt that writes zeroes
 int block_file_fallocate_mode(const struct block_request *request);
-// Whether fallocate has failed because the file system lacks that mode. NFS 4.2 refuses all modes
-// to a process that has given up its rights after it opened the file.
+// Whether fallocate has failed because the file system doesn't support that mode. NFS 4.2 refuses
+// all modes to a process that has given up its privileges after it opened the file.
 bool block_file_lacks_fallocate(const struct block_request *request, int result);
 // Advances the request by the transferred bytes; 0, or -EIO if there were none.
 int block_file_advance(struct block_request *request, ssize_t bytes);

@@ -2,7 +2,7 @@
 //
 // The locks are open file description locks (fcntl F_OFD_SETLK). They belong to the open file: they
 // follow a descriptor that is passed to another process, and end when the last copy is closed,
-// however the process ended. There is one writer, or any number of readers.
+// however the process exited. There is one writer, or any number of readers.
 #pragma once
 
 #include <stdbool.h>
@@ -26,7 +26,8 @@ int block_image_open(const char *path, const struct block_file_config *config, s
 int block_image_lock(int fd, const char *path, bool read_only, struct error *err);
 // The same for starting a machine. It waits up to two seconds while the lock is held but no process
 // holds it: after a process was killed, the kernel keeps the files of its io_uring, and their
-// locks, until the last request has ended. If a living process holds the lock, it fails at once.
+// locks, until the last request has finished. If a living process holds the lock, it fails
+// immediately.
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err);
 // Whether a conflicting lock exists. `out` names the holder, as "process 12 (ferry)", if this
 // process may see it. A sandboxed process may not inspect others.

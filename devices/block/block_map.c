@@ -41,8 +41,8 @@ _Static_assert(__BYTE_ORDER__ == __ORDER_LITTLE_ENDIAN__,
                "the map's words have the byte order of its file");
 
 enum page_state {
-    PAGE_CHANGED = 1, // has bits that `saved` lacks
-    PAGE_STAGED = 2,  // `saved` has bits that the file lacks
+    PAGE_CHANGED = 1, // has bits that `saved` doesn't have
+    PAGE_STAGED = 2,  // `saved` has bits that the file is missing
 };
 
 // ---- header ----

@@ -120,10 +120,10 @@ void block_map_written(struct block_map *map, const struct iovec *data);
 // Stages and writes all changed pages, for a caller that may wait. It doesn't sync. Returns 0 or
 // -errno.
 int block_map_save(struct block_map *map, int fd);
-// Writes the pages with bits that the map's file may lack to another file, for block_map_reload().
-// Any thread; bits that are being set may be missing. Returns 0 or -errno.
+// Writes the pages with bits that the map's file may be missing to another file, for
+// block_map_reload(). Any thread; bits that are being set may be missing. Returns 0 or -errno.
 int block_map_write_unsaved(const struct block_map *map, int fd);
-// Whether the file lacks bits.
+// Whether the file is missing bits.
 static inline bool block_map_is_unsaved(const struct block_map *map)
 {
     return map->changed > 0 || map->unwritten > 0;

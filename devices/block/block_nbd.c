@@ -390,7 +390,7 @@ static void nbd_destroy(struct block_backend *backend)
 {
     struct block_nbd *n = nbd_from_backend(backend);
     nbd_disconnect(n);
-    // When the machine has ended or has removed the disk, other programs expect to get the file.
+    // When the machine has stopped or has removed the disk, other programs expect to get the file.
     if (!block_nbd_is_address(n->address) && shutdown(n->control_fd, SHUT_WR) == 0)
         poll(&(struct pollfd){.fd = n->control_fd, .events = POLLRDHUP}, 1, NBD_SILENCE_LIMIT_MS);
     close(n->control_fd);

@@ -59,7 +59,7 @@ int block_nbd_read(struct block_backend *backend, void *buffer, size_t length, u
 // Without a `buffer`, writes any number of zeroes. Such writes aren't repeated for a new server.
 int block_nbd_write(struct block_backend *backend, const void *buffer, uint64_t length,
                     uint64_t offset);
-// Makes those writes durable. Fails if a server has ended since one of them.
+// Makes those writes durable. Fails if a server has exited since one of them.
 int block_nbd_flush(struct block_backend *backend);
 // Skips what reads as zero from *offset on, and returns the length of the data there. Returns 0,
 // with *offset at `end`, if there is none. If the server doesn't say, everything is data.
@@ -73,7 +73,7 @@ uint64_t block_nbd_ping(struct block_backend *backend);
 
 enum block_nbd_command {
     BLOCK_NBD_OPEN,   // locks the file and starts its server; -EAGAIN if the file is in use
-    BLOCK_NBD_CLOSE,  // ends the server, which flushes the file, and unlocks the file
+    BLOCK_NBD_CLOSE,  // stops the server, which flushes the file, and unlocks the file
     BLOCK_NBD_GROW,   // to `value` bytes
     BLOCK_NBD_MARK,   // puts the probe lock `value` on the file and its backing files
     BLOCK_NBD_UNMARK, // removes the probe locks
@@ -84,7 +84,7 @@ struct block_nbd_request {
     uint64_t value;
 };
 
-// A helper that begins with a closed file sends an answer with the serial number 0 instead of the
+// A helper that starts with a closed file sends an answer with the serial number 0 instead of the
 // first connection.
 struct block_nbd_answer {
     char empty_text; // 0, which tells the answer from a reason

@@ -1,8 +1,9 @@
 // The parts of an NBD disk: the guest's requests (nbd_requests.c), ferry's own
 // (nbd_own_requests.c), and connections (block_nbd.c).
 //
-// A request waits in `waiting` until it can be sent. It ends when all of its commands have ended.
-// If the connection was lost before, it waits again. All functions run on the disk's I/O thread.
+// A request waits in `waiting` until it can be sent. It ends when all of its commands have
+// finished. If the connection was lost before, it waits again. All functions run on the disk's I/O
+// thread.
 #pragma once
 
 #include "devices/block/block_nbd.h"
@@ -11,7 +12,7 @@
 
 enum {
     NBD_SECTOR = 512,
-    NBD_SILENCE_LIMIT_MS = 10000, // a server that is silent for so long counts as disconnected
+    NBD_SILENCE_LIMIT_MS = 10000, // a server unresponsive for this long counts as disconnected
     NBD_IN_FLIGHT_LIMIT = 256,    // requests; virtio-blk has no more
 };
 
@@ -60,8 +61,8 @@ struct block_nbd {
     struct nbd_request requests[NBD_IN_FLIGHT_LIMIT];
     struct nbd_request *waiting, **waiting_end; // requests to be sent, in their order
     unsigned in_flight;                         // requests that were sent
-    // Requests whose last command has ended. They are handled outside of libnbd, which holds a lock
-    // during its callbacks.
+    // Requests whose last command has finished. They are handled outside of libnbd, which holds a
+    // lock during its callbacks.
     struct nbd_request *finished[NBD_IN_FLIGHT_LIMIT];
     unsigned finished_count;
     bool completing; // completions are being reported: this does not nest
@@ -110,7 +111,7 @@ bool nbd_may_send(const struct block_nbd *nbd);
 bool nbd_may_send_next(const struct block_nbd *nbd);
 // Adds a request to those that wait. It is sent by nbd_requests_serve().
 void nbd_requests_add(struct block_nbd *nbd, struct block_request *request);
-// Handles the requests that have ended, and sends those that wait. Returns whether any has
+// Handles the requests that have finished, and sends those that wait. Returns whether any has
 // completed.
 bool nbd_requests_serve(struct block_nbd *nbd);
 // Completes all requests that wait with this result.

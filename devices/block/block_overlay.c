@@ -34,7 +34,7 @@ struct overlay_split {
 };
 
 // Requests of the overlay itself, one after the other. The next one is made when the last one has
-// completed, which can happen within its submission: then the loop in overlay_run_job() goes on,
+// completed, which can happen within its submission: then the loop in overlay_run_job() continues,
 // instead of a recursion.
 struct job {
     struct block_request request;
@@ -74,8 +74,8 @@ struct block_overlay {
     int save_error; // of the last round
     bool failed;    // after a failed sync nobody knows what is on the disk: no flush succeeds again
 
-    // Grows to the most splits ever in use at once. After a lost lease, some are still in use when
-    // the disk is destroyed.
+    // Grows to the most splits ever in use at the same time. After a lost lease, some are still in
+    // use when the disk is destroyed.
     struct overlay_split *splits, *spare;
 };
 
@@ -215,7 +215,7 @@ static void run_split(struct block_overlay *o, struct overlay_split *split)
 {
     struct block_request *parent = split->parent;
     while (split->result == 0 && split->done < parent->length) {
-        split->pending = 1; // so that pieces that complete at once don't end this loop
+        split->pending = 1; // so that pieces that complete immediately don't end this loop
         for (unsigned n = 0; n < PIECES && split->done < parent->length;)
             n += submit_piece(o, split, n);
         if (--split->pending > 0)
@@ -389,7 +389,7 @@ static void overlay_start_round(struct block_overlay *o)
 {
     o->served = o->flushes;
     o->flushes = NULL;
-    // Only bits whose data was written before the sync begins.
+    // Only bits whose data was written before the sync starts.
     block_map_stage(&o->map);
     o->save.result = 0;
     o->save.step = SAVE_DATA;
@@ -418,7 +418,7 @@ static void overlay_end_round(struct block_overlay *o)
     }
     o->save.step = SAVE_IDLE;
     if (o->flushes)
-        overlay_start_round(o); // the loop of overlay_run_job() goes on with it
+        overlay_start_round(o); // the loop of overlay_run_job() continues with it
     complete_all(o, served, result);
     complete_all(o, rest, -EIO);
 }

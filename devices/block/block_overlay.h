@@ -1,4 +1,4 @@
-// A disk that begins as a read-only base image. Its own image has only the blocks that were
+// A disk that starts as a read-only base image. Its own image has only the blocks that were
 // written since, at the same offsets as on the disk: a sparse file. A map beside it says which
 // (block_map.h). docs/internals/disks.md explains the order of writes.
 //

@@ -39,7 +39,7 @@ struct block_layer {
     uint64_t hole_begin, data_begin, data_end; // the last hole that was found, and the data behind
 };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct block_reader {
     struct block_layer *layers; // the newest first
     size_t count, capacity;

@@ -12,5 +12,5 @@ struct block_rings;
 int block_rings_create(struct block_rings **rings);
 // Creates the spare rings. Afterwards no ring can be created.
 void block_rings_seal(struct block_rings *rings);
-// Call it after the last disk is gone. NULL is allowed.
+// Call it after the last disk is removed. NULL is allowed.
 void block_rings_destroy(struct block_rings *rings);

@@ -146,7 +146,7 @@ static void uring_start_waiting(struct block_file *f)
     if (f->held && u->in_flight == 0) // some of these must run alone
         block_file_release(f);
     while (u->waiting && !f->held) {
-        // Take the list first: a request that completes at once may add new ones.
+        // Take the list first: a request that completes immediately may add new ones.
         struct block_request *first = u->waiting;
         u->waiting = first->next;
         if (!u->waiting)

@@ -3,7 +3,7 @@
 // A point names the beginning of a generation. It has a random part, so that no other map knows it,
 // not even a copy of this map that has continued elsewhere.
 //
-// Invariant: a write is marked after it has ended, in the generation of that time.
+// Invariant: a write is marked after it has finished, in the generation of that time.
 //
 // Threads: the disk's I/O thread marks, and one other thread calls everything else. After
 // change_map_advance(), that thread waits for the I/O thread once. Only then has the earlier
@@ -25,9 +25,9 @@ uint64_t change_map_size(const struct change_map *map);
 // Marks a range of bytes. Returns BLOCK_CHANGES_WORD for each part of that size that changes for
 // the first time in this generation.
 uint64_t change_map_mark(struct change_map *map, uint64_t offset, uint64_t length);
-// The present generation. The first one is 1.
+// The current generation. The first one is 1.
 uint32_t change_map_generation(const struct change_map *map);
-// Begins the next generation. With `is_exact`, it becomes the map's exact generation.
+// Starts the next generation. With `is_exact`, it becomes the map's exact generation.
 void change_map_advance(struct change_map *map, bool is_exact);
 // Changes since this generation are known in blocks of DIRTY_BLOCK_SIZE, and earlier ones in parts
 // of BLOCK_CHANGES_WORD.

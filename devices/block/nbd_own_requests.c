@@ -94,7 +94,7 @@ static void own_request_run(void *opaque)
         nbd_wait_for_answers(n, end);
     if (own->operation == OWN_FLUSH && !own->error)
         n->own_writes = NBD_OWN_FLUSHED;
-    if (n->thread) // requests of the guest may have ended in the meantime
+    if (n->thread) // requests of the guest may have finished in the meantime
         n->backend.settled(n->backend.opaque);
 }
 

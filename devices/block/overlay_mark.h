@@ -1,6 +1,7 @@
 // The mark of an overlay's image: 64 bytes after the disk's last sector, with the ID of its map
 // (docs/reference/disk-map.md). The guest can't reach these bytes, and a copy of the file has them.
-// So ferry recognises a copy that lacks its map, and an image that another program has replaced.
+// So ferry recognizes a copy that is missing its map, and an image that another program has
+// replaced.
 //
 // Overlays of clusters have no mark, and neither have those made before there were marks.
 #pragma once
@@ -30,6 +31,6 @@ uint64_t overlay_mark_subtract(const char *path, uint64_t file_size);
 // message: -ESTALE for another map's mark, and -ENODATA if the mark is missing.
 struct block_map_header;
 int overlay_mark_check(const char *path, const struct block_map_header *map, struct error *err);
-// Writes the mark after a disk of `size` bytes, durably, which enlarges the image. Erases an
+// Writes the mark after a disk of `size` bytes, durably, which grows the image. Erases an
 // earlier mark. Returns 0 or -errno.
 int overlay_mark_write(int fd, uint64_t size, const struct uuid *id);

@@ -8,7 +8,7 @@ bool rbd_address_is(const char *path)
     return strncmp(path, "rbd:", 4) == 0;
 }
 
-// Copies a name of `length` bytes. Ceph allows neither '/' in it nor '@', which begins a snapshot.
+// Copies a name of `length` bytes. Ceph allows neither '/' in it nor '@', which starts a snapshot.
 static bool rbd_address_copy(char to[RBD_NAME_SIZE], const char *name, size_t length)
 {
     if (length == 0 || length >= RBD_NAME_SIZE || memchr(name, '/', length) ||

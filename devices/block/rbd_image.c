@@ -14,12 +14,12 @@
 #define BLOCKLISTED (-ESHUTDOWN)
 
 enum {
-    LOCK_TRANSFER_MS = 2000, // for the previous owner to give the lock up by itself
+    LOCK_TRANSFER_MS = 2000, // for the previous owner to give the lock up on its own
     PAUSE_MS = 20,
     OWNER_SIZE = 128,
     WATCHERS = 64,
     // How long a client stays on the blocklist: a year, which is longer than a process hangs and
-    // then goes on. An address with its nonce is not used again, so no other client is harmed.
+    // then continues. An address with its nonce is not used again, so no other client is harmed.
     BLOCKLIST_SECONDS = 365 * 24 * 3600
 };
 
@@ -202,8 +202,8 @@ static bool rbd_image_is_alive(struct rbd_image *i, const struct holder *holder)
     return found;
 }
 
-// Waits until the previous owner has given the lock up, because after a migration it does so by
-// itself. Returns as rbd_image_find_holder().
+// Waits until the previous owner has given the lock up, because after a migration it does so
+// automatically. Returns as rbd_image_find_holder().
 static int await_lock_transfer(struct rbd_image *i, const struct owner *previous,
                                struct holder *holder, struct error *err)
 {
@@ -245,7 +245,7 @@ static int find_replaceable(struct rbd_image *i, const struct owner *previous,
                          "the image is locked by %s at %s (if that host is down, Ceph will detect "
                          "it within 30 seconds)",
                          holder->client, holder->address);
-    // A client that ends properly gives the lock up before its watch.
+    // A client that exits properly gives the lock up before its watch.
     return rbd_image_find_holder(i, holder, err);
 }
 

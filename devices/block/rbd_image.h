@@ -6,12 +6,12 @@
 // is "ferry.owner" and the value "UUID EPOCH CLIENT". It is read and written only under the lock.
 //
 // **Why an owner that was replaced can't write.** Its client may hang with requests in flight, and
-// go on later. So before the lock is taken from a client, Ceph's monitors put the client on their
-// blocklist. Each later request of the new owner carries the number of the cluster map that has
-// this entry. An OSD that receives one first gets that map, and then refuses the old client. On an
-// object that the new owner has not touched yet, a request that was in flight can still take
+// continue later. So before the lock is taken from a client, Ceph's monitors put the client on
+// their blocklist. Each later request of the new owner carries the number of the cluster map that
+// has this entry. An OSD that receives one first gets that map, and then refuses the old client. On
+// an object that the new owner has not touched yet, a request that was in flight can still take
 // effect, as if it had arrived before the takeover. Breaking the lock alone would not be enough:
-// the old client could get its lock back when it goes on, and there would be two owners.
+// the old client could get its lock back when it continues, and there would be two owners.
 //
 // Data is not cached here: a write that has completed is on the OSDs, and the next owner reads it.
 //

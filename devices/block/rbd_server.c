@@ -244,7 +244,7 @@ static int rbd_server_begin(struct flight *f, const struct request *request)
     return r;
 }
 
-// Waits until requests may begin, and counts one. Returns whether it may be carried out.
+// Waits until requests may start, and counts one. Returns whether it may be carried out.
 static bool rbd_server_enter(struct rbd_server *s, enum nbd_command command)
 {
     bool writes = command != NBD_READ && command != NBD_FLUSH;

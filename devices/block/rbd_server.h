@@ -35,7 +35,7 @@ struct rbd_server {
 };
 
 void rbd_server_init(struct rbd_server *server, struct rbd_image *image);
-// Serves a connection until it ends and its requests have ended. Closes it.
+// Serves a connection until it ends and its requests have finished. Closes it.
 void rbd_server_run(struct rbd_server *server, int fd);
 // From now on the image is locked only on request, through the lock helper's socket.
 void rbd_server_lock_on_request(struct rbd_server *server);

@@ -44,7 +44,7 @@ struct flash {
     bool filled;
     bool mapped;
     unsigned reads;                    // of the array, since it was mapped last
-    uint32_t changed_from, changed_to; // what the file lacks; equal for nothing
+    uint32_t changed_from, changed_to; // what the file is missing; equal for nothing
     bool write_failed;
 };
 

@@ -37,10 +37,10 @@ struct flash_config {
 // Creates an erased chip.
 int flash_create(struct device **device, struct machine_bus *machine, struct bus *mmio,
                  const struct flash_config *config, struct error *err);
-// The array begins as a file of at least its size, which stays open until the device is destroyed.
+// The array starts as a file of at least its size, which stays open until the device is destroyed.
 // No vCPU runs. Returns 0 or -errno with a message.
 int flash_set_contents(struct device *device, int fd, struct error *err);
-// Firmware is about to start, and begins with long reads.
+// Firmware is about to run, and starts with long reads.
 void flash_start(struct device *device);
-// Writes what the file lacks to stable storage. Returns 0 or -errno.
+// Writes what the file is missing to stable storage. Returns 0 or -errno.
 int flash_store(struct device *device);

@@ -68,7 +68,7 @@ unsigned keys_from_scancode(unsigned scancode)
 
 unsigned keys_from_character(uint32_t character, bool *shift)
 {
-    // Neighbours on the keyboard have consecutive numbers.
+    // Neighbors on the keyboard have consecutive numbers.
     static const struct {
         unsigned first;
         const char *plain, *shifted;

@@ -23,7 +23,8 @@ struct key_set {
     bool has[KEYS_LIMIT];
 };
 
-// The state field (base/state.h) of a keyboard's `struct key_set held`. Old snapshots lack it.
+// The state field (base/state.h) of a keyboard's `struct key_set held`. Old snapshots don't have
+// it.
 #define KEYS_HELD_FIELD(structure)                                                                 \
     {.name = "held",                                                                               \
      .type = STATE_BOOL,                                                                           \

@@ -8,7 +8,7 @@
 //   the side that copies:  GRAB             CLIPBOARD
 //   the other side:               REQUEST
 //
-// The guest is asked for its text at once. It asks for the host's text when a program pastes.
+// The guest is asked for its text immediately. It asks for the host's text when a program pastes.
 #pragma once
 
 #include "base/bytes.h"
@@ -26,7 +26,7 @@ struct clipboard_text {
     char bytes[CLIPBOARD_LIMIT];
 };
 
-// It begins as zeros. Others only read `copied`.
+// It starts as zeros. Others only read `copied`.
 struct vdagent {
     uint8_t chunk[VDAGENT_CHUNK_HEAD];
     uint32_t chunk_got, chunk_left; // bytes of its head, and of its data

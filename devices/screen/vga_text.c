@@ -12,7 +12,7 @@ enum {
     GLYPH_HEIGHT = 16,
     FONT_SIZE = 256 * GLYPH_HEIGHT,
     COLUMNS = VGA_TEXT_WIDTH / GLYPH_WIDTH,
-    CELLS_GPA = 0xb8000, // u8 character, u8 colours
+    CELLS_GPA = 0xb8000, // u8 character, u8 colors
     CELLS = 0x4000,
     // What the BIOS keeps in RAM.
     BIOS_FONT_GPA = 4 * 0x43, // u16 offset, u16 segment

@@ -1,6 +1,7 @@
 // The text mode of a VGA card, for systems that write to its memory at 0xb8000 instead of calling
-// the BIOS: 80 x 25 characters in 16 colours. That memory is plain RAM, so writing to it costs the
-// host nothing. The device is only the card's registers for the cursor and for scrolling (CRTC).
+// the BIOS: 80 x 25 characters in 16 colors. That memory is plain RAM, so writing to it costs the
+// host nothing. The device is only the VGA card's registers for the cursor and for scrolling
+// (CRTC).
 //
 // The VGA BIOS draws its text into the plain framebuffer, and never uses these registers. So there
 // are two texts. The screen belongs to the one whose cursor was set last.

@@ -31,8 +31,8 @@ enum {
 
 // Descriptors that are opened before the machine's sandbox closes; -1 for none.
 struct fs_server_files {
-    int socket; // the vhost-user connection; virtiofsd ends when it closes
-    int helper; // SOCK_SEQPACKET: a message says why virtiofsd has ended
+    int socket; // the vhost-user connection; virtiofsd exits when it closes
+    int helper; // SOCK_SEQPACKET: a message says why virtiofsd exited
     int memory;
     int kick, call; // pipes for notifications: to virtiofsd, and from it
 };
@@ -54,7 +54,7 @@ int fs_server_open(struct fs_server *server, const struct fs_server_files *files
 // Undoes fs_server_open(): the files are the caller's again.
 void fs_server_unmap(struct fs_server *server);
 void fs_server_close(struct fs_server *server);
-// Ends the connection, so that virtiofsd ends too. The memory stays mapped.
+// Ends the connection, so that virtiofsd exits too. The memory stays mapped.
 void fs_server_disconnect(struct fs_server *server);
 
 // The buffer of `request`, or one of the large ones.
@@ -65,7 +65,7 @@ uint8_t *fs_server_large_buffer(const struct fs_server *server, unsigned index);
 void fs_server_submit(struct fs_server *server, unsigned request, const uint8_t *buffer,
                       uint32_t length, uint32_t answer_offset, uint32_t capacity);
 // Clears the notifications. Call it when files.call is readable, before fs_server_take(). False if
-// virtiofsd has ended: files.call will say so for ever, and files.helper will say why.
+// virtiofsd has exited: files.call will say so for ever, and files.helper will say why.
 bool fs_server_clear_call(struct fs_server *server);
 // Takes the next request that is done, and the length of its answer, which is at most its capacity.
 // Returns 1, 0 if there is none, or -EPROTO if virtiofsd violated the protocol.

@@ -101,11 +101,11 @@ struct virtio_queue {
     struct virtio_device *device;
     uint16_t index;
     uint16_t size_maximum;
-    int event_fd; // signalled by the doorbell, by register writes and by the device itself
+    int event_fd; // signaled by the doorbell, by register writes and by the device itself
     struct io_watch *watch;
     bool doorbell; // registered with the machine, at device->bar_address; guarded by device->lock
-    bool rung; // the device itself signalled event_fd: not counted as a notification. On the I/O
-               // thread.
+    bool rung;     // the device itself signaled event_fd: not counted as a notification. On the I/O
+                   // thread.
     _Atomic uint16_t vector;
     _Atomic uint64_t notifications, bytes;
 };
@@ -149,7 +149,7 @@ struct virtio_device {
     _Atomic unsigned failures; // number of failures that were logged
 };
 
-// Creates everything up to the PCI slot. The device's struct begins with `device` and is zeroed,
+// Creates everything up to the PCI slot. The device's struct starts with `device` and is zeroed,
 // except its own members and device->config (with config_size), which must be set before: the
 // device is in use when this returns. Offers `features` in addition to the transport's. There are
 // `queue_count` queues of up to `queue_size` entries. On failure nothing is left.

@@ -4,7 +4,7 @@
 //   descriptors, available.ring  ------>  virtqueue_pop      (a chain of host iovecs)
 //                                         ... I/O ...
 //   used.ring                    <------  virtqueue_push     (staged)
-//   used.idx, interrupt          <------  virtqueue_publish  (all staged ones at once)
+//   used.idx, interrupt          <------  virtqueue_publish  (all staged ones together)
 //
 // The guest controls everything in the rings and may change it at any moment. So each field is
 // copied once and checked, and only the copy is used. guest_memory_slice() translates all

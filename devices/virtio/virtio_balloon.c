@@ -82,7 +82,7 @@ static uint64_t balloon_take_pages(struct guest_memory *memory, uint64_t first, 
     return guest_memory_discard(memory, first << GUEST_PAGE_SHIFT, count << GUEST_PAGE_SHIFT);
 }
 
-// Discards the pages whose numbers are in the chain, neighbouring pages with one call. Returns the
+// Discards the pages whose numbers are in the chain, neighboring pages with one call. Returns the
 // number of page numbers that it has read.
 static size_t discard_listed(struct virtio_balloon *b, struct virtio_queue *q)
 {
@@ -223,7 +223,7 @@ static void balloon_reset(struct virtio_device *d)
     const bool was_inflated = bytes_get_u32(d->config + CONFIG_ACTUAL) != 0;
     bytes_put_u32(d->config + CONFIG_ACTUAL, 0);
     pthread_mutex_unlock(&d->config_lock);
-    if (was_inflated) // loading a state begins with a reset, too, when the holes have just arrived
+    if (was_inflated) // loading a state starts with a reset, too, when the holes have just arrived
         guest_memory_forget_holes(d->machine->memory);
     forget_statistics(b);
 }

@@ -1,7 +1,7 @@
 // virtio-balloon (virtio 1.2, 5.5): the guest returns pages to the host, on request (inflating) and
 // whenever pages are free (free page reporting).
 //
-// A returned page is discarded at once (guest_memory_discard()). If the guest uses it again, it
+// A returned page is discarded immediately (guest_memory_discard()). If the guest uses it again, it
 // reads as zero, or as the snapshot file that it was restored from. So deflating needs no work on
 // the host.
 #pragma once

@@ -589,7 +589,7 @@ static void blk_detach(void *opaque)
     backend->ops->detach(backend);
 }
 
-// Most disks use few of their requests. A huge page would take memory for all of them at once.
+// Most disks use few of their requests. A huge page would take memory for all of them together.
 static struct blk_request *allocate_requests(void)
 {
     void *requests =

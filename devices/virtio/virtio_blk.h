@@ -32,7 +32,7 @@ int virtio_blk_reload(struct device *device, struct error *err);
 void virtio_blk_track(struct device *device, struct block_changes *changes,
                       uint64_t bytes_per_second);
 // The same for the write-back of the host's cache, independently of that. A write is marked when it
-// begins. Any thread.
+// starts. Any thread.
 void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
                             uint64_t bytes_per_second);
 // When the oldest request in flight was submitted, in ns of CLOCK_MONOTONIC; UINT64_MAX if there

@@ -33,7 +33,7 @@ struct virtio_console {
     struct virtio_device virtio; // first
     struct virtio_console_options config;
 
-    // Signalled by virtio_console_output_ready() and virtio_console_input(): the I/O thread must
+    // Signaled by virtio_console_output_ready() and virtio_console_input(): the I/O thread must
     // serve the queues again.
     int event_fd;
     struct io_watch *watch; // on the I/O thread
@@ -226,8 +226,8 @@ static void console_stop(struct virtio_device *d)
 static void console_reset_queue(struct virtio_device *d, unsigned queue)
 {
     struct virtio_console *c = console_from_virtio(d);
-    // A chain that was sent in part is gone with the queue. Buffered input comes from the user and
-    // stays.
+    // A chain that was sent in part is dropped with the queue. Buffered input comes from the user
+    // and stays.
     if (queue == QUEUE_TRANSMIT)
         c->output_done = 0;
 }

@@ -121,7 +121,7 @@ static void virtio_fs_publish(struct virtio_fs *fs)
         fs->starved = false;
 }
 
-// ---- the end of virtiofsd ----
+// ---- virtiofsd's exit ----
 
 static void virtio_fs_unwatch(struct virtio_fs *fs)
 {
@@ -131,7 +131,7 @@ static void virtio_fs_unwatch(struct virtio_fs *fs)
 }
 
 // Another virtiofsd can't continue. The guest names files by numbers, and only the one that has
-// ended knew which files these are.
+// exited knew which files these are.
 static void virtio_fs_disconnect(struct virtio_fs *fs, const char *why)
 {
     log_warning("%s: %s. The guest's file handles were lost, so the shared folder is unavailable "
@@ -180,7 +180,7 @@ static void virtio_fs_submit(struct virtio_fs *fs, struct request *r, uint8_t *b
                      r->chain.in_bytes);
 }
 
-// The answer begins at a multiple of 8 bytes, as its header has numbers of 64 bits.
+// The answer starts at a multiple of 8 bytes, as its header has numbers of 64 bits.
 static uint64_t answer_offset_of(const struct request *r)
 {
     return (r->chain.out_bytes + UINT64_C(7)) & ~UINT64_C(7);
@@ -213,7 +213,7 @@ static void virtio_fs_take_request(struct virtio_fs *fs, struct request *r)
         finish_with_error(fs, r, ENOTCONN);
         return;
     }
-    // virtiofsd would end at some of these. A number of 0 is for requests without an answer.
+    // virtiofsd would exit at some of these. A number of 0 is for requests without an answer.
     if (length < sizeof(r->header) || r->header.len != r->chain.out_bytes ||
         size > FS_SERVER_LARGE || (r->chain.in_bytes && !r->header.unique)) {
         finish_with_error(fs, r, EINVAL);
@@ -263,7 +263,7 @@ static void on_answers(void *opaque)
     int r = 0;
     if (!fs_server_clear_call(&fs->server)) {
         io_thread_unwatch(fs->answers);
-        fs->answers = NULL; // the helper will say why virtiofsd has ended
+        fs->answers = NULL; // the helper will say why virtiofsd exited
         return;
     }
     // A turn is limited by the number of requests in flight, as new ones are submitted later.

@@ -6,7 +6,7 @@
 // device cannot be migrated. After a reset, the device ends the session in virtiofsd, and the guest
 // can mount the folder again.
 //
-// If virtiofsd ends or violates the protocol, all requests fail with ENOTCONN from then on, until
+// If virtiofsd exits or violates the protocol, all requests fail with ENOTCONN from then on, until
 // the machine is stopped and started again: a new virtiofsd wouldn't know the files that the guest
 // has open. The machine continues.
 #pragma once

@@ -279,7 +279,7 @@ bool virtio_gpu_size(struct device *device, struct picture_size *size)
     return size->width != 0;
 }
 
-// The cursor's colours are already multiplied by its opacity.
+// The cursor's colors are already multiplied by its opacity.
 static uint32_t gpu_blend(uint32_t over, uint32_t under)
 {
     uint32_t result = 0;
@@ -431,8 +431,8 @@ static void gpu_destroy(struct virtio_device *d)
 static const struct virtio_device_ops virtio_gpu_ops = {
     .kind = "virtio-gpu",
     .virtio_id = 16,
-    // VGA, although it has no VGA registers. Then UEFI leaves the card alone and uses only the
-    // plain framebuffer, and Linux gives that up for the card. Otherwise guests would see two
+    // VGA, although it has no VGA registers. Then UEFI leaves the VGA card alone and uses only the
+    // plain framebuffer, and Linux gives that up for the VGA card. Otherwise guests would see two
     // screens.
     .class_code = 0x030000,
     .config_write = gpu_config_write,

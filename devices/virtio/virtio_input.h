@@ -1,7 +1,8 @@
 // A keyboard or a tablet (virtio 1.2, 5.8). A tablet is a mouse that reports where it is, so the
 // guest's pointer is always under the viewer's.
 //
-// The device keeps no events: they go into the driver's buffers at once, or the caller keeps them.
+// The device keeps no events: they go into the driver's buffers immediately, or the caller keeps
+// them.
 #pragma once
 
 #include "devices/screen/keys.h"

@@ -368,7 +368,7 @@ struct net_handover {
     struct byte_reader *injected;
 };
 
-// Broadcasts and multicasts reach the target's tap by themselves.
+// Broadcasts and multicasts reach the target's tap automatically.
 static void net_receive_take_waiting(void *opaque)
 {
     enum { READS_LIMIT = 4096 }; // a flood must not hold the thread

@@ -452,7 +452,7 @@ static void virtio_serial_reset(struct virtio_device *d)
 static void serial_reset_queue(struct virtio_device *d, unsigned queue)
 {
     if (queue == QUEUE_TRANSMIT)
-        virtio_serial_from_virtio(d)->output_done = 0; // the chain that was sent in part is gone
+        virtio_serial_from_virtio(d)->output_done = 0; // the chain that was sent in part is dropped
 }
 
 // `open` is atomic, so it is saved from a copy.

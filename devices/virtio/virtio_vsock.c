@@ -229,7 +229,7 @@ static void deliver_reset(struct vsock *v)
     virtio_vsock_deliver(v, &h, 0);
 }
 
-// Sends the event that the connections are gone (5.10.6.7), as soon as the guest has a buffer for
+// Sends the event that the connections are closed (5.10.6.7), as soon as the guest has a buffer for
 // it.
 static void serve_event(struct vsock *v)
 {

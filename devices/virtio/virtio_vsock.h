@@ -41,5 +41,5 @@ struct virtio_vsock_options {
 
 int virtio_vsock_create(struct device **device, const struct virtio_environment *env,
                         const struct virtio_vsock_options *config, struct error *err);
-// The present number of connections. Any thread.
+// The current number of connections. Any thread.
 unsigned virtio_vsock_connections(const struct device *device);

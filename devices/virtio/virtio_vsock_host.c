@@ -343,7 +343,7 @@ static void virtio_vsock_host_take_answer(struct vsock *v,
         vsock_queue_operation(c, VIRTIO_VSOCK_OP_RESPONSE);
 }
 
-// The connector is gone: waiting connections of the guest are refused.
+// The connector has exited: waiting connections of the guest are refused.
 static void connector_gone(struct vsock *v)
 {
     io_thread_unwatch(v->connector_watch);

@@ -75,7 +75,7 @@ struct vsock {
         uint32_t host_port, guest_port;
     } resets[VSOCK_RESETS];
     unsigned reset_start, reset_count;
-    bool reset_event_due; // the guest must get the event that its connections are gone
+    bool reset_event_due; // the guest must get the event that its connections are closed
 };
 
 // virtio_vsock_host.c: the host's sockets.

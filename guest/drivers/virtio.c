@@ -1,4 +1,4 @@
-// Virtio 1.2: 3.1 (initialisation), 4.1 (PCI).
+// Virtio 1.2: 3.1 (initialization), 4.1 (PCI).
 #include "guest/drivers/virtio.h"
 
 #include "guest/drivers/virtio_common.h"
@@ -61,8 +61,8 @@ static bool search_visit(const struct pci_device *device, void *argument)
     return false;
 }
 
-// Maps a virtio structure and returns its address, or 0 if the device lacks it. *capability becomes
-// its offset in config space.
+// Maps a virtio structure and returns its address, or 0 if the device doesn't have it. *capability
+// becomes its offset in config space.
 static uint64_t structure_map(const struct pci_device *pci, uint8_t type, uint8_t *capability)
 {
     for (uint8_t at = 0; (at = pci_capability(pci, CAPABILITY_VENDOR, at));) {

@@ -40,8 +40,8 @@ unsigned cpu_start_all(void);
 unsigned cpu_count(void);
 struct cpu *cpu_get(unsigned index);
 
-// Runs job(argument(index)) on the first `count` vCPUs at once, including the caller (index 0), and
-// waits for all. `arguments` is an array with one element of `size` bytes per vCPU.
+// Runs job(argument(index)) on the first `count` vCPUs at the same time, including the caller
+// (index 0), and waits for all. `arguments` is an array with one element of `size` bytes per vCPU.
 void cpu_run(unsigned count, void (*job)(void *argument), void *arguments, uint64_t size);
 
 // Sleeps, unless an interrupt has arrived since irq_total was `seen`.

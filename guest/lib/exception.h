@@ -1,4 +1,4 @@
-// Reports unexpected exceptions and ends the machine.
+// Reports unexpected exceptions and stops the machine.
 #pragma once
 
 #include <stdint.h>

@@ -1,9 +1,9 @@
-// Ends or resets the machine.
+// Stops or resets the machine.
 #pragma once
 
 #include <stdint.h>
 
-// Ends the machine with a status (0: pass). `exit=` selects how: `debug` (port 0xf4), `s5` (ACPI
+// Stops the machine with a status (0: pass). `exit=` selects how: `debug` (port 0xf4), `s5` (ACPI
 // power-off), `reset` or `none` (halt). By default it tries debug and s5, and then halts.
 void guest_exit(uint32_t status) __attribute__((noreturn));
 

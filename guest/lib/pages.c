@@ -83,7 +83,7 @@ static void leave_out_module(const struct boot_parameters *boot, uint64_t *start
 void pages_start(void)
 {
     const struct boot_parameters *boot = boot_parameters();
-    low_pages[0] = 0; // nothing reads page 0 any more, so unmap it to catch null pointers
+    low_pages[0] = 0; // page 0 is no longer read, so unmap it to catch null pointers
     tlb_flush();
     // Add the RAM below 4 GiB first, because page tables for the rest come from there.
     for (unsigned pass = 0; pass < 2; pass++) {

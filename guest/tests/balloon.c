@@ -3,7 +3,7 @@
 // the others have kept their contents.
 // - report=1 reports the whole range as free once, and waits until the host asks for memory.
 // - churn=1 puts pages into the balloon and takes them back all the time, with half of the range in
-//   the balloon. It checks each page before and after, and ends when the host asks for memory.
+//   the balloon. It checks each page before and after, and exits when the host asks for memory.
 // - scatter=1 gives every second page first.
 // - stale=1 also accepts that a page comes back with its old contents.
 #include "guest/drivers/virtio.h"

@@ -1,5 +1,5 @@
 // crash: puts the machine into a state from which it can't continue; mode= selects the state. Some
-// modes end the machine, which the hypervisor must report. The modes that a guest survives pass.
+// modes stop the machine, which the hypervisor must report. The modes that a guest survives pass.
 #include "guest/lib/console.h"
 #include "guest/lib/memory.h"
 #include "guest/lib/options.h"
@@ -51,7 +51,7 @@ static bool crash_page_table(void)
     return false;
 }
 
-// Loads a page table at an address without memory. KVM may loop forever, so that only killing ends
+// Loads a page table at an address without memory. KVM may loop forever, so that only killing stops
 // the machine.
 static bool crash_page_table_hole(void)
 {
@@ -59,7 +59,8 @@ static bool crash_page_table_hole(void)
     return false;
 }
 
-// Runs an instruction on device memory that KVM's emulator lacks. In ring 0 that stops the machine.
+// Runs an instruction on device memory that KVM's emulator doesn't support. In ring 0 that stops
+// the machine.
 static bool crash_emulation(void)
 {
     privileged_vector_load(option_number("gpa", NOWHERE));

@@ -14,7 +14,7 @@ struct watch {
     volatile uint64_t readings;
     volatile uint64_t longest, longest_at; // in TSC ticks, and when it was, since the start
     volatile uint64_t longest_recent;      // since the last report, which resets it
-    volatile uint64_t clock_longest;       // in ns of kvmclock, also while the reporter printed
+    volatile uint64_t clock_longest;       // in ns of kvmclock, even while the reporter printed
     // The longest gap while the reporter printed. It is separate, because it would hide short gaps.
     volatile uint64_t print_longest;
     volatile uint64_t backwards, backwards_across, clock_backwards;

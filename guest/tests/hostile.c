@@ -1,6 +1,6 @@
 // hostile: does to each virtio device what a driver must not do. It writes random values to
-// registers, PCI configuration, MSI-X tables, doorbells and rings, from all vCPUs at once. After
-// each round the device is reset and must work. Parameters: rounds=20 per device, steps=400
+// registers, PCI configuration, MSI-X tables, doorbells and rings, from all vCPUs at the same time.
+// After each round the device is reset and must work. Parameters: rounds=20 per device, steps=400
 // accesses per round, seed=1, device= (a virtio type; all), peer= (an address behind the first
 // NIC).
 #include "guest/tests/hostile.h"
@@ -152,8 +152,7 @@ bool test_hostile(void)
         if (!learn(&victims[i]) || !hostile_check(&victims[i]) || !hostile_restore(&victims[i]))
             return false;
     console_line("hostile ready victims=%u cpus=%u", victim_count, cpus);
-    // Free the memory of a check afterwards: the device is reset, so it doesn't use the memory any
-    // more.
+    // Free the memory of a check afterwards: the device is reset, so it no longer uses the memory.
     struct pages_mark mark;
     pages_mark_take(&mark);
     for (uint64_t round = 0; round < rounds; round++) {

@@ -8,7 +8,7 @@
 //
 // - Descriptor tables, direct and indirect, are only in the area "tables", which no device ever
 //   writes: so the test has made each descriptor.
-// - A buffer begins in the arena or where there is no RAM. It can have any length. If it is too
+// - A buffer starts in the arena or where there is no RAM. It can have any length. If it is too
 //   long, it reaches the end of RAM, and the device must refuse it.
 // - Registers for addresses get only such addresses, too. The message of an interrupt gets a vector
 //   that the stub only counts.

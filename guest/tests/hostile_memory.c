@@ -18,7 +18,7 @@ enum {
 #define TABLES_SIZE  (4 * MIB) // no address is in the last MiB, but tables can reach into it
 #define TABLES_USED  (3 * MIB)
 #define BUFFERS_SIZE (4 * MIB)
-#define HEADERS_SIZE 0x10000ul // the buffers begin with headers of requests
+#define HEADERS_SIZE 0x10000ul // the buffers start with headers of requests
 #define PFNS_SIZE    0x10000ul // then come page numbers for a balloon
 
 static uint64_t tables, buffers;
@@ -180,7 +180,7 @@ void hostile_descriptor_write(const struct hostile_victim *victim, uint64_t tabl
     d->next = random_below(random, 8) ? (uint16_t)(own + 1) : (uint16_t)random_next(random);
 }
 
-// Eight descriptors form a group, which begins with one for a header. The device may read or write
+// Eight descriptors form a group, which starts with one for a header. The device may read or write
 // the buffers of the descriptors listed here.
 static const uint8_t free_slots[2][5] = {{1, 2, 4, 5, 6}, {1, 2, 5, 6, 7}};
 

@@ -1,4 +1,4 @@
-// idle: sleeps, and prints a heartbeat each second. It ends after seconds=N (0, the default:
+// idle: sleeps, and prints a heartbeat each second. It exits after seconds=N (0, the default:
 // never). With pulse=MS it also reads a port that often, so that the machine's exit counts show
 // that it runs.
 #include "guest/lib/console.h"

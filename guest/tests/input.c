@@ -1,4 +1,4 @@
-// input: echoes each line from the serial port, for tests of consoles. The line "quit" ends it.
+// input: echoes each line from the serial port, for tests of consoles. The line "quit" stops it.
 #include "guest/drivers/ioapic.h"
 #include "guest/drivers/lapic.h"
 #include "guest/drivers/serial.h"

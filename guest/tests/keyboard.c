@@ -1,4 +1,4 @@
-// keyboard: prints each byte from the PS/2 keyboard, until the machine is ended.
+// keyboard: prints each byte from the PS/2 keyboard, until the machine is stopped.
 #include "guest/lib/console.h"
 #include "guest/lib/cpu.h"
 #include "guest/lib/ports.h"

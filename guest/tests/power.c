@@ -1,4 +1,4 @@
-// power: waits for the power button (presses=N, 1), then ends by S5 unless exit= selects another
+// power: waits for the power button (presses=N, 1), then stops by S5 unless exit= selects another
 // way. seconds= is the longest wait (0: no limit).
 #include "guest/drivers/acpi.h"
 #include "guest/lib/console.h"

@@ -25,7 +25,7 @@ static void processor_print_leaves(uint32_t first)
     }
 }
 
-// Neighbours with the same value share a line, because the serial port is slow.
+// Neighbors with the same value share a line, because the serial port is slow.
 static void processor_print_msrs(uint32_t first, uint32_t last)
 {
     for (uint32_t index = first; index <= last; index++) {

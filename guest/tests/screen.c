@@ -1,4 +1,4 @@
-// screen: fills the screen of virtio-gpu (virtio 1.2, 5.7) with one colour, and takes each size
+// screen: fills the screen of virtio-gpu (virtio 1.2, 5.7) with one color, and takes each size
 // that the host asks for, as a desktop does. It only asks for the size after an interrupt.
 #include "guest/drivers/virtio.h"
 #include "guest/drivers/virtio_common.h"

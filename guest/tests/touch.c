@@ -1,5 +1,5 @@
 // touch: measures the cost of writing a byte to each page of size= bytes, for the first time and
-// then passes= times (5; 0: until the machine ends, with one line every report= seconds).
+// then passes= times (5; 0: until the machine stops, with one line every report= seconds).
 // With spread=N it writes to N new pages a second instead, and checks all pages again and again.
 #include "guest/lib/arithmetic.h"
 #include "guest/lib/console.h"
@@ -41,7 +41,7 @@ static void touch_for_ever(const struct range *range)
     }
 }
 
-enum { SPREAD_STRIDE = 16 }; // pages; each lap over the range begins one page later
+enum { SPREAD_STRIDE = 16 }; // pages; each lap over the range starts one page later
 
 // Whether the first `count` pages of the walk hold their addresses, and the others are zero. Pages
 // ahead of the first lap aren't read, because the host would map them.

@@ -47,7 +47,7 @@ struct backup_request {
 
 // The caller owns *summary, which also has "read_bytes" (of the disks), "checked_bytes" (unchanged
 // blocks that were compared), "added_bytes" (to the repository), "incremental", and "omitted": the
-// {"what", "reason"} of all that the backup lacks. Returns -ESTALE if the repository's newest
+// {"what", "reason"} of all that the backup is missing. Returns -ESTALE if the repository's newest
 // backup is of another copy of the machine.
 int backup_make(const struct backup_request *request, json_t **summary, struct error *err);
 // Stores the regular file `fd` as "cluster.backup" in a backup of the kind "cluster".
@@ -102,7 +102,7 @@ int backup_select(struct backup *backup, json_t *summary, struct error *err);
 
 // Writes the name of a disk's file in a backup. Returns `name`.
 char *backup_disk_file(unsigned number, char name[BACKUP_FILE_SIZE]);
-// Returns why a backup lacks a disk, such as "disk1", or the "kernel" or "initrd"; or NULL.
+// Returns why a backup is missing a disk, such as "disk1", or the "kernel" or "initrd"; or NULL.
 // `record` is that of the backup.
 const char *backup_find_omission(const json_t *record, const char *what);
 // Checks that the backup has the file, and the repository all its blocks, without reading them.

@@ -34,7 +34,7 @@ struct making_disk {
 struct making {
     const struct backup_request *request;
     const struct machine_config *config; // with which the machine runs
-    struct backup last;                  // has the repository, also if there is no earlier backup
+    struct backup last;                  // has the repository, even if there is no earlier backup
     const char *why_everything;          // for all disks
     struct backup_source source;
     struct making_disk disks[MACHINE_DISKS_LIMIT];
@@ -359,7 +359,7 @@ static int making_commit(struct making *m, const char *kind, const char *name,
 {
     char text[UUID_TEXT_SIZE], line[BACKUP_LINE_SIZE];
     // Otherwise a restore would take an older backup for the newest, and retention might remove
-    // this one at once.
+    // this one immediately.
     const uint64_t last_ns = json_field_number(m->last.summary, "time_ns");
     if (m->time_ns <= last_ns) {
         m->time_ns = last_ns + 1;

@@ -23,7 +23,7 @@
 #include "host/backups/sftp_login.h"
 #include "host/backups/stale_locks.h"
 
-// No program can listen at this port.
+// No program can listen on this port.
 #define DEAD_PROXY "127.0.0.1:0"
 #define REDIRECTED "the server returned a redirect, which ferry doesn't follow"
 

@@ -20,14 +20,14 @@ struct backup_route {
 };
 #define auto_route __attribute__((cleanup(backup_route_close)))
 
-// Starts rclone if the target needs it; it ends with the calling thread. Close the route even after
-// a failure.
+// Starts rclone if the target needs it; it exits with the calling thread. Close the route even
+// after a failure.
 int backup_route_open(struct backup_route *route, const struct backup_target *target,
                       struct error *err);
 void backup_route_close(struct backup_route *route);
 // Adds the location to the message of a failure, and what rclone has reported. Returns -err->code.
 int backup_route_explain(const struct backup_route *route, struct error *err);
-// Runs restic. `arguments` begin with "restic", and end with NULL. Returns -EBUSY if the repository
+// Runs restic. `arguments` start with "restic", and end with NULL. Returns -EBUSY if the repository
 // is locked, and -ENOMEM if restic has reached its limit of memory.
 int backup_route_run_restic(const struct backup_route *route, const char *const *arguments,
                             struct error *err);

@@ -238,7 +238,7 @@ static int restoring_choose_identity(struct restoring *s, struct error *err)
     return uuid_generate_random(&s->config.uuid) ? error_set(err, EIO, "getrandom() failed") : 0;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 // `asked` is the user's choice for the NIC, or NULL.
 static int restoring_add_nic(struct restoring *s, const struct guest_nic *seen,
@@ -363,7 +363,7 @@ static int restoring_renew_seed(struct restoring *s, const char *seed, const cha
     struct login_options options = {
         .user = seed_user_is_valid(user) ? user : NULL, .is_of_clone = true, .original_seed = seed};
     struct machine_config *config = &s->config;
-    // The seed is added as a further disk, so the call gets a description without disks.
+    // The seed is added as a further disk, so the call gets a configuration without disks.
     const unsigned count = config->disk_count;
     const struct disk_config first = config->disks[0];
     config->disk_count = 0;
@@ -376,7 +376,7 @@ static int restoring_renew_seed(struct restoring *s, const char *seed, const cha
     return r;
 }
 
-// The new place of a disk may lack direct I/O.
+// The new place of a disk may not support direct I/O.
 static void restoring_check_cache(const struct restoring *s, struct disk_config *disk)
 {
     if (disk->cache != BLOCK_CACHE_NONE)
@@ -418,7 +418,7 @@ static int restoring_write_files(struct restoring *s, struct error *err)
     return r || !login ? r : login_import(&s->config, directory, login, 0, "", err);
 }
 
-// Two restores of one machine may run at once. Only the first to finish gets the identity.
+// Two restores of one machine may run at the same time. Only the first to finish gets the identity.
 static int restoring_save(struct restoring *s, struct error *err)
 {
     const struct backup_restore *restore = s->restore;
@@ -540,7 +540,7 @@ static int restoring_exchange_disk(struct machine_config *config, void *opaque, 
         return machine_config_append_disk(config, &restored, restored.number, err);
     if (strcmp(disk->path, restored.path) != 0) {
         disk->identity = restored.identity;
-        disk->cache = restored.cache; // the data directory may lack direct I/O
+        disk->cache = restored.cache; // the data directory may not support direct I/O
         disk->reconnect_delay = restored.reconnect_delay;
         disk->no_links = false;
         disk_config_make_raw(disk);

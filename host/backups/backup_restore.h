@@ -30,5 +30,5 @@ int backup_restore_disk(struct backup *backup, unsigned number, const char *runt
 // Writes one file of the backup to a new file, in a format of disk_export.h.
 int backup_restore_to_file(struct backup *backup, const char *file, const char *path,
                            struct error *err);
-// Checks the description as a restore does, and compares all data with its checksums.
+// Checks the configuration as a restore does, and compares all data with its checksums.
 int backup_verify(struct backup *backup, struct error *err);

@@ -266,8 +266,8 @@ static bool retention_is_damaged(struct backup *backup, json_t *summary)
     return r ? r == -EBADMSG : json_object_size(backup->used) != json_object_size(backup->files);
 }
 
-// restic frees no space while a backup lacks blocks, and doesn't say which backups do. The blocks
-// may only be missing from the index, so no backup is called damaged before that is rebuilt.
+// restic frees no space while a backup is missing blocks, and doesn't say which backups do. The
+// blocks may only be missing from the index, so no backup is called damaged before that is rebuilt.
 static int retention_prune(const struct backup_target *target, struct error *err)
 {
     static const char *const prune[] = {"restic", "prune", "--no-cache", NULL};

@@ -21,7 +21,7 @@ struct backup_source_options {
     // called several times, in pairs. thaw() doesn't follow a freeze() that has failed.
     int (*freeze)(void *opaque, struct error *err);
     void (*thaw)(void *opaque);
-    // Gets a part of config->disks[disk] that begins at a multiple of BACKUP_SOURCE_BLOB, and ends
+    // Gets a part of config->disks[disk] that starts at a multiple of BACKUP_SOURCE_BLOB, and ends
     // at another one or at the end of the disk. Data is one blob, and valid during the call. NULL
     // means zeroes, which may be many blobs. A blob may come again: the last one counts.
     int (*put)(void *opaque, unsigned disk, uint64_t offset, const uint8_t *data, uint64_t length,
@@ -33,14 +33,14 @@ struct backup_source_disk {
     uint64_t size;           // bytes
     const char *why_omitted; // NULL, or why the disk isn't open, and must not be planned
     // After backup_source_plan(): NULL if put() gets only the changes. Otherwise put() gets the
-    // whole disk, and this is the reason, such as "the machine didn't end cleanly".
+    // whole disk, and this is the reason, such as "the machine didn't stop cleanly".
     const char *why_everything;
     // After backup_source_copy(): `since` for the next backup. Printable; may be empty.
     char point[BACKUP_POINT_SIZE];
 };
 
 struct backup_source {
-    struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the description
+    struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the configuration
     uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round
     // After backup_source_copy():
     int variables_fd; // the UEFI variables of that moment, or -1. It belongs to the source
@@ -74,6 +74,6 @@ int backup_source_read(struct backup_source *source, unsigned disk, uint64_t off
 int backup_source_copy(struct backup_source *source, const struct backup_source_options *options,
                        struct error *err);
 // A spot check has failed: voids the disk's map, so that no snapshot or other backup relies on it.
-// Afterwards close the source, and begin again.
+// Afterwards close the source, and start again.
 int backup_source_distrust(struct backup_source *source, unsigned disk, struct error *err);
 void backup_source_close(struct backup_source *source);

@@ -173,7 +173,7 @@ static int target_load_password(struct backup_target *target, const char *direct
     if (bounded_read_file(text, sizeof(text), "%s/password", directory) <= 0)
         return 0;
     int r = backup_target_set_password(target, text, err);
-    // The key counts only for the password that follows it. Otherwise backups would go on with a
+    // The key counts only for the password that follows it. Otherwise backups would continue with a
     // file "password" that no longer opens the repository.
     if (!r && bounded_read_file(key, sizeof(key), "%s/key", directory) > BACKUP_KEY_SIZE &&
         strcmp(key + BACKUP_KEY_SIZE, target->password) == 0)
@@ -319,7 +319,7 @@ int backup_target_prepare(struct backup_target *target, const char *runtime_dir,
         *err = (struct error){0};
         r = target_create(target, directory, err);
     }
-    // Also if an earlier command was interrupted before it could tell the user.
+    // Even if an earlier command was interrupted before it could tell the user.
     if (!r && !has_existed && faccessat(lock, "password", F_OK, 0) == 0)
         text_list_add(created, PATH_MAX, "", "%s/password", directory);
     return r ? r : target_keep(target, directory, err);

@@ -54,7 +54,7 @@ uint64_t backup_times_next(const struct backup_times *times, uint64_t now_ms)
     const uint64_t next = local + every - (local + every - times->offset_ms % every) % every;
     if (every % BACKUP_DAY_MS)
         return next - zone_ms;
-    // Daylight saving time may begin or end before then, and the clocks may skip that very time.
+    // Daylight saving time may start or end before then, and the clocks may skip that very time.
     const uint64_t exact = next - backup_times_zone_ms(times, next - zone_ms);
     return exact > now_ms ? exact : exact + every;
 }

@@ -14,7 +14,7 @@ enum { BACKUP_MINUTE_MS = 60000, BACKUP_HOUR_MS = 3600000, BACKUP_DAY_MS = 86400
 
 struct backup_times {
     uint64_t every_ms;  // the length of an interval
-    uint64_t offset_ms; // a time at which an interval begins, by the clocks of the zone
+    uint64_t offset_ms; // a time at which an interval starts, by the clocks of the zone
     const char *zone;   // as in base/time_zone.h
 };
 
@@ -27,15 +27,15 @@ struct backup_history {
 };
 
 // `every` is "hour", "day", "week" or a duration. `at` is "HH:MM", or NULL for midnight. Weeks
-// begin on Sundays. `zone` must outlive the result. Returns 0, or -EINVAL with a message.
+// start on Sundays. `zone` must outlive the result. Returns 0, or -EINVAL with a message.
 int backup_times_parse(struct backup_times *times, const char *every, const char *at,
                        const char *zone, struct error *err);
 // Returns -EINVAL with a message unless the interval is from 5 minutes to a year, and the zone has
 // the form of one.
 int backup_times_check(const struct backup_times *times, struct error *err);
-// Returns when the next interval begins.
+// Returns when the next interval starts.
 uint64_t backup_times_next(const struct backup_times *times, uint64_t now_ms);
-// Whether the present interval lacks a good backup.
+// Whether the current interval is missing a good backup.
 bool backup_is_due(const struct backup_times *times, const struct backup_history *history,
                    uint64_t now_ms);
 // Whether the pause after a failure is over. The pause doubles, from a minute to about an hour.

@@ -116,7 +116,7 @@ static void disk_rescue_print_options(const struct disk_config *disk)
         fprintf(stderr, ",burst=%" PRIu64 "ns", limits->burst_ns);
 }
 
-// Says how to replace the disk by `file`. A disk that was only plugged in is gone at the next
+// Says how to replace the disk by `file`. A disk that was only plugged in disappears at the next
 // start.
 static void disk_rescue_print_advice(const char *runtime_dir, const char *name, const char *id,
                                      const char *file)

@@ -10,7 +10,7 @@
 // Writes the disk `id` of a running or paused machine to a new file, as disk_export() does.
 int disk_rescue_export(struct control_client *machine, const char *runtime_dir, const char *name,
                        const char *id, const char *file, struct error *err);
-// Saves all deleted disks of a machine that is about to end, and leaves it paused. Each goes to a
+// Saves all deleted disks of a machine that is about to stop, and leaves it paused. Each goes to a
 // raw file beside its former path, or else into ferry's data directory. Prints a warning with
 // the name of each file, and adds such a sentence to the array `notes`, which may be NULL. After a
 // failure, the machine is as it was. Does nothing without such disks.

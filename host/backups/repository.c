@@ -34,7 +34,7 @@ struct repository {
     struct restic_request requests[RESTIC_SLOTS];
     uint32_t busy; // a bit for each slot whose answer is due
     bool has_index;
-    struct error lost; // why the helper can't be used any more
+    struct error lost; // why the helper can no longer be used
 };
 _Static_assert(RESTIC_SLOTS == 32, "repository.busy has one bit for each slot");
 
@@ -434,7 +434,7 @@ static int repository_read_blocks(struct repository *repository, const char *fil
             next = hole_end;
         }
     }
-    if (r == -EBADMSG) // the caller may go on without this file
+    if (r == -EBADMSG) // the caller may continue without this file
         repository_drain(repository, &(struct error){0});
     return r;
 }

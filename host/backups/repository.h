@@ -49,7 +49,7 @@ typedef int repository_sink(void *opaque, uint64_t offset, const uint8_t *data, 
                             struct error *err);
 int repository_read(struct repository *repository, const char *file, uint64_t size,
                     repository_sink *sink, void *opaque, struct error *err);
-// The same, but goes on after damage, and reports the first at the end. When the repository is
+// The same, but continues after damage, and reports the first at the end. When the repository is
 // closed, it gets a report of all damage that was found, if it can be written to.
 int repository_check(struct repository *repository, const char *file, uint64_t size,
                      repository_sink *sink, void *opaque, struct error *err);
@@ -60,7 +60,7 @@ int repository_salvage(struct repository *repository, unsigned *removed, struct 
 int repository_compare(struct repository *repository, const char *file, uint64_t offset,
                        const uint8_t *data, size_t length, struct error *err);
 
-// Adds a file to the new backup, or replaces it. With `inherit`, it begins as the old backup's file
+// Adds a file to the new backup, or replaces it. With `inherit`, it starts as the old backup's file
 // of that name and size. Otherwise each block must be written.
 int repository_create(struct repository *repository, const char *file, uint64_t size, bool inherit,
                       struct error *err);

@@ -21,7 +21,7 @@ enum { CONFIG_MS = 20000, LOGIN_MS = 60000, TEXT_LIMIT = 1 << 20 };
 // ---- the configuration ----
 
 // Copies the first value of a key in the output of `ssh -G`, or "". Returns where the search for
-// the next value begins, or NULL if there was none.
+// the next value starts, or NULL if there was none.
 static const char *sftp_config_get(const char *config, const char *key, char *value, size_t size)
 {
     const size_t length = strlen(key);
@@ -121,7 +121,7 @@ static int sftp_export_keys(struct sftp_login *login, const char *file, struct e
 
 // ---- the user's key ----
 
-// Copies the rest of the last line of ssh's log that begins with `start`, or "".
+// Copies the rest of the last line of ssh's log that starts with `start`, or "".
 static void sftp_find_line(const char *log, const char *start, char *out, size_t size)
 {
     *out = 0;

@@ -20,5 +20,5 @@ struct sftp_login {
 };
 
 // `destination` is as for ssh. Returns 0, or -errno with a message that names the cause. The caller
-// closes login->known_hosts, also after a failure.
+// closes login->known_hosts, even after a failure.
 int sftp_login_find(struct sftp_login *login, const char *destination, struct error *err);

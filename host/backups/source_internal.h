@@ -28,7 +28,7 @@ struct backup_reading {
     struct source_disk disks[MACHINE_DISKS_LIMIT];
     uint8_t *blob;
     uint64_t limit, limit_sent_ns; // on the guest's writes, in bytes per second; 0: none
-    bool has_moment;               // the buffer has the last changes, so the machine may end
+    bool has_moment;               // the buffer has the last changes, so the machine may stop
     // Of a stopped machine:
     int changes_fd; // negative: its maps can't be saved
     struct tracked_disk saved[MACHINE_DISKS_LIMIT];
@@ -51,5 +51,6 @@ int source_running_plan(struct backup_source *source, unsigned disk, const char 
                         struct error *err);
 int source_running_copy(struct backup_source *source, struct error *err);
 int source_running_distrust(struct backup_source *source, unsigned disk, struct error *err);
-// Call it between blobs. Fails if the machine is gone, and keeps a limit on its writes alive.
+// Call it between blobs. Fails if the machine no longer exists, and keeps a limit on its writes
+// alive.
 int source_running_poll(struct backup_source *source, struct error *err);

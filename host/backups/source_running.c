@@ -203,7 +203,7 @@ static int source_running_read_overlay(struct source_disk *disk, int unsaved, st
              : block_map_reload(&base->map, disk->files.fds[BLOCK_IN_MAP], disk->config->path, err);
 }
 
-// Begins a generation, and plans the changes before it. *loss returns why they are unknown, or
+// Starts a generation, and plans the changes before it. *loss returns why they are unknown, or
 // NULL.
 static int source_running_ask(const struct backup_reading *b, struct source_disk *disk,
                               const char *since, const char **loss, struct error *err)
@@ -543,7 +543,7 @@ int source_running_copy(struct backup_source *source, struct error *err)
     source_buffer_close(&trial);
     while (!r && !b->has_moment)
         r = source_running_step(source, &progress, err);
-    if (b->limit) // after a failure, the limit ends by itself
+    if (b->limit) // after a failure, the limit ends automatically
         source_running_limit(b, 0, &(struct error){0});
     if (r)
         return r;

@@ -1,7 +1,7 @@
 // Decides which locks of a repository may be removed. `restic unlock` can't: it believes a lock's
 // host name, which several hosts may have, and its time, which is by another host's clock.
 //
-// A lock is stale if its process is proven to have ended, or if this host has seen the lock for 30
+// A lock is stale if its process is proven to have exited, or if this host has seen the lock for 30
 // minutes. Its owner would have replaced it by a new file every five minutes.
 #pragma once
 

@@ -114,7 +114,7 @@ int clone_create_disks(const struct clone_template *from, struct machine_config 
                : snapshot_copy_file(path, config->firmware_vars, err);
 }
 
-// Saves the description for the clone's next start, which has the original's pending changes.
+// Saves the configuration for the clone's next start, which has the original's pending changes.
 static int clone_save(const struct new_clone *c, struct error *err)
 {
     const json_t *pending = json_object_get(c->from->facts, "pending");

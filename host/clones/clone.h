@@ -1,5 +1,5 @@
 // Makes a machine of this host from a template. The steps are clone_describe(), clone_create() and
-// clone_start(). The description is saved last, so an interrupted clone is either a whole machine
+// clone_start(). The configuration is saved last, so an interrupted clone is either a whole machine
 // or a directory that `ferry rm` removes.
 //
 // Functions return 0 or -errno with a message.
@@ -7,7 +7,7 @@
 
 #include "host/clones/template.h"
 
-// Initialise with {.from}.
+// Initialize with {.from}.
 struct new_clone {
     const struct clone_template *from;
     struct machine_config config;

@@ -64,7 +64,7 @@ int clone_identity_renew(struct machine_config *config, const char *name, json_t
                   : error_set(err, ENOMEM, "out of memory");
 }
 
-// Removes from a description of the original what no clone gets.
+// Removes from a configuration of the original what no clone gets.
 static int clone_identity_strip(struct machine_config *stripped, const struct machine_config *from,
                                 const char *name, struct error *err)
 {

@@ -7,7 +7,7 @@
 #include "host/disks/inventory_templates.h"
 #include "host/guest/machine_freeze.h"
 
-// An open template, which can't be deleted. Initialise with {0}.
+// An open template, which can't be deleted. Initialize with {0}.
 struct clone_template {
     const char *runtime_dir; // the command's option; may be NULL
     char root[PATH_MAX], directory[PATH_MAX], id[TEMPLATE_ID_SIZE];

@@ -25,7 +25,7 @@ int template_files_disk_path(const char *directory, unsigned number, char out[PA
 // could change its clones later. The kernel grants a read lease only on a file without writers.
 static bool template_files_has_no_writer(int fd)
 {
-    // The default signal for a broken lease would end this process.
+    // The default signal for a broken lease would terminate this process.
     return fcntl(fd, F_SETSIG, SIGURG) == 0 && fcntl(fd, F_SETLEASE, F_RDLCK) == 0 &&
            fcntl(fd, F_SETLEASE, F_UNLCK) == 0;
 }

@@ -102,7 +102,7 @@ static json_t *why_measure(const struct runtime_dir *dir, const char *name, bool
     return NULL;
 }
 
-// Adds how the previous run has ended. That doesn't slow the machine down, so it comes last.
+// Adds how the previous run ended. That doesn't slow the machine down, so it comes last.
 static void why_add_previous_run(const struct runtime_dir *dir, const char *name,
                                  const json_t *measurement, json_t *findings)
 {

@@ -403,7 +403,7 @@ int self_test_run(enum self_test_extent extent, self_test_report *report, void *
     auto_close int interrupt_fd = signalfd(-1, &signals, SFD_CLOEXEC);
     if (interrupt_fd < 0)
         return error_set_errno(err, errno, "cannot set up signal handling");
-    // A signal stays pending, and ends the process after the cleanup.
+    // A signal stays pending, and terminates the process after the cleanup.
     sigprocmask(SIG_BLOCK, &signals, &before);
     int r = self_test_run_in_directory(interrupt_fd, extent, report, opaque, err);
     sigprocmask(SIG_SETMASK, &before, NULL);

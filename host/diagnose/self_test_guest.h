@@ -35,7 +35,7 @@ struct self_test_guest {
 // Writes the test guest to the host's directory.
 int self_test_guest_install(const struct self_test_host *host, struct error *err);
 int self_test_guest_start(struct self_test_guest *guest, struct error *err);
-// Reads up to the next line that contains `text`. Fails if the guest reports a failure or ends.
+// Reads up to the next line that contains `text`. Fails if the guest reports a failure or stops.
 int self_test_guest_await(struct self_test_guest *guest, const char *text, struct error *err);
 // The number after `key`, such as " ms=", in the last line. 0 if there is none.
 uint64_t self_test_guest_number(const struct self_test_guest *guest, const char *key);

@@ -30,7 +30,7 @@ bool disk_label_is_set(const struct disk_label *label)
     return !uuid_equal(&label->uuid, &(struct uuid){0});
 }
 
-// An incomplete file without a label was made by ferry, because a user's file is labelled before a
+// An incomplete file without a label was made by ferry, because a user's file is labeled before a
 // migration overwrites it.
 bool disk_evidence_is_made_by_ferry(const struct disk_evidence *found)
 {

@@ -25,7 +25,7 @@ void disk_expectation_from_json(struct disk_expectation *expected, const json_t 
 
 enum disk_verdict {
     DISK_VERDICT_CONTINUES,   // the machine last used this image, or the image is new
-    DISK_VERDICT_FORKS,       // an operator has chosen the image, which may lack later writes
+    DISK_VERDICT_FORKS,       // an operator has chosen the image, which may be missing later writes
     DISK_VERDICT_UNCLAIMABLE, // disk_epoch_claim() refuses the image, and says why
     // The machine must not start:
     DISK_VERDICT_UNPROVEN,  // no disk here, and the restored record doesn't say where it is

@@ -13,12 +13,12 @@ int disk_files_check_deletion(const char *path, const struct disk_facts *facts, 
 // missing, or -errno with a message: -EPERM if the rules forbid it, -EBUSY if a process uses it.
 int disk_files_delete(const char *path, const struct disk_facts *facts, struct error *err);
 // Deletes a temporary medium of an installer, which running machines may still read. Returns 0, or
-// -errno with a message, also if a process writes to the file.
+// -errno with a message, including when a process writes to the file.
 int disk_files_delete_medium(const char *path, struct error *err);
 // Deletes an image that the caller has just created, and to which no guest has written, unless
 // another process uses it.
 void disk_files_undo_creation(const char *path);
-// Shrinks an image that the caller has just enlarged back to its earlier size in bytes, unless a
+// Shrinks an image that the caller has just grown back to its earlier size in bytes, unless a
 // process uses the image or has written to the new part.
 void disk_files_undo_growth(const char *path, uint64_t size);
 // Deletes a machine's data directory with its snapshots, or a template, after the inventory has

@@ -38,7 +38,8 @@ int disk_files_publish(const char *unfinished, const char *path, struct error *e
     const char *from = "", *to = strrchr(path, '/') + 1;
     auto_close int dir = r ? r : path_open_parent(unfinished, &from);
     r = dir < 0 ? dir : 0;
-    // Some file systems, such as NFS, lack RENAME_NOREPLACE. linkat() never replaces a file either.
+    // Some file systems, such as NFS, don't support RENAME_NOREPLACE. linkat() never replaces a
+    // file either.
     if (!r && renameat2(dir, from, dir, to, RENAME_NOREPLACE) != 0 && errno != EEXIST &&
         linkat(dir, from, dir, to, 0) != 0 && errno != EEXIST)
         r = -errno;

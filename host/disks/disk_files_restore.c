@@ -74,7 +74,7 @@ int disk_files_hold_contents(int fd, const char *staged, const char *path, bool 
     return r ? r : copy;
 }
 
-// Delete `staged` last, so that this can be repeated after a crash.
+// Delete `staged` last, so that this can be retried after a crash.
 static int disk_files_overwrite(const char *staged, const char *path)
 {
     auto_close int from = path_open(staged, O_RDONLY | O_NOFOLLOW | O_CLOEXEC, 0);

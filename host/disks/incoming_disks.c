@@ -133,7 +133,7 @@ enum incoming_way incoming_disks_find_way(const struct inventory_disk *old)
         return INCOMING_NEW;
     bool keeps_owner = geteuid() == 0 || (st.st_uid == geteuid() &&
                                           (st.st_gid == getegid() || group_member(st.st_gid)));
-    // A staged qcow2 file begins as a copy of the old one, for which the source doesn't wait long.
+    // A staged qcow2 file starts as a copy of the old one, for which the source doesn't wait long.
     if (old->backing && disk_files_measure_copy(old->path) > QCOW2_STAGING_LIMIT)
         can_stage = false;
     if (can_stage && keeps_owner && (st.st_nlink == 1 || old->made_by_ferry))
@@ -261,7 +261,7 @@ int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *
 }
 
 // Records one copy as incomplete. The copy counts as complete once the disk's history in the saved
-// description reaches `next_state` (inventory_merge_identity()).
+// configuration reaches `next_state` (inventory_merge_identity()).
 static int incoming_disks_begin_one(const struct incoming_disks *incoming,
                                     struct inventory_machine *machine,
                                     const struct machine_config *config, unsigned index,

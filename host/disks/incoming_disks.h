@@ -16,7 +16,7 @@ enum incoming_way {
     INCOMING_IN_PLACE, // into the old copy, if that can't be replaced by a new file
 };
 
-// The arrays are indexed by the disk's position in the description.
+// The arrays are indexed by the disk's position in the configuration.
 struct incoming_disks {
     enum incoming_way ways[MACHINE_DISKS_LIMIT];
     struct disk_stamp stamps[MACHINE_DISKS_LIMIT]; // the stamps of the old copies to replace
@@ -66,7 +66,7 @@ int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *
 int incoming_disks_claim_old(const struct incoming_disks *incoming,
                              const struct machine_config *config, int fds[MACHINE_DISKS_LIMIT],
                              struct error *err);
-// Replaces the old copies. `config` has become the saved description.
+// Replaces the old copies. `config` has become the saved configuration.
 int incoming_disks_commit(const struct incoming_disks *incoming,
                           const struct machine_config *config, struct error *err);
 // Deletes the new files of a migration that has failed before its commit.
@@ -74,6 +74,6 @@ void incoming_disks_abort(const struct incoming_disks *incoming, const char *roo
                           const struct machine_config *config);
 // Records the outcome after the commit, so that disks.json no longer lists the copies as
 // incomplete. `are_old`: the machine has not started, and keeps running at the source. `config` and
-// the saved description then have the source's states.
+// the saved configuration then have the source's states.
 int incoming_disks_end(const struct incoming_disks *incoming, const char *root,
                        const struct machine_config *config, bool are_old, struct error *err);

@@ -253,7 +253,7 @@ static int inventory_read_saved(const struct inventory *inventory,
     return 0;
 }
 
-// ---- descriptions and snapshots ----
+// ---- configurations and snapshots ----
 
 // Reads the files of a configuration, or of a record that has one. Returns 0, -ENOENT, or another
 // -errno with the error in machine->damage.
@@ -459,7 +459,7 @@ static enum disk_state inventory_find_state(const struct inventory_machine *mach
                                             struct inventory_disk *disk)
 {
     bool is_described = disk->number >= 0;
-    // A disk that the configuration lacks may have been hot-plugged without being saved.
+    // A disk that the configuration doesn't have may have been hot-plugged without being saved.
     bool may_be_plugged = disk->state == DISK_STATE_CURRENT || disk->state == DISK_STATE_DETACHED;
     if (disk->state == DISK_STATE_INCOMPLETE || (!is_described && !may_be_plugged))
         return disk->state;

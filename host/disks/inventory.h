@@ -23,7 +23,7 @@
 
 #define INVENTORY_FILE "disks.json"
 
-// Tells a file from a later one at its path, also after writes, a rename or a boot. All zero:
+// Tells a file from a later one at its path, even after writes, a rename or a boot. All zero:
 // unknown.
 struct inventory_file_id {
     uint64_t inode;
@@ -38,7 +38,7 @@ struct inventory_disk {
     char *mount; // the mount point of its file system; NULL: unknown, or never missing
     // The allowed backing files of a qcow2 disk, as an array. NULL: the disk is raw.
     json_t *backing;
-    int number;             // the N of "diskN"; -1 if the description doesn't list the disk
+    int number;             // the N of "diskN"; -1 if the configuration doesn't list the disk
     uint32_t former_number; // 1 + the number that it has or had; 0: unknown
     uint32_t slot;          // the PCI slot that it has or had; 0: unknown
     enum disk_state state;
@@ -49,7 +49,7 @@ struct inventory_disk {
     bool is_missing;
     bool is_touched;   // an old copy, but its state is unknown because of DISK_TOUCHED
     bool is_outdated;  // by `ferry disk outdate`: the user has chosen the other copy
-    bool is_forgotten; // removed by `ferry disk rm`, but perhaps still in the description
+    bool is_forgotten; // removed by `ferry disk rm`, but perhaps still in the configuration
 };
 
 struct inventory_machine {
@@ -62,12 +62,12 @@ struct inventory_machine {
     json_t *snapshots;      // the snapshots' names
     json_t *needs;          // other needed files, such as the kernel: [{"path", "user", "as"}]
     struct error damage;    // the error from an unreadable file; code 0 if there is none
-    bool has_unknown_needs; // the unreadable file is the description or a snapshot's record
+    bool has_unknown_needs; // the unreadable file is the configuration or a snapshot's record
     bool has_only_paths;    // it was read with INVENTORY_ONLY_PATHS
     bool is_unreachable;    // its directory is a link, whose storage may not be mounted
 };
 
-// Initialise with {0}. The struct owns everything that it points to.
+// Initialize with {0}. The struct owns everything that it points to.
 struct inventory {
     char *root;
     int lock;        // the descriptor that holds the lock; 0: not locked
@@ -107,7 +107,7 @@ struct inventory_disk *inventory_find_file(const struct inventory_machine *machi
 // NULL if out of memory.
 struct inventory_disk *inventory_add_file(struct inventory_machine *machine, const char *path,
                                           const char *base);
-// The same for a disk of a description, with its format, access and slot.
+// The same for a disk of a configuration, with its format, access and slot.
 struct inventory_disk *inventory_add_disk(struct inventory_machine *machine,
                                           const struct disk_config *config);
 // Describes a disk's files for reading. The strings stay the entry's.
@@ -129,7 +129,7 @@ bool inventory_is_inside(const struct inventory_machine *machine, const char *pa
 const char *inventory_staging_path(const char *path, const struct disk_identity *identity,
                                    char out[PATH_MAX]);
 
-// Keeps deletions out while `config` replaces the saved description, if it adds disks: locks the
+// Keeps deletions out while `config` replaces the saved configuration, if it adds disks: locks the
 // inventory, which the caller closes afterwards. Fails with -ENOENT if a deletion has come first.
 int inventory_hold_added(struct inventory *inventory, const char *root,
                          const struct machine_config *config, struct error *err);
@@ -137,7 +137,7 @@ int inventory_hold_added(struct inventory *inventory, const char *root,
 // ---- questions; they need INVENTORY_EVERYTHING (inventory_report.c) ----
 
 enum { INVENTORY_NAME_SIZE = NAME_LIMIT + NAME_MAX + 2 };
-// Writes "web/disk0", or "web/FILE" for a disk that isn't in the description. Returns `out`.
+// Writes "web/disk0", or "web/FILE" for a disk that isn't in the configuration. Returns `out`.
 const char *inventory_name_disk(const struct inventory_machine *machine,
                                 const struct inventory_disk *disk, char out[INVENTORY_NAME_SIZE]);
 // Finds a disk by the name from inventory_name_disk(), its UUID or its path. Fails if several disks
@@ -148,7 +148,7 @@ int inventory_find(const struct inventory *inventory, const char *reference,
 // Returns [{"path", "user"}] for all machines other than `except`, or NULL if out of memory.
 json_t *inventory_list_needs(const struct inventory *inventory,
                              const struct inventory_machine *except);
-// Fails with -EBUSY if a description or a snapshot can't be read, because it may need any file.
+// Fails with -EBUSY if a configuration or a snapshot can't be read, because it may need any file.
 // The machine `except`, which may be NULL, doesn't count.
 int inventory_check_readable(const struct inventory *inventory,
                              const struct inventory_machine *except, struct error *err);
@@ -163,7 +163,7 @@ int inventory_check_not_base(const struct inventory *inventory, const char *path
 // machine.
 int inventory_check_independent(const struct inventory *inventory,
                                 const struct inventory_machine *machine, struct error *err);
-// Whether a disk that no description names is in use, because of a live-only hot plug.
+// Whether a disk that no configuration names is in use, because of a live-only hot plug.
 bool inventory_is_plugged(const struct inventory_machine *machine,
                           const struct inventory_disk *disk);
 // The check_unneeded() callback for struct image_store, with the inventory as `opaque`.
@@ -195,7 +195,7 @@ int inventory_forget_mounts(const char *root, const char *name, struct error *er
 // Fails with -ENODEV if the disk's storage isn't mounted, even if a file has the disk's path.
 int inventory_check_storage(const struct inventory_disk *disk, struct error *err);
 // The same for those disks of a saved machine whose files exist, and which `config` has. NULL
-// stands for the machine's description.
+// stands for the machine's configuration.
 int inventory_check_storages(const char *root, const char *name,
                              const struct machine_config *config, struct error *err);
 // Fails with -ENODEV if a new file at `path` would be in the empty mount point of any machine's
@@ -239,8 +239,8 @@ enum inventory_admission {
 };
 // Each disk that a machine gets passes here: by `ferry run`, `ferry set`, hot plug, a restore or
 // libvirt. `config` has the machine's name, and the new disks or all of them. A disk that the
-// machine has or had gets back its identity, its base and its PCI slot, as far as `config` lacks
-// them. Other disks get a new identity. Refuses an overlay whose base is unknown, and what
+// machine has or had gets back its identity, its base and its PCI slot, as far as `config` doesn't
+// have them. Other disks get a new identity. Refuses an overlay whose base is unknown, and what
 // inventory_check_usable() and inventory_check_bases() refuse.
 int inventory_admit(const char *root, struct machine_config *config, unsigned flags,
                     struct error *err);
@@ -255,7 +255,7 @@ int inventory_attach(const char *root, const char *name, const struct machine_co
 // Records that `disk`, from an earlier reading of the inventory, is at the path `to` now.
 int inventory_note_move(const char *root, const char *name, const struct inventory_disk *disk,
                         const char *to, struct error *err);
-// Call this before `config` replaces the saved description. Records the disks that `config` no
+// Call this before `config` replaces the saved configuration. Records the disks that `config` no
 // longer has, and the histories of the others.
 int inventory_detach_others(const char *root, const struct machine_config *config,
                             struct error *err);

@@ -274,8 +274,8 @@ int inventory_note_move(const char *root, const char *name, const struct invento
     return inventory_save(&inventory, machine, err);
 }
 
-// Stamps the disks that `config` lacks. Returns whether there are such disks, or disks whose
-// history differs in `config`, as in a snapshot's description.
+// Stamps the disks that `config` doesn't have. Returns whether there are such disks, or disks whose
+// history differs in `config`, as in a snapshot's configuration.
 static bool inventory_stamp_others(struct inventory_machine *machine,
                                    const struct machine_config *config)
 {
@@ -312,7 +312,8 @@ int inventory_detach_others(const char *root, const struct machine_config *confi
 
 // ---- deletions ----
 
-// Returns the entry of a disk that inventory_attach() has recorded and no description has, or NULL.
+// Returns the entry of a disk that inventory_attach() has recorded and no configuration has, or
+// NULL.
 static const struct inventory_disk *inventory_find_added(const struct inventory *inventory,
                                                          const char *name, const char *path)
 {
@@ -434,7 +435,7 @@ static bool inventory_is_own_name(const char *name)
 }
 
 // Fails if the machine's directory has a file that ferry hasn't made. A directory without a
-// description passes, because it only contains files left by an interrupted command.
+// configuration passes, because it only contains files left by an interrupted command.
 static int inventory_check_strays(const struct inventory_machine *machine, struct error *err)
 {
     auto_close int dir = open(machine->directory, O_PATH | O_DIRECTORY | O_CLOEXEC);
@@ -535,7 +536,7 @@ int inventory_remove_machine(const struct inventory *inventory,
             inventory_check_storage(&machine->disks[i], NULL) == 0)
             r = disk_files_delete(machine->disks[i].path, &facts, err);
     }
-    // Delete the description first, so that the machine can't start after an interrupted deletion,
-    // when its migration record may already be gone.
+    // Delete the configuration first, so that the machine can't start after an interrupted
+    // deletion, when its migration record may already be gone.
     return r ? r : disk_files_delete_directory(machine->directory, "description.json", record, err);
 }

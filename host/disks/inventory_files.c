@@ -1,4 +1,4 @@
-// Recognises the files of a stopped machine's disks, which no lock protects.
+// Recognizes the files of a stopped machine's disks, which no lock protects.
 #include <fcntl.h>
 #include <sys/stat.h>
 #include <unistd.h>

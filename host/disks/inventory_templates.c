@@ -90,7 +90,7 @@ static int templates_compare_use(const void *one, const void *other)
 }
 
 // With `lock`, read the inventory only afterwards. A command that has released a template by then
-// has saved the descriptions of its clones.
+// has saved the configurations of its clones.
 static int templates_open(struct stored_templates *templates, const char *root, bool lock,
                           struct error *err)
 {
@@ -309,7 +309,7 @@ static int templates_delete(const struct stored_template *t, const struct invent
     const struct disk_facts facts = {.made_by_ferry = true, .is_requested = true};
     char path[PATH_MAX];
     int r = templates_check_unneeded(t, inventory, needs, err);
-    // A machine without a saved description may have a disk open.
+    // A machine without a saved configuration may have a disk open.
     for (char **file = t->files; file && *file && !r; file++)
         if (inventory_is_disk_name(*file) &&
             snprintf(path, sizeof(path), "%s/%s", t->directory, *file) < PATH_MAX)

@@ -1,11 +1,11 @@
 // The templates of clones in the inventory of disks: who needs them, and when they are deleted
 // (docs/internals/snapshots.md). host/clones/ makes them.
 //
-//   ROOT/.templates/ID/template.json   a machine's description, and the facts below as "template"
+//   ROOT/.templates/ID/template.json   a machine's configuration, and the facts below as "template"
 //   ROOT/.templates/ID/...             host/clones/template_files.h
 //
 // The record is written last and deleted first. A command holds a shared flock() on the directory
-// from before it reads the record until its clones have their descriptions.
+// from before it reads the record until its clones have their configurations.
 //
 // The facts are {version, kind, source, created_ns, memory}. The kind says how long a template
 // stays when no machine needs it:

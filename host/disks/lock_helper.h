@@ -11,7 +11,7 @@
 //   machine -> helper   claim {uuid, epoch, most, create}   before the first I/O
 //   helper -> machine   0, or an error
 //   machine -> helper   release                             paused for a migration, or lease lost
-//   (socket closed)    release, once the last I/O has ended
+//   (socket closed)    release, once the last I/O has finished
 //
 // The only struct lock_helper_kind is for sanlock, but tests substitute one that needs no
 // sanlock daemon. **A lock helper must be fail-safe**: if it dies, hangs or loses its lock, the
@@ -32,7 +32,7 @@
 
 // The disk of one lock helper.
 struct lock_helper {
-    const char *path; // as in the machine's description
+    const char *path; // as in the machine's configuration
     void *state;      // private data of the kind
     // A descriptor that prepare() has opened for the lock helper, or -1. In the lock helper's
     // process it has another number, and no other descriptor is inherited.
@@ -54,7 +54,7 @@ struct lock_helper_kind {
     // disk. Also called when the machine has the disk already, perhaps with a larger epoch.
     int (*claim)(struct lock_helper *helper, const struct lock_helper_request *request,
                  struct error *err);
-    // Releases the disk for other owners. No I/O is in flight any more. Also called after a claim
+    // Releases the disk for other owners. No I/O is still in flight. Also called after a claim
     // that has failed, to undo what it has done.
     void (*release)(struct lock_helper *helper);
 };
@@ -71,7 +71,7 @@ int lock_helper_try(const struct disk_config *disk, bool is_new, struct error *e
 // Fails if a disk of this kind can't be added to a running machine that a cluster manages.
 int lock_helper_check_added(const struct disk_config *disk, struct error *err);
 // Calls lock_helper_open() for all writable disks of a managed machine that is about to start, and
-// fills files->epoch_fds. `new_disks` has one bit for each disk that may lack an epoch file.
+// fills files->epoch_fds. `new_disks` has one bit for each disk that may be missing an epoch file.
 int lock_helpers_open(const struct machine_config *config, unsigned new_disks,
                       struct machine_files *files, struct error *err);
 
@@ -80,8 +80,8 @@ int lock_helpers_open(const struct machine_config *config, unsigned new_disks,
 int lock_helper_name_local(const char *disk, char path[PATH_MAX], struct error *err);
 // The main function of every lock helper process: serves the machine's claims and releases.
 int lock_helper_run(void *arguments, struct error *err);
-// Waits for the last I/O of a machine that has ended, or has removed the disk. The kernel keeps the
-// machine's lock on a file or device until then, even after SIGKILL.
+// Waits for the last I/O of a machine that has stopped, or has removed the disk. The kernel keeps
+// the machine's lock on a file or device until then, even after SIGKILL.
 void lock_helper_await_last_io(const char *path);
 
 extern const struct lock_helper_kind lock_helper_sanlock;

@@ -7,10 +7,10 @@
 // (ferry-lease) keeps a copy of it open.
 //
 // This lock helper is fail-safe:
-// - It dies: the second process keeps the lease until the machine has ended. The machine runs on,
+// - It dies: the second process keeps the lease until the machine stops. The machine continues,
 //   but can't claim the disk again.
 // - It hangs: the lease is not given up, and the next owner waits.
-// - The machine ends: both processes wait for its last I/O before they release the lease. Only if
+// - The machine stops: both processes wait for its last I/O before they release the lease. Only if
 //   both processes are killed does sanlock's daemon kill the machine and release the lease right
 //   away.
 // - The host loses the storage: sanlock's daemon kills the machine, or else the watchdog resets the
@@ -58,7 +58,7 @@ static int sanlock_helper_prepare(struct lock_helper *helper, struct error *err)
                                            .size = strlen(helper->path) + 1,
                                            .fds = {helper->fd},
                                            .fd_count = 1};
-    // The machine's end of the holder's socket stays open until the machine's process ends.
+    // The machine's end of the holder's socket stays open until the machine's process exits.
     if (r >= 0)
         r = helper_start(&request, &holder, err);
     return r < 0 ? r : helper_await_connection(holder, HOLDER_START_MS, err);

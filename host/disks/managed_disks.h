@@ -17,7 +17,7 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
 int managed_disks_check(const struct machine_config *config,
                         const struct disk_expectation *expected, unsigned new_disks,
                         struct error *err);
-// Labels the images that have no identity yet or begin a new branch, and puts all identities into
+// Labels the images that have no identity yet or start a new branch, and puts all identities into
 // `config`. Images that were claimed under a later epoch than `epoch` are left unchanged.
 int managed_disks_identify(struct machine_config *config, const struct disk_expectation *expected,
                            unsigned new_disks, uint64_t epoch, struct error *err);
@@ -38,7 +38,7 @@ int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_co
                       uint64_t epoch, struct error *err);
 
 // Takes a shared lock on an open epoch file, which keeps the image from being deleted until the
-// process ends. A migration's target needs this, because it can't lock the image itself before the
+// process exits. A migration's target needs this, because it can't lock the image itself before the
 // switchover.
 int managed_disk_hold(int epoch_fd, const char *path, struct error *err);
 // Locks out migration targets, and then reads the evidence for a deletion. The caller closes *lock

@@ -32,5 +32,5 @@ int relocation_load(const char *root, const char *path, json_t **document, struc
                     struct error *err);
 // Rewrites a path into the former data directory to the current one. *path may be NULL.
 int relocation_apply(const struct relocation *moved, char **path, struct error *err);
-// Both, for a machine's description, a snapshot's record or a restore's marker.
+// Both, for a machine's configuration, a snapshot's record or a restore's marker.
 int relocation_read(const char *root, const char *path, json_t **document, struct error *err);

@@ -151,7 +151,8 @@ int sanlock_lease_register(struct error *err)
     int r = sanlock_lease_load(err), socket = r ? r : library.sanlock_register();
     if (!r && socket < 0)
         return sanlock_lease_fail(socket, "cannot register for", "disk leases", err);
-    // Make sanlock send SIGKILL at once: a machine treats SIGTERM as a press of its power button.
+    // Make sanlock send SIGKILL immediately: a machine treats SIGTERM as a press of its power
+    // button.
     if (socket >= 0) {
         r = library.sanlock_restrict(socket, SANLK_RESTRICT_SIGTERM);
         if (r < 0) {

@@ -5,8 +5,8 @@
 // volume with sanlock's lockspace, in which each host has a number, and with a lease for changes of
 // the pool. The lease of a disk is in DISK.epoch, after the disk's epoch (vmm/disks/disk_epoch.h).
 //
-// A lease belongs to the process that has called sanlock_lease_register(). When the host can't
-// renew its membership any more, sanlock's daemon kills that process. If even that fails, or if the
+// A lease belongs to the process that has called sanlock_lease_register(). When the host can no
+// longer renew its membership, sanlock's daemon kills that process. If even that fails, or if the
 // daemon itself has died, the host's watchdog resets the host. Only then does another host get the
 // lease. A host without a watchdog can't guarantee this last step.
 #pragma once

@@ -1,5 +1,5 @@
 // Replaces sanlock_lease.c in a build without sanlock's headers. Disks that sanlock protects are
-// still recognised, so they are refused instead of being used without a lease.
+// still recognized, so they are refused instead of being used without a lease.
 #include "base/optional_features.h"
 #include "host/disks/sanlock_lease.h"
 

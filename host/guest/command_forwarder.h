@@ -4,6 +4,6 @@
 
 #include "base/error.h"
 
-// *socket is the parameter "commands" of "migrate.start". The helper ends when that socket is
+// *socket is the parameter "commands" of "migrate.start". The helper exits when that socket is
 // closed and no client is left. Returns 0 or -errno with a message.
 int command_forwarder_start(int *socket, struct error *err);

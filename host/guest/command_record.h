@@ -56,7 +56,7 @@ bool command_record_describe(int fd, json_t *machine);
 enum command_mobility { COMMAND_NONE, COMMAND_STAYS, COMMAND_STARTING, COMMAND_MOVES };
 enum command_mobility command_record_mobility(int fd);
 // Waits for a value other than `from`, and returns the current one. Gives up after `timeout_ms`, or
-// once `*canceled` is set; that pointer may be NULL.
+// once `*cancelled` is set; that pointer may be NULL.
 enum command_mobility command_record_await_change(int fd, enum command_mobility from,
                                                   unsigned timeout_ms,
                                                   const volatile sig_atomic_t *canceled);

@@ -39,18 +39,18 @@ struct guest_state {
     bool has_crashed;
     bool was_reset;   // since the last session has begun
     unsigned resets;  // since the connection was opened
-    bool has_stopped; // the machine has reported its end
-    bool is_lost;     // the connection has ended for good
+    bool has_stopped; // the machine has reported that it stopped
+    bool is_lost;     // the connection has closed for good
     bool has_migrated;
     bool is_moving;  // the session was interrupted for guest_client_hand_over()
-    char reason[32]; // of the machine's end, such as "killed"
+    char reason[32]; // of the machine's exit, such as "killed"
 };
 struct guest_state guest_client_state(struct guest_client *client);
 // Waits until the program runs. Returns 0 or -errno with a message: -ETIMEDOUT, -EINTR, or
-// -ECONNRESET if the guest has crashed or the machine has ended.
+// -ECONNRESET if the guest has crashed or the machine has stopped.
 int guest_client_await_program(struct guest_client *client, int timeout_ms, struct error *err);
 
-// Ends the previous session, and begins one. Its channel belongs to the client, and fails after
+// Ends the previous session, and starts one. Its channel belongs to the client, and fails after
 // `silence_ms` without progress (-1: never). With `is_patient`, the guest keeps the session while a
 // broken connection to a cluster is made again. Returns NULL with a message.
 struct guest_channel *guest_client_begin(struct guest_client *client, int silence_ms,
@@ -75,10 +75,10 @@ struct guest_channel *guest_client_resume(struct guest_client *client, struct by
 
 // Returns the result of the control method "stats" as a new object, or NULL after `timeout_ms`.
 json_t *guest_client_stats(struct guest_client *client, int timeout_ms);
-// Makes the machine end with this connection, also if this process is killed. Machines of a cluster
-// ignore this call and the next one.
-// Borrows `shutdown_lock` (command_record.h, or -1), and unlocks it while the command can't move.
+// Makes the machine stop with this connection, even if this process is killed. Machines of a
+// cluster ignore this call and the next one. Borrows `shutdown_lock` (command_record.h, or -1), and
+// unlocks it while the command can't move.
 void guest_client_own_machine(struct guest_client *client, int shutdown_lock);
 // Kills the machine. With `has_succeeded`, its restart policy sees no failure. Returns whether the
-// machine has reported its end in time.
+// machine has reported its exit in time.
 bool guest_client_kill_machine(struct guest_client *client, bool has_succeeded, int timeout_ms);

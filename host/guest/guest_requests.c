@@ -7,7 +7,7 @@
 
 enum { ANSWER_MS = 60000, COPY_SILENCE_MS = 300000 };
 
-// Begins a session with a request. Frees `body`.
+// Starts a session with a request. Frees `body`.
 static int request_begin(struct guest_client *client, uint8_t type, struct byte_writer *body,
                          int silence_ms, struct guest_channel **session, struct error *err)
 {

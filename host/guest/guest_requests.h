@@ -4,7 +4,7 @@
 
 #include "host/guest/guest_client.h"
 
-// Begins a session on which GUEST_MESSAGE_DONE arrives when cloud-init has finished.
+// Starts a session on which GUEST_MESSAGE_DONE arrives when cloud-init has finished.
 int guest_watch_boot(struct guest_client *client, struct guest_channel **session,
                      struct error *err);
 // Gives the kernel new random bytes, and the host's time.
@@ -20,7 +20,7 @@ int guest_make_directory(struct guest_client *client, const char *user, const ch
                          struct error *err);
 
 struct guest_copy {
-    const char *user; // whose rights and home directory apply; NULL: root; "": the login user
+    const char *user; // whose privileges and home directory apply; NULL: root; "": the login user
     const char *host_path, *guest_path; // only a copy into the guest needs the first, for its name
     // The target is the copy's own path, and its parents are created. Otherwise the copy goes into
     // the target if that is a directory, as with cp.
@@ -40,7 +40,7 @@ struct guest_command {
     bool has_input, has_terminal;
     bool is_detached; // GUEST_MESSAGE_EXIT comes as soon as the command runs
     uint16_t rows, columns;
-    // The guest sends the output only after the command's end, and names the processes that are
+    // The guest sends the output only after the command's exit, and names the processes that are
     // left. It holds the last `held_bytes` of standard output and standard error.
     bool is_measured;
     uint32_t held_bytes[2];
@@ -51,11 +51,11 @@ struct guest_command {
 int guest_command_start(struct guest_client *client, const struct guest_command *command,
                         struct guest_channel **session, struct error *err);
 
-// How a command has ended, as the guest claims.
+// How a command exited, as the guest claims.
 struct guest_exit {
     int status; // 0 to 255, as in a shell
     uint64_t elapsed_ns, user_ns, system_ns, max_rss_bytes;
-    int signal; // that has ended the command; 0: none, or the program of 0.3.0 doesn't say
+    int signal; // that killed the command; 0: none, or the program of 0.3.0 doesn't say
     // Of a measured command:
     bool is_cut[2]; // the stream had more than its `held_bytes`
     char

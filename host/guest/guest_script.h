@@ -15,7 +15,7 @@ struct guest_script_result {
 };
 
 // Runs the script as root, for at most five minutes. `variables` ends with one without a name.
-// Returns 0 if the script has ended, or -errno with a message.
+// Returns 0 if the script has exited, or -errno with a message.
 int guest_script_query(struct guest_client *client, const char *script,
                        const struct guest_variable *variables, struct guest_script_result *result,
                        struct error *err);

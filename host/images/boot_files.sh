@@ -4,7 +4,7 @@
 # disk, and switches the machine off. vmm/boot/boot_files.h has the format.
 #
 # GRUB names the kernel in BOOT_IMAGE. The kernel knows the size of its initrd: ramdisk_size, at 0x21c (Linux
-# Documentation/arch/x86/zero-page.rst). So the right file is recognised. If there is none, no header is written, and new
+# Documentation/arch/x86/zero-page.rst). So the right file is recognized. If there is none, no header is written, and new
 # machines start by firmware.
 kernel='' initrd='' output=''
 for word in $(cat /proc/cmdline); do

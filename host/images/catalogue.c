@@ -197,7 +197,7 @@ void catalogue_free(struct catalogue *catalogue)
 
 // ---- finding images ----
 
-// Returns the name in the catalogue, or NULL. A name takes precedence over an alias.
+// Returns the name in the catalog, or NULL. A name takes precedence over an alias.
 static const char *find_name(const struct catalogue *catalogue, const char *reference)
 {
     const char *name;

@@ -24,7 +24,7 @@ struct digest_request {
 
 struct digest_job;
 
-// Begins to read the whole file. Returns 0, or -errno with a message. On success, the caller must
+// Starts reading the whole file. Returns 0, or -errno with a message. On success, the caller must
 // end the job by digest_wait() or digest_cancel().
 int digest_start(const struct digest_request *request, struct digest_job **job, struct error *err);
 // Whether the whole file was read, so that digest_wait() is quick.

@@ -1,4 +1,4 @@
-// Embeds files of the source tree in the program. The assembler includes them, so the folder's
+// Embeds files of the source tree in the program. The assembler includes them, so the directory's
 // module.mk names them as prerequisites.
 #pragma once
 

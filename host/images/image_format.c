@@ -16,7 +16,7 @@ struct magic {
     const char *refusal; // why such files are refused; NULL for formats that are supported
 };
 
-// The signatures of tar and bzImage come first. These files begin with a file name or a boot
+// The signatures of tar and bzImage come first. These files start with a file name or a boot
 // sector, which could match another signature.
 static const struct magic magics[] = {
     {257, 5, "ustar", IMAGE_FORMAT_ARCHIVE, NULL},
@@ -36,7 +36,7 @@ static const struct magic magics[] = {
      IMAGE_FORMAT_XZ, NULL},
     {0, 3, "\x1f\x8b\x08", IMAGE_FORMAT_GZIP, NULL},
     {0, 4, "\x28\xb5\x2f\xfd", IMAGE_FORMAT_ZSTD, NULL},
-    {1, 3, "\x2a\x4d\x18", IMAGE_FORMAT_ZSTD, NULL}, // a skippable frame, with which pzstd begins
+    {1, 3, "\x2a\x4d\x18", IMAGE_FORMAT_ZSTD, NULL}, // a skippable frame, with which pzstd starts
     {0, 3, "BZh", IMAGE_FORMAT_BZIP2, NULL},
     {0, 17, "# Disk Descriptor", IMAGE_FORMAT_SPLIT_VMDK, NULL},
     {0, 4, "PK\x03\x04", IMAGE_FORMAT_ARCHIVE, NULL},
@@ -49,7 +49,7 @@ static const struct magic magics[] = {
     {0, 3, "QED", 0, "QED disks aren't supported. Convert the disk first with `qemu-img convert`"},
 };
 
-// How raw disks begin: with a partition table, a boot sector, or a file system without either.
+// How raw disks start: with a partition table, a boot sector, or a file system without either.
 static const struct {
     size_t offset, length;
     const char *bytes;
@@ -103,7 +103,7 @@ static int check_qcow2(const uint8_t *bytes, size_t length, struct error *err)
     return 0;
 }
 
-// A VHD disk ends with a footer. A dynamic one also begins with a copy of the footer.
+// A VHD disk ends with a footer. A dynamic one also starts with a copy of the footer.
 enum { VHD_FOOTER = 512, VHD_TYPE = 60, VHD_FIXED = 2, VHD_DIFFERENCING = 4 };
 
 static bool image_format_is_fixed_vhd(int fd)
@@ -124,7 +124,7 @@ static bool image_format_is_xml(const uint8_t *bytes, size_t length)
         at++;
     if (at == length || bytes[at] != '<')
         return false;
-    for (; at + 1 < length && at < 512; at++) // binary data may begin with '<', too
+    for (; at + 1 < length && at < 512; at++) // binary data may start with '<', too
         if (bytes[at] ? iscntrl(bytes[at]) && !isspace(bytes[at]) : !bytes[at + 1])
             return false;
     return true;

@@ -1,4 +1,4 @@
-// Recognises the type of a file by its content: a disk (and its format), a CD or a kernel. All
+// Recognizes the type of a file by its content: a disk (and its format), a CD or a kernel. All
 // commands that take files use this. ferry always tells converters the format, and never lets them
 // guess: a guest can write any header to its raw disk.
 #pragma once

@@ -100,8 +100,8 @@ struct user_count {
     char *first;
 };
 
-// A link whose target is gone belongs to a machine that was removed. The target is itself a link,
-// to the image's disk. The disk may be missing while the image is damaged.
+// A link whose target no longer exists belongs to a machine that was removed. The target is itself
+// a link, to the image's disk. The disk may be missing while the image is damaged.
 static int count_user(const char *entry, void *opaque)
 {
     struct user_count *found = opaque;
@@ -227,7 +227,7 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
                         char *name, struct error *err)
 {
     struct digest_search search = {.beginning = reference};
-    struct error unreadable = {0}; // the catalogue, which digests don't need
+    struct error unreadable = {0}; // the catalog, which digests don't need
     if (image_name_is_valid(reference)) {
         snprintf(name, IMAGE_NAME_SIZE, "%s", reference);
         if (image_store_read_name(store, reference, digest) ||

@@ -75,7 +75,7 @@ extern const char *const image_origin_names[];
 
 struct image {
     char digest[IMAGE_DIGEST_SIZE];     // 64 hexadecimal digits
-    char name[IMAGE_NAME_SIZE];         // "debian:12"; empty if it has none any more
+    char name[IMAGE_NAME_SIZE];         // "debian:12"; empty if it no longer has one
     char distribution[IMAGE_NAME_SIZE]; // "debian"; empty if unknown
     char user[IMAGE_USER_SIZE];         // the login user, unless a seed overrides it; may be empty
     char path[PATH_MAX];                // the raw disk, absolute
@@ -123,7 +123,7 @@ struct image_progress {
 };
 
 struct image_pull_options {
-    // Called when a step begins, and then several times a second; may be NULL.
+    // Called when a step starts, and then several times a second; may be NULL.
     void (*progress)(const struct image_progress *progress, void *opaque);
     // Receives a message for the user about something that wasn't imported. If this is NULL, the
     // message is logged.
@@ -132,8 +132,8 @@ struct image_pull_options {
     bool is_implicit;    // for an import: see IMAGE_ORIGIN_IMPLICIT
     bool allow_http;     // allow http:// URLs
     uint64_t size_limit; // largest disk and largest download, in bytes; 0 for 256 GiB
-    // An import needs the user's consent to read the files that a description names. Either a file
-    // or its directory is in `allowed_files` (NULL-terminated), or ask() returns true for the
+    // An import needs the user's consent to read the files that a configuration names. Either a
+    // file or its directory is in `allowed_files` (NULL-terminated), or ask() returns true for the
     // paths. Both fields may be NULL.
     const char *const *allowed_files;
     // For an import: the file's path without links, if the caller has resolved it already.
@@ -142,7 +142,7 @@ struct image_pull_options {
 };
 
 // Downloads the current image of a distribution, verifies it, converts it, and gives it its name. A
-// name that the catalogue does not know returns -ENOENT. If the store already has the current
+// name that the catalog does not know returns -ENOENT. If the store already has the current
 // image, only its checksum is downloaded. Continues a download that was interrupted. If another
 // process downloads the same image, waits for it. Must not be called while other threads run.
 // Returns 0 or -errno with a message.
@@ -160,12 +160,12 @@ struct image_version {
     char name[IMAGE_NAME_SIZE];   // "debian:12"; only for messages
     char checksum[CHECKSUM_SIZE]; // of the published or imported file: "sha512:..."
     char url[ADDRESS_SIZE];       // where to download it; empty if it was imported
-    bool http;                    // the address may begin with http://
+    bool http;                    // the address may start with http://
     char user[IMAGE_USER_SIZE];
     enum firmware firmware; // FIRMWARE_NONE: only the disk itself shows how it boots
 };
-// Finds the current version of an image of the catalogue. Downloads only its checksum. If that
-// fails, or if the catalogue doesn't know the image, returns the version in the store. Returns 0 or
+// Finds the current version of an image of the catalog. Downloads only its checksum. If that
+// fails, or if the catalog doesn't know the image, returns the version in the store. Returns 0 or
 // -errno with a message.
 int image_store_find_version(const struct image_store *store, const char *reference,
                              const struct image_pull_options *options,

@@ -7,7 +7,7 @@
 #include "base/bytes.h"
 #include "base/files/file_range.h"
 
-// The layout, in sectors. References are to ECMA-119, whose byte positions begin with 1.
+// The layout, in sectors. References are to ECMA-119, whose byte positions start with 1.
 enum {
     SECTOR = 2048,
     VOLUME = 16, // the primary volume descriptor

@@ -1,4 +1,4 @@
-# The catalogue and the distributions' keys become part of the program. So ferry finds them however
+# The catalog and the distributions' keys become part of the program. So ferry finds them however
 # it was installed.
 IMAGE_DATA := host/images/catalogue.json $(sort $(wildcard host/images/keys/*.asc))
 IMAGE_KEYS := $(B)/gen/images/keys.h

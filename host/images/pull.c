@@ -464,7 +464,7 @@ static int pull_version(const struct image_store *store, const struct image_vers
 }
 
 // A version has only the checksum, which isn't signed if the publisher signs the image itself. So
-// the host that downloads the image takes the signature and the keys from its own catalogue.
+// the host that downloads the image takes the signature and the keys from its own catalog.
 static void pull_add_image_signature(const struct catalogue *catalogue,
                                      struct published_image *published)
 {

@@ -111,7 +111,7 @@ static json_t *make_network(const struct seed *seed)
     return json_pack("{s:i, s:o}", "version", 2, "ethernets", nics);
 }
 
-// The distribution's default user is renamed, and keeps its groups, shell and rights. Without
+// The distribution's default user is renamed, and keeps its groups, shell and privileges. Without
 // a primary group, useradd would fail if the image has a group with the user's name.
 static json_t *make_configuration(const struct seed *seed)
 {

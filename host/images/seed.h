@@ -61,7 +61,7 @@ void seed_make_host_name(const char *name, char *host, size_t size);
 
 // Whether `name` can be a user's name in any distribution: [a-z_][a-z0-9_-]{0,31}.
 bool seed_user_is_valid(const char *name);
-// Checks that cloud-init recognises the kind of a user's file, which it would silently ignore
+// Checks that cloud-init recognizes the kind of a user's file, which it would silently ignore
 // otherwise. Returns 0 or -EINVAL with a message.
 int seed_check_user_data(const void *text, size_t length, struct error *err);
 

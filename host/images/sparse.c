@@ -18,7 +18,7 @@ enum { BLOCK = 4096, PIECE = 1 << 20 };
 
 int sparse_write(struct sparse_writer *w, const void *bytes, size_t length)
 {
-    const char *at = bytes, *run = at; // the unwritten data begins at `run`
+    const char *at = bytes, *run = at; // the unwritten data starts at `run`
     int r = 0;
     if (length > w->limit || w->offset > w->limit - length)
         return -EFBIG;

@@ -23,7 +23,7 @@ struct file_import {
     struct image_record *record;
     struct image *image;
     struct error *err;
-    struct digest_job *digest; // NULL once the job has ended
+    struct digest_job *digest; // NULL once the job has finished
     int known;                 // the result of import_look_up()
 };
 

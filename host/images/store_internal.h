@@ -12,7 +12,7 @@
 // unlocks the list; or -errno with a message.
 int image_store_lock(const struct image_store *store, struct error *err);
 // Calls visit() for the entries of a directory in alphabetical order, until it returns non-zero.
-// Skips names that begin with a dot. Returns the result of visit(), or -errno.
+// Skips names that start with a dot. Returns the result of visit(), or -errno.
 int image_store_each(int dir, const char *path, int (*visit)(const char *entry, void *opaque),
                      void *opaque);
 // Makes the entries of a directory of the store durable. Returns 0 or -errno.
@@ -46,7 +46,7 @@ bool image_store_remove_alias(const struct image_store *store, const char *name)
 // Finds the first name of an image, or "" if it has none. Names of imported machines come last.
 void image_store_find_name(const struct image_store *store, const char *digest, char *name);
 void image_store_remove_names(const struct image_store *store, const char *digest);
-// Finds the digest for a reference: its own name, the name that the catalogue has for it, or a
+// Finds the digest for a reference: its own name, the name that the catalog has for it, or a
 // digest prefix. `name` receives the name, or is empty.
 int image_store_resolve(const struct image_store *store, const char *reference, char *digest,
                         char *name, struct error *err);

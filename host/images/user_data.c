@@ -21,7 +21,7 @@ static bool user_data_is_line_end(const char *at)
     return !*at || *at == '\n' || *at == '#';
 }
 
-// Returns the value if the text begins with this key of a mapping, or else NULL.
+// Returns the value if the text starts with this key of a mapping, or else NULL.
 static const char *user_data_match_key(const char *at, const char *key)
 {
     at += strspn(at, QUOTES);

@@ -135,7 +135,7 @@ static json_t *device_open_backing(const struct disk_config *disk, int *fds, uns
     for (unsigned layer = 0; layer < DISK_BACKING_LIMIT && disk->backing[layer]; layer++) {
         const int fd = path_open(disk->backing[layer], O_PATH | O_CLOEXEC, 0);
         if (fd < 0)
-            continue; // a description may allow files that don't exist
+            continue; // a configuration may allow files that don't exist
         json_array_append_new(list, json_pack("{s:i}", "fd", (int)*count));
         fds[(*count)++] = fd;
     }

@@ -16,7 +16,7 @@
 // machine.
 json_t *forwarding_list(const char *directory, const char *name);
 // Ends the forwarding for a machine, and waits until its ports are free. With `keeps_others`, the
-// frames of former hosts go on passing through. Returns 0, also if there was none, or -errno with a
+// frames of former hosts keep passing through. Returns 0, even if there was none, or -errno with a
 // message.
 int forwarding_end(const char *directory, const char *name, bool keeps_others, struct error *err);
 // Frees the ports in `forwards` (NULL: none) for the machine `name`, by ending any forwarding of
@@ -28,9 +28,9 @@ void forwarding_limit(const char *directory, uint64_t limit_ns);
 
 // ---- on the machine's present host ----
 
-// Counts the hosts that forward to the machine. They go on if it starts again within 30 s.
+// Counts the hosts that forward to the machine. They continue if it starts again within 30 s.
 unsigned forwarding_count_former_hosts(const char *directory, const char *name);
-// Ends their forwarding as soon as the machine's process has ended.
+// Ends their forwarding as soon as the machine's process has exited.
 void forwarding_dismiss(const char *directory, const char *name);
 
 // ---- a machine returns or restarts ----
@@ -45,7 +45,7 @@ bool forwarding_must_end(const char *directory, const struct machine_config *con
 // Reconnects a NIC to the helper of the machine's last process here, and returns a socket like
 // that of helper_user_net_start(). A helper that forwards to another host counts only with
 // `may_return`, which is for a guest that keeps its connections. Returns -1 if no helper has the
-// same ports and `allow` rule. In that case, ends the machine's helpers that it can't use and that
+// same ports and `allow` rule. In that case, stops the machine's helpers that it can't use and that
 // wait for it or may have the NIC's ports. `machine_path` is DIRECTORY/NAME.
 int forwarding_take_back(const char *machine_path, const struct machine_config *config,
                          const struct net_config *net, bool may_return);

@@ -115,8 +115,8 @@ int host_path_resolve_output(const char *path, const char *runtime_dir, const ch
 
 // ---- a machine's paths ----
 
-// Lists the members that name a file or a folder, and returns their number. As with strchr(), they
-// may be changed only if `config` may.
+// Lists the members that name a file or a directory, and returns their number. As with strchr(),
+// they may be changed only if `config` may.
 static unsigned host_path_list(const struct machine_config *machine, char **files[FILES_LIMIT])
 {
     struct machine_config *config = (struct machine_config *)machine;

@@ -25,7 +25,7 @@ int host_path_resolve_output(const char *path, const char *runtime_dir, const ch
 int host_path_resolve_machine(struct machine_config *named, const struct machine_config *machine,
                               struct error *err);
 // Records the links in paths whose text must stay as it is. Skips the paths that `before` has, too.
-// `before` may be NULL. Goes on after an error, and returns the first.
+// `before` may be NULL. Continues after an error, and returns the first.
 int host_path_record_machine(const struct machine_config *config,
                              const struct machine_config *before, struct error *err);
 // Call this before a guest gets its shared folders. Refuses sockets in the writable ones, because

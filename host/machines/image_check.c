@@ -98,7 +98,7 @@ int image_check_early(const char *runtime_dir, const struct machine_config *conf
     return r;
 }
 
-// Returns 0 for images that the catalogue doesn't have.
+// Returns 0 for images that the catalog doesn't have.
 static unsigned image_check_find_level(const char *name)
 {
     auto_catalogue struct catalogue catalogue = {0};

@@ -241,7 +241,7 @@ static int incoming_files_choose_disk(const struct choice *c, unsigned index, st
         disk->identity =
             incoming_disks_derive_identity(&config->uuid, disk->number, claimed->path.unchecked);
     // This disk will be the only current copy of a user's file. So make the machine permanent,
-    // because a temporary machine's disks are deleted when it ends.
+    // because a temporary machine's disks are deleted when it stops.
     disk->identity.needs_consent = needs_consent;
     config->temporary &= !needs_consent;
     int r = choose_path(incoming, c->runtime_dir, config->name, disk, path, err);
@@ -610,7 +610,7 @@ static int create_in_pool(const struct machine_lease_params *lease, const char *
     return r || fd >= 0 ? fd : error_set_errno(err, -fd, "cannot open disk '%s'", path);
 }
 
-// Gives the target a disk that needs no base. If its description names a base, a map records that
+// Gives the target a disk that needs no base. If its configuration names a base, a map records that
 // the disk is complete.
 static int incoming_files_create_whole(const struct incoming_files *incoming,
                                        struct migration_target *target, unsigned index,

@@ -31,10 +31,10 @@ struct incoming_files {
     // from the start request, and the disks are created in storage pools.
     const struct machine_lease_params *lease;
     const struct disk_expectation *expected; // with `lease`: what the cluster knows of the disks
-    unsigned based_disks;        // in a cluster: one bit for each disk whose description has a base
+    unsigned based_disks; // in a cluster: one bit for each disk whose configuration has a base
     struct incoming_disks disks; // out: how the new disks are copied
     // For a preview, else NULL: incoming_files_choose() adds the message of each error about a file
-    // to this list, and goes on. It also checks that the new disks could be created.
+    // to this list, and continues. It also checks that the new disks could be created.
     json_t *obstacles;
     char former_name[NAME_LIMIT + 1]; // of this host's old copy, if it differs; otherwise empty
     uint64_t removed_disks;           // one bit for each disk whose removal is pending
@@ -54,7 +54,7 @@ int incoming_files_check_disks(const struct incoming_files *incoming,
                                struct migration_target *target, const struct machine_files *files,
                                struct error *err);
 // Creates the new disks, and gives them to the target. The process must hold the machine's name,
-// and its description must be saved. If this host has older copies of the disks, and
+// and its configuration must be saved. If this host has older copies of the disks, and
 // `may_use_images` is set or the machine belongs to a cluster, the target reuses their unchanged
 // data. In a pool, the copy can't be used before machine_disks_complete(). On failure no new disk
 // is left.

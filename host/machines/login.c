@@ -22,7 +22,7 @@
 #include "host/machines/machine_options.h"
 #include "vmm/helpers/port_forward.h"
 
-// The credential with the guest's private host key, which descriptions must not show.
+// The credential with the guest's private host key, which configurations must not show.
 #define SECRET_FILE "ssh_host_credential"
 // The comment of a host key that isn't pinned yet. It follows the key through migrations.
 #define PROVISIONAL " (provisional)"

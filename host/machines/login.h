@@ -63,7 +63,7 @@ int login_read_user_data(const char *path, char **text, size_t *length, struct e
 // Returns their number.
 unsigned login_list_networks(const struct machine_config *config, struct seed_network *networks);
 // Images without cloud-init can still let root in, if they have systemd. Adds the necessary
-// credentials to the description, but writes the one with a private host key to the machine's
+// credentials to the configuration, but writes the one with a private host key to the machine's
 // `directory`. Returns 0 or -errno with a message.
 int login_add_credentials(struct machine_config *config, const struct seed *seed,
                           const char *directory, struct error *err);
@@ -86,7 +86,7 @@ int login_create(struct machine_config *config, const char *directory,
                  struct login_options *options, struct error *err);
 // Forwards a free port of 127.0.0.1 to the machine's SSH server, if it has a network of the kind
 // "user"; *port is 0 otherwise. Machines of a cluster get one on each host that runs them, whatever
-// ports their descriptions name. Returns 0 or -errno with a message.
+// ports their configurations name. Returns 0 or -errno with a message.
 // A *port other than 0 is used instead of a new one.
 int login_add_own_port(struct machine_config *config, uint16_t *port, struct error *err);
 // Reads the login user's name from the ssh_config in the machine's data directory.
@@ -105,7 +105,7 @@ int login_follow_name(const struct machine_config *config, const char *directory
 // Call this before the machine starts again. Chooses a port if the machine has none, or if another
 // program uses it now. Does nothing for machines without login files.
 int login_renew_port(struct machine_config *config, const char *directory, struct error *err);
-// Gives the port that login_renew_port() has chosen to the machine's other description.
+// Gives the port that login_renew_port() has chosen to the machine's other configuration.
 int login_follow_port(struct machine_config *config, const struct machine_config *renewed,
                       struct error *err);
 

@@ -12,7 +12,7 @@
 
 enum { FILE_LIMIT = 64 * 1024 };
 
-// Whether the line begins with the type of a public key and Base64. Options before the type, which
+// Whether the line starts with the type of a public key and Base64. Options before the type, which
 // authorized_keys may have, are refused.
 static bool is_key(const char *line)
 {

@@ -85,7 +85,7 @@ int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name
 int machine_client_refuse_unreachable(const struct runtime_dir *dir, const char *name,
                                       struct error *err)
 {
-    enum { END_MS = 1000 }; // a temporary machine deletes its own lock just before it ends
+    enum { END_MS = 1000 }; // a temporary machine deletes its own lock just before it exits
     pid_t pid = 0;
     auto_close int process = recorded_process_open_unreachable(dir, name, &pid);
     if (!recorded_process_outlasts(process, END_MS))
@@ -193,7 +193,7 @@ bool machine_client_await_end(const struct runtime_dir *dir, const char *name, i
         auto_close int process = machine_client_open_process(dir, name, NULL);
         if (process >= 0)
             wait_ready(process, POLLIN, retry.deadline_ns);
-        // While a machine starts or ends, only its lock shows that it is alive.
+        // While a machine starts or stops, only its lock shows that it is alive.
         retry_pause(&retry);
     }
     retry = retry_begin(PORTS_RELEASE_MS, 1);

@@ -8,7 +8,7 @@
 #include "vmm/control/agent_client.h"
 #include "vmm/runtime_dir.h"
 
-enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers at once
+enum { ACCESS_TIMEOUT_MS = 10000 }; // for calls that a running machine answers immediately
 
 // Connects to a running machine of this host. Returns 0 or an error with a message: -ENOENT if
 // there is no such machine, -ESRCH if it isn't running.
@@ -32,22 +32,23 @@ int machine_client_open_stream(struct control_client *machine, const char *metho
 // Presses the power button for "stop" or "host-shutdown". Returns 0, or -errno with a message.
 int machine_client_press(const struct runtime_dir *dir, const char *name, const char *reason,
                          struct error *err);
-// Returns a pidfd for the process that listens at the machine's socket, or -1. The process may be
+// Returns a pidfd for the process that listens on the machine's socket, or -1. The process may be
 // unresponsive. `pid` may be NULL.
 int machine_client_open_process(const struct runtime_dir *dir, const char *name, pid_t *pid);
-// Waits until the machine's process has ended, which releases its lock. Waits at most `timeout_ms`
-// (-1: without limit). Returns true if the process has ended. Then it also waits, for some seconds
+// Waits until the machine's process has exited, which releases its lock. Waits at most `timeout_ms`
+// (-1: without limit). Returns true if the process has exited. Then it also waits, for some seconds
 // at most, until the published ports of `--net user` are free.
 bool machine_client_await_end(const struct runtime_dir *dir, const char *name, int timeout_ms);
 // For commands that have lost their connection to a machine: returns whether the machine has
 // migrated away. If so, sets `note` to a message that names the new host.
 bool machine_client_has_migrated(const struct runtime_dir *dir, const char *name,
                                  struct error *note);
-// Changes CPU time settings. `changes` has the format of a description's "cpu_time". If it is NULL,
-// the settings are only returned.
+// Changes CPU time settings. `changes` has the format of a configuration's "cpu_time". If it is
+// NULL, the settings are only returned.
 int machine_client_cpu(const struct runtime_dir *dir, struct control_client *client,
                        json_t *changes, json_t **result, struct error *err);
-// For a name that the runtime directory lacks. Returns -ENOENT, with a message that says whether
-// the machine is only stopped, or doesn't exist. Returns -ESRCH if it may be on another host.
+// For a name that the runtime directory doesn't have. Returns -ENOENT, with a message that says
+// whether the machine is only stopped, or doesn't exist. Returns -ESRCH if it may be on another
+// host.
 int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name,
                                  struct error *err);

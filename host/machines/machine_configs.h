@@ -7,13 +7,13 @@
 
 #include "host/machines/running_machine.h"
 
-// Initialise with {0}, and free it even after a failure.
+// Initialize with {0}, and free it even after a failure.
 struct machine_configs {
     struct machine_config now; // for a copy that continues from the machine's memory
     // For each start of a copy. It has the same disks and the same firmware as `now`.
     struct machine_config next;
     bool differ;
-    char note[300]; // for the user: the pending changes that `next` lacks, or ""
+    char note[300]; // for the user: the pending changes that `next` doesn't have, or ""
     struct unknown_devices unknown;
 };
 

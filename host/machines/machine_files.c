@@ -360,7 +360,7 @@ static int open_shares(struct machine_files *files, const struct machine_config 
     return 0;
 }
 
-// Only the disk's server reads these files. A description may also allow files that don't exist.
+// Only the disk's server reads these files. A configuration may also allow files that don't exist.
 static void watch_backing_files(struct machine_files *files, const struct disk_config *disk,
                                 unsigned index)
 {

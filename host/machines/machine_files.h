@@ -5,9 +5,9 @@
 #include "host/networks/network.h"
 #include "vmm/machine.h"
 
-// Creates the disk images that are missing, and enlarges those that are smaller than their
-// description says. Afterwards the description has no sizes, and a base only where the image needs
-// it. Don't call this for a restored or incoming machine. `create` has one bit for each disk;
+// Creates the disk images that are missing, and grows those that are smaller than their
+// configuration says. Afterwards the configuration has no sizes, and a base only where the image
+// needs it. Don't call this for a restored or incoming machine. `create` has one bit for each disk;
 // without its bit, a missing image stays missing. Returns one bit for each disk that was created,
 // or -errno with a message. `marks` is as for block_create(), and false in a cluster.
 int machine_files_create_disks(struct machine_config *config, unsigned create, bool marks,
@@ -26,7 +26,7 @@ int machine_files_check_host(const struct machine_config *config, struct error *
 // The same for the disks, networks and shared folders alone.
 int machine_files_check_devices(const struct machine_config *config, struct error *err);
 
-// How a start opens a machine's files, and what it takes at once.
+// How a start opens a machine's files, and what it takes immediately.
 struct machine_opening {
     const char *machine_path; // the machine's directory in the runtime directory
     // Lock the disks now. Otherwise another process may still use them for a while, and shared
@@ -34,10 +34,11 @@ struct machine_opening {
     bool locks;
     bool at_once;        // the host's ports must be free now
     bool without_images; // the kernel, the initrd or the firmware come with the machine's state
-    // Take nothing (machine_trial.h). Devices that can't be tried are removed from the description.
+    // Take nothing (machine_trial.h). Devices that can't be tried are removed from the
+    // configuration.
     struct machine_trial *trial;
 };
-// Opens /dev/kvm and all files of the description, and starts the helpers of its devices. On
+// Opens /dev/kvm and all files of the configuration, and starts the helpers of its devices. On
 // failure, the message names the reason, and no file stays open.
 int machine_files_open(struct machine_files *files, struct machine_config *config,
                        const struct machine_opening *how, struct error *err);

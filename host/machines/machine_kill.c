@@ -21,7 +21,7 @@ static int kill_by_signal(int process, pid_t pid, const char *name, struct error
 }
 
 // Kills a process that doesn't answer. The pidfd is opened before the lock is checked again:
-// otherwise the signal could hit another process that got the same pid after the machine's end.
+// otherwise the signal could hit another process that got the same pid after the machine stops.
 static int kill_process(const struct runtime_dir *dir, const char *name, struct error *err)
 {
     pid_t pid;
@@ -45,12 +45,12 @@ static int kill_by_socket(const struct runtime_dir *dir, const char *name, struc
     control_client_close(client);
     if (r == -ETIMEDOUT)
         r = kill_process(dir, name, err);
-    if (r && r != -ECONNRESET) // the machine may have ended by itself
+    if (r && r != -ECONNRESET) // the machine may have stopped on its own
         return r;
     return machine_client_await_end(dir, name, END_MS) ? 0 : kill_report_delay(name, err);
 }
 
-// A hostile process can refuse, or only pretend to end. So the process is killed with a signal if
+// A hostile process can refuse, or only pretend to exit. So the process is killed with a signal if
 // it doesn't exit.
 int kill_machine(const struct runtime_dir *dir, const char *name, struct error *err)
 {

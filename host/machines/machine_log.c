@@ -14,7 +14,7 @@
 #include "host/machines/machine_client.h"
 #include "vmm/control/console_hub.h"
 
-// Returns where the last `*lines` lines begin, and subtracts the number of lines found. The last
+// Returns where the last `*lines` lines start, and subtracts the number of lines found. The last
 // line may still grow.
 static off_t machine_log_find_tail(int fd, uint64_t *lines)
 {
@@ -63,7 +63,7 @@ static int machine_log_print_rest(int fd, off_t *at, const struct machine_log_re
     return n < 0 ? error_set_errno(err, errno, "cannot read the log") : 0;
 }
 
-// Prints new output until the machine ends.
+// Prints new output until the machine stops.
 static int machine_log_follow(const struct runtime_dir *dir, const char *name, int fd,
                               const char *path, off_t *at,
                               const struct machine_log_request *request, struct error *err)
@@ -81,14 +81,14 @@ static int machine_log_follow(const struct runtime_dir *dir, const char *name, i
     bool alive = true;
     while (alive && !r) {
         char events[4096];
-        // Without a pidfd, such as while the machine starts or ends, poll the machine's lock.
+        // Without a pidfd, such as while the machine starts or stops, poll the machine's lock.
         poll(ready, 2, ready[1].fd < 0 ? ALIVE_CHECK_MS : -1);
         if (ready[1].revents)
             ready[1].fd = -1;
         while (read(watch_fd, events, sizeof(events)) > 0)
             ;
         // Check first whether the machine is alive, then read. In the other order, the last output
-        // of a machine that ends in between would be lost.
+        // of a machine that stops in between would be lost.
         alive = request->command ? flock(fd, LOCK_SH | LOCK_NB) != 0 && errno == EWOULDBLOCK
                                  : runtime_dir_may_run(dir, name);
         r = machine_log_print_rest(fd, at, request, err);

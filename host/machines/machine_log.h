@@ -1,4 +1,4 @@
-// Reads the logs of a machine of this host, even after the machine has ended.
+// Reads the logs of a machine of this host, even after the machine has stopped.
 #pragma once
 
 #include <stdbool.h>
@@ -10,7 +10,7 @@ struct machine_log_request {
     bool vmm;      // read ferry's own log instead of the console log
     bool command;  // or the output of the machine's command
     bool previous; // of the run before the current or last one
-    bool follow;   // keep printing until the machine ends, or the command
+    bool follow;   // keep printing until the machine stops, or the command
     uint64_t tail; // print only this many lines from the end; UINT64_MAX: all
     // Gets the bytes as the guest has written them. Returns 0 or -errno.
     int (*print)(void *opaque, const char *bytes, size_t length);

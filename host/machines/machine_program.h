@@ -9,7 +9,7 @@
 //
 //   description  as `ferry inspect` prints it. Alone, it is a new machine. A machine from a
 //                snapshot or another host may use the files and networks that it names.
-//   checked      with a new machine: the sender has checked the description and its disks
+//   checked      with a new machine: the sender has checked the configuration and its disks
 //   saved        the name of a saved machine (host/machines/saved_machine.h)
 //   snapshot     a file: the machine continues from there. With `again`, it is a saved machine's.
 //   restore      instead: NAME@EPOCH, a named snapshot whose disks are restored
@@ -19,8 +19,8 @@
 //                command adds {token, insecure, new_disks, allow_images, keep, detach, stdio}, as
 //                in struct receiver.
 //   trial        {description, ...}, as machine_trial.c writes it: the start is only tried. The
-//                description is in here, so that a program which ignores `trial` starts nothing.
-//   grants       {config, directories, nets}, as in struct grants. Without it, the description is
+//                configuration is in here, so that a program which ignores `trial` starts nothing.
+//   grants       {config, directories, nets}, as in struct grants. Without it, the configuration is
 //                complete, and gives the machine its name.
 //
 // And how it runs:
@@ -38,7 +38,7 @@
 // With `command`, a ferry command has called exec() on this program. The same process then runs the
 // machine, prints errors as that command does, and exits with the machine's exit status.
 //
-// Otherwise the program ends when the machine runs in the background, or the receiver listens. Its
+// Otherwise the program exits when the machine runs in the background, or the receiver listens. Its
 // standard output is the answer: {code, text, status, name, address, token}. `code` is 0 or an
 // errno, `text` says what is wrong, and `status` is the exit status. `name` is the started
 // machine's name. A receiver reports the `address` and `token` that the source needs. A

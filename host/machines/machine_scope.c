@@ -33,7 +33,7 @@ static bool logout_read_cgroup(char out[CGROUP_SIZE])
     return *out;
 }
 
-// Asks logind whether it ends this user's processes with their session, by the rules of
+// Asks logind whether it terminates this user's processes with their session, by the rules of
 // logind.conf(5). Returns 1, 0 or -errno.
 static int logout_ask_logind(const char *user)
 {

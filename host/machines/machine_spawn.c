@@ -240,9 +240,9 @@ static int spawn_in_background(const struct spawn_call *call, const struct start
     return status;
 }
 
-// That the user's logout will end the machine is only a warning, which the user can act on. Over
-// SSH it is an error, because the logout follows at once. Commands that start clones, or wait for
-// the machine, check this themselves.
+// That the user's logout will stop the machine is only a warning, which the user can act on. Over
+// SSH it is an error, because the logout follows immediately. Commands that start clones, or wait
+// for the machine, check this themselves.
 static void spawn_check_logout(struct spawn_document *d, const struct start_request *request)
 {
     struct error why = {0};

@@ -21,7 +21,7 @@ extern const char *const sandbox_choice_names[];
     CALL_OPTION("ram-margin", "SIZE|off", host_memory_set_margin, HOST_MEMORY_MARGIN_HELP,         \
                 __VA_ARGS__)
 
-// Starts a new machine from a complete description, which the caller has checked.
+// Starts a new machine from a complete configuration, which the caller has checked.
 int machine_spawn(const struct machine_config *config, const struct start_request *request,
                   struct error *err);
 // Starts a saved machine again, unless it may run on another host.
@@ -29,7 +29,7 @@ int machine_spawn_saved(const char *name, const struct start_request *request, s
 // Starts a machine from the snapshot in the file `path`, as machine_launch_snapshot() does.
 int machine_spawn_snapshot(const char *path, const struct start_request *request,
                            struct error *err);
-// The same with this host's description of the machine that has written the file.
+// The same with this host's configuration of the machine that has written the file.
 int machine_spawn_with_memory(const struct machine_config *config, const char *path,
                               const struct start_request *request, struct error *err);
 // Waits for machines from other hosts (receiver_command.h). Needs receiver->request.command.

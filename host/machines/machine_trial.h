@@ -15,9 +15,9 @@ enum { TRIAL_UNTRIED_SIZE = 400 };
 // The trial borrows all pointers. Only `config` is required.
 struct machine_trial {
     const char *runtime_dir;             // NULL: the default
-    const struct machine_config *config; // the description of the start
-    // The description of the process that will end before the start, or NULL if none runs. If a
-    // process runs, but its description is unknown, pass `config`.
+    const struct machine_config *config; // the configuration of the start
+    // The configuration of the process that will exit before the start, or NULL if none runs. If a
+    // process runs, but its configuration is unknown, pass `config`.
     const struct machine_config *predecessor;
     // The predecessor runs on another host, and is described with this host's paths. It then holds
     // only disks and UEFI variables.
@@ -30,7 +30,8 @@ struct machine_trial {
     // One bit for each disk that a cluster creates before the start, if the disk has a size or a
     // base, and one for each disk that it replaces by a file which doesn't exist yet.
     unsigned new_disks, replaced_disks;
-    // One bit for each volume that a pool makes before the start. Its description may have no size.
+    // One bit for each volume that a pool makes before the start. Its configuration may have no
+    // size.
     unsigned new_volumes;
     // One bit for each NIC in a network of the cluster. A host has such a network only while one
     // of its machines needs it, and sets it up before the start.
@@ -43,13 +44,13 @@ struct machine_trial {
     bool lacks_devices; // in the trial's process: a device was left out
 };
 
-// Runs the trial, and returns when its process and its helpers have ended. Returns 0, or -errno
+// Runs the trial, and returns when its process and its helpers have exited. Returns 0, or -errno
 // with the message that the start would give: -ETIMEDOUT if the trial hangs.
 int machine_trial_run(struct machine_trial *trial, struct error *err);
 
-// For ferry-machine: reads what machine_trial_run() has sent, except the description of the start.
-// `trial` then borrows strings from `object`, and may point to `predecessor`, which begins zeroed
-// and which the caller frees. Returns 0 or -errno with a message.
+// For ferry-machine: reads what machine_trial_run() has sent, except the configuration of the
+// start. `trial` then borrows strings from `object`, and may point to `predecessor`, which starts
+// zeroed and which the caller frees. Returns 0 or -errno with a message.
 int machine_trial_from_json(struct machine_trial *trial, const json_t *object,
                             struct machine_config *predecessor, struct error *err);
 // Returns the predecessor if it runs on this host, and otherwise NULL.

@@ -39,7 +39,7 @@ static void next_start_merge_disk(struct disk_config *next, const struct disk_co
 }
 
 // The target saves exactly the disks that arrive, because its inventory is derived from the
-// description.
+// configuration.
 static void next_start_merge_disks(struct machine_config *next,
                                    const struct machine_config *running,
                                    const struct machine_config *saved)

@@ -55,7 +55,7 @@ static int peer_request_grant_nics(const struct machine_offer *offer,
     return r;
 }
 
-// Files are recognised by their probe locks, or copied (incoming_files.h). A server can't be.
+// Files are recognized by their probe locks, or copied (incoming_files.h). A server can't be.
 static int peer_request_grant_disks(const struct machine_offer *offer,
                                     const struct machine_config *known,
                                     struct machine_config *devices, struct error *err)

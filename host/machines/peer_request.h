@@ -4,7 +4,7 @@
 
 #include "vmm/config/machine_offer.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct peer_request {
     // The guest's hardware now and at the next start, with the settings that this host grants.
     // Disks have no paths.

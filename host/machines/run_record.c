@@ -130,7 +130,7 @@ int run_record_describe(const json_t *record, struct machine_config *config, str
 
 // ---- changes ----
 
-// Each function applies a request to the description, and returns 0 or -errno with a message.
+// Each function applies a request to the configuration, and returns 0 or -errno with a message.
 typedef int run_record_edit(struct machine_config *config, const json_t *request,
                             struct error *err);
 

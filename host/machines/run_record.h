@@ -1,7 +1,7 @@
-// The run record says what this host has given to a running machine: the description with which the
-// process has started, and each later change. It is a file beside the machine's runtime directory,
-// where the sandboxed process can't reach it. So no command has to ask a machine for its paths,
-// ports or limits (docs/internals/gate.md).
+// The run record says what this host has given to a running machine: the configuration with which
+// the process has started, and each later change. It is a file beside the machine's runtime
+// directory, where the sandboxed process can't reach it. So no command has to ask a machine for its
+// paths, ports or limits (docs/internals/gate.md).
 //
 //   {"pid": N, "pid_namespace": N, "birth": "...", "description": {...},
 //    "cluster_name": "web", "ssh_port": N}
@@ -26,7 +26,7 @@ const char *run_record_machine_path(struct control_client *machine,
                                     char path[LOCAL_SOCKET_PATH_LIMIT]);
 // Returns the record as a new object, or NULL if there is none.
 json_t *run_record_read(struct control_client *machine);
-// Replaces `config`, which may be zeroed, by a record's description. Returns 0 or -errno with a
+// Replaces `config`, which may be zeroed, by a record's configuration. Returns 0 or -errno with a
 // message.
 int run_record_describe(const json_t *record, struct machine_config *config, struct error *err);
 // The same for a machine of this host, by its name, without the disks that its guest has released.

@@ -40,7 +40,7 @@ static bool running_disks_is_unlocked(const struct disk_config *disk)
 
 struct open_file {
     struct stat st;
-    int deleted; // a descriptor for reading if the file has no name any more, or -1
+    int deleted; // a descriptor for reading if the file no longer has a name, or -1
     char *former_path;
     char *name;    // as the kernel shows it, or NULL
     char link[48]; // its path in /proc

@@ -8,10 +8,10 @@
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
-// `running` is the description with which the machine runs. Returns -ESTALE with a message if
-// another file has taken the path of a disk that the machine writes to. Such a file lacks the
-// machine's lock. Don't call this while the machine migrates, because it then releases its locks.
-// The same file is accepted after a remount, even though its lock was lost.
+// `running` is the configuration with which the machine runs. Returns -ESTALE with a message if
+// another file has taken the path of a disk that the machine writes to. Such a file doesn't have
+// the machine's lock. Don't call this while the machine migrates, because it then releases its
+// locks. The same file is accepted after a remount, even though its lock was lost.
 int running_disks_check_same_files(const struct runtime_dir *dir, const char *name,
                                    const struct machine_config *running, struct error *err);
 

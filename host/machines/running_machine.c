@@ -211,11 +211,11 @@ static int running_machine_add_nics(struct machine_config *config,
     return r;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 // Takes the settings from `record`, with two exceptions that the process reports. One is the boot
 // order, which changes when a disk is removed. The other applies if `is_saved`: the guest's
-// hardware settings, which may have been changed in the saved description for the next start.
+// hardware settings, which may have been changed in the saved configuration for the next start.
 static int running_machine_add_settings(struct machine_config *config,
                                         const struct machine_config *record, bool is_saved,
                                         const struct guest_hardware *hardware, struct error *err)

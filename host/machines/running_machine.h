@@ -7,7 +7,7 @@
 #include "base/control/control_client.h"
 #include "vmm/config/machine_offer.h"
 
-// Asks the process for its description. Free `offer` even after a failure.
+// Asks the process for its configuration. Free `offer` even after a failure.
 int running_machine_ask(struct control_client *machine, struct machine_offer *offer,
                         struct error *err);
 
@@ -26,7 +26,7 @@ struct unknown_devices {
 };
 
 // Fills `config`, which the caller frees even after a failure. Without a run record, the saved
-// description is used. Returns -ENODATA if there is neither.
+// configuration is used. Returns -ENODATA if there is neither.
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,
                              const char *name, struct machine_config *config,
                              struct unknown_devices *unknown, struct error *err);

@@ -2,7 +2,7 @@
 //
 // The file "command" in the machine's data directory has entries KEY=VALUE that each end with a
 // zero byte, because arguments needn't be UTF-8. Variables are often secrets. So only the owner can
-// read the file, and it is no part of the description. It goes where the guest's memory and
+// read the file, and it is no part of the configuration. It goes where the guest's memory and
 // disks go: into backups, and through migrations.
 //
 // Functions that return an int return 0, or -errno with a message.
@@ -18,7 +18,7 @@
 
 #define SAVED_COMMAND_FILE "command"
 // `ferry COMMAND_PROGRAM RUNTIME_DIR NAME` runs the saved command in a machine that has just
-// started. The program ends when a process in the background has connected to the machine.
+// started. The program exits when a process in the background has connected to the machine.
 // Two optional arguments, `moves` and a size limit, make it take over a migrated command.
 #define COMMAND_PROGRAM "__command"
 
@@ -41,7 +41,8 @@ bool saved_command_is_left_out(const struct runtime_dir *dir, const char *runtim
 // Leaves `arguments` NULL if the machine has no command. Free `command` also after a failure.
 int saved_command_read(const char *runtime_dir, const char *name, struct saved_command *command,
                        struct error *err);
-// The same before a start. It also fails if a machine with this description can't run the command.
+// The same before a start. It also fails if a machine with this configuration can't run the
+// command.
 int saved_command_read_for(const char *runtime_dir, const struct machine_config *config,
                            struct saved_command *command, struct error *err);
 void saved_command_free(struct saved_command *command);

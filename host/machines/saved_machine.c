@@ -208,7 +208,7 @@ static void saved_machine_record_links(const char *runtime_dir)
         mkdir(done, 0700);
 }
 
-// The disks that the new configuration lacks stay in the inventory.
+// The disks that the new configuration doesn't have stay in the inventory.
 static int saved_machine_print(const char *runtime_dir, const struct machine_config *config,
                                FILE *stream, struct error *err)
 {

@@ -1,5 +1,5 @@
-// What remains of a machine when it has ended: its description, its own disk, its UEFI variables
-// and its seed. `ferry start` starts it again, and `ferry rm` removes all of it.
+// What remains of a machine when it has stopped: its configuration, its own disk, its UEFI
+// variables and its seed. `ferry start` starts it again, and `ferry rm` removes all of it.
 //
 //   DIR/NAME/description.json   as `ferry inspect` prints it
 //   DIR/NAME/description.next   the same for a machine that is migrating back
@@ -47,7 +47,7 @@ void saved_machine_note_file(const char *runtime_dir, const char *name, const ch
 // Whether the machine is saved. Needs no claim.
 bool saved_machine_exists(const char *runtime_dir, const char *name);
 // Whether the machine has a data directory. An interrupted `ferry run` or `ferry rm` can leave one
-// without a description. Needs no claim.
+// without a configuration. Needs no claim.
 bool saved_machine_has_directory(const char *runtime_dir, const char *name);
 // Whether the machine has files of its own, such as a disk. Needs no claim.
 bool saved_machine_has_files(const char *runtime_dir, const char *name);
@@ -58,8 +58,8 @@ bool saved_machine_is_being_created(const char *runtime_dir, const char *name);
 int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err);
 int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct error *err);
 
-// Saves the description, and replaces an earlier one. The file is durable when this returns 0. The
-// directory must exist: see saved_migration_open().
+// Saves the configuration, and replaces an earlier one. The file is durable when this returns 0.
+// The directory must exist: see saved_migration_open().
 int saved_machine_write(const char *runtime_dir, const struct machine_config *config,
                         struct error *err);
 // Stages the configuration of a returning machine. Its other files are staged with this suffix too.
@@ -72,11 +72,11 @@ void saved_machine_discard_next(const char *runtime_dir, const char *name);
 // Both return 0 or -errno with a message.
 int saved_machine_use_next(const char *runtime_dir, const char *name, struct error *err);
 int saved_machine_sync(const char *runtime_dir, const char *name, struct error *err);
-// Reads this host's description of an incoming machine that was here before. Returns false if there
-// is none. Needs no claim.
+// Reads this host's configuration of an incoming machine that was here before. Returns false if
+// there is none. Needs no claim.
 bool saved_machine_read_same(const char *runtime_dir, const struct machine_config *config,
                              struct machine_config *saved);
-// Changes the description: reads it into `config`, calls edit(), checks the result and saves it.
+// Changes the configuration: reads it into `config`, calls edit(), checks the result and saves it.
 // The change applies at the next start, so the machine may be running. Needs no claim. Returns 0 or
 // -errno with a message.
 int saved_machine_edit(const char *runtime_dir, const char *name, struct machine_config *config,
@@ -90,8 +90,8 @@ int saved_machine_read(const char *runtime_dir, const char *name, struct machine
 // none, or -errno with a message: -EBUSY if the machine is being created, or runs with another
 // runtime directory, or its disk is in use, or another machine needs one of its files.
 int saved_machine_remove(const char *runtime_dir, const char *name, struct error *err);
-// Like saved_machine_remove(), but also removes the logs of the ended machine, and claims the name
-// itself. Returns 0 or -errno with a message: -EBUSY if the machine is running.
+// Like saved_machine_remove(), but also removes the logs of the stopped machine, and claims the
+// name itself. Returns 0 or -errno with a message: -EBUSY if the machine is running.
 int saved_machine_remove_whole(const struct runtime_dir *dir, const char *runtime_dir,
                                const char *name, struct error *err);
 // Sets or clears the hold on a machine whose disk has the only copy of a command's results. A held
@@ -151,8 +151,8 @@ int saved_migration_open(const char *runtime_dir, const char *name, bool create,
 enum saved_migration saved_migration_read(const char *runtime_dir, const char *name);
 enum saved_migration saved_migration_read_details(const char *runtime_dir, const char *name,
                                                   struct outgoing_record **outgoing);
-// Cancels the pending restart of an ended machine, by recording that a user has stopped it. Needs
+// Cancels the pending restart of a stopped machine, by recording that a user has stopped it. Needs
 // no claim. Returns false if the machine has no restart policy, or runs.
 bool saved_machine_stop_restarts(const char *runtime_dir, const char *name);
-// Lets an ended machine start at the next boot as if it hadn't been stopped.
+// Lets a stopped machine start at the next boot as if it hadn't been stopped.
 void saved_machine_forget_stop(const char *runtime_dir, const char *name);

@@ -23,7 +23,7 @@
 
 #define MEMORY_FILE "memory"
 #define RECORD_FILE "memory.json"
-#define DETAILS     "saved_memory" // the record's only member that is no part of the description
+#define DETAILS     "saved_memory" // the record's only member that is no part of the configuration
 
 enum { HEADER_SIZE = 4096, SERVER_END_MS = 60000, POLL_MS = 10 };
 
@@ -151,7 +151,7 @@ static int saved_memory_copy(struct control_client *client, const char *path, st
     return whole_file_end(&file, r, err);
 }
 
-// The server of a qcow2 disk writes to the file once more after the machine's end.
+// The server of a qcow2 disk writes to the file once more after the machine stops.
 static void saved_memory_await_server(const struct disk_config *disk)
 {
     struct retry retry = retry_begin(SERVER_END_MS, POLL_MS);

@@ -3,7 +3,7 @@
 //
 //   DIR/NAME/memory        a snapshot's file (migrate/snapshot/snapshot.h), unless the user has
 //                          named another one
-//   DIR/NAME/memory.json   the description with which the machine ran, and the stamps of its disks
+//   DIR/NAME/memory.json   the configuration with which the machine ran, and its disks' stamps
 //
 // The machine's process writes the first file, so files and networks only come from the second one.
 // Functions that return an int return 0, or -errno with a message.
@@ -24,7 +24,7 @@ struct saved_memory {
 };
 
 enum saved_memory_place saved_memory_find(const char *runtime_dir, const char *machine);
-// Ends the machine. After a failure, it continues as before.
+// Stops the machine. After a failure, it continues as before.
 int saved_memory_write(const struct saved_memory *request, struct error *err);
 // Starts the machine from its memory, which can't be used again afterwards.
 int saved_memory_continue(const struct saved_memory *request, struct error *err);

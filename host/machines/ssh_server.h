@@ -15,7 +15,7 @@ bool ssh_server_is_reachable(const struct machine_config *config);
 // Returns false if the machine has no address yet. `config` is a struct machine_config.
 bool ssh_server_find(const void *config, struct sockaddr_in *server);
 // Connects to the SSH server of a cluster's machine that runs on this host: at the port that this
-// host has chosen, or else in one of the named networks of the description in the cluster's
+// host has chosen, or else in one of the named networks of the configuration in the cluster's
 // record. Returns a socket, -EAGAIN if the server doesn't answer yet, or another -errno with a
 // message.
 int ssh_server_connect(struct control_client *machine, const struct machine_config *record,

@@ -1,5 +1,5 @@
-// The parameters that a machine's process needs besides the machine's description. They are passed
-// as a JSON document (machine_program.h).
+// The parameters that a machine's process needs besides the machine's configuration. They are
+// passed as a JSON document (machine_program.h).
 #pragma once
 
 #include <stdbool.h>
@@ -25,18 +25,19 @@ struct start_request {
     // Called once the machine runs. May be NULL.
     void (*started)(void *opaque, const char *name);
     void *opaque;
-    // The migration target of an incoming machine, which then owns the description. Otherwise NULL.
+    // The migration target of an incoming machine, which then owns the configuration. Otherwise
+    // NULL.
     struct migration_target *incoming;
     // Where the request for an incoming machine comes from: ORIGIN_SSH or ORIGIN_PEER. 0 if there
     // is
     // only the stream.
     enum config_origin origin;
-    // The settings that the request asks for: the description in the source's own record, or what
+    // The settings that the request asks for: the configuration in the source's own record, or what
     // this host grants a peer (peer_request.h). NULL if the source has no record.
     const struct machine_config *requested;
-    const struct machine_config *next_start; // the same for its saved description, or NULL
+    const struct machine_config *next_start; // the same for its saved configuration, or NULL
     struct incoming_files incoming_files;    // the incoming machine's files on this host
-    // The snapshot of a restored machine, which then owns the description. Otherwise NULL.
+    // The snapshot of a restored machine, which then owns the configuration. Otherwise NULL.
     struct snapshot_file *snapshot;
     // For incoming and restored machines: the name that the machine gets (NULL: it keeps its own),
     // and the host resources that it may use.
@@ -53,11 +54,11 @@ struct start_request {
     bool force;
     // In the machine's process: the disks are known to fit the snapshot, whatever their times are.
     bool has_checked_disks;
-    // Keep the description for `ferry start` (host/machines/saved_machine.h).
+    // Keep the configuration for `ferry start` (host/machines/saved_machine.h).
     bool save;
     bool paused; // the guest doesn't run until it is resumed
-    bool again;  // the description is a saved one
-    // The guest doesn't run: the machine is paused from its start, migrates, and ends. Set on both
+    bool again;  // the configuration is a saved one
+    // The guest doesn't run: the machine is paused from its start, migrates, and exits. Set on both
     // source and target.
     bool offline;
     int record; // the migration record from saved_migration_open(); 0: the process opens it
@@ -70,7 +71,7 @@ struct start_request {
     const struct disk_expectation *expected;
     bool sandbox_off;
     uint64_t timeout_ns; // the machine is killed after this time, with STATUS_TIMEOUT; 0: never
-    // The starter is going to connect to ferry-guest. The process doesn't end before that, so that
+    // The starter is going to connect to ferry-guest. The process doesn't exit before that, so that
     // the starter learns of an early crash, and kills the machine if the starter never comes.
     bool awaits_client;
     bool no_command; // a saved machine boots without its saved command (saved_command.h)

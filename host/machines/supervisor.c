@@ -121,10 +121,10 @@ static void wait_ms(uint64_t ms)
     TEMP_FAILURE_RETRY(nanosleep(&pause, &pause));
 }
 
-// The file RESTART_LOCK, which is held until this process ends.
+// The file RESTART_LOCK, which is held until this process exits.
 static int restart_lock = -1;
 
-// The file is empty until supervisor_cancel_restart() enlarges it.
+// The file is empty until supervisor_cancel_restart() grows it.
 static bool restart_is_cancelled(int lock)
 {
     struct stat st;
@@ -259,7 +259,7 @@ static void restart(const struct supervisor_task *task, enum supervisor_report e
 
 // ---- the process ----
 
-// Receives the next report, or 0 when the machine's process has ended.
+// Receives the next report, or 0 when the machine's process has exited.
 static enum supervisor_report supervisor_receive(int socket)
 {
     uint8_t report;
@@ -498,7 +498,8 @@ static void supervisor_run(int socket, const void *opaque)
     uint64_t start = clock_monotonic_ns();
     report = supervisor_receive(socket);
     // Wait for the machine's process to exit, which releases its locks. The exception is a
-    // temporary machine that has reported its end: its process is waiting for the removal below.
+    // temporary machine that has reported that it stopped: its process is waiting for the removal
+    // below.
     if (!report || !temporary)
         poll(&(struct pollfd){.fd = HELPER_FIRST_FD, .events = POLLIN}, 1, -1);
     if (temporary && !saved_machine_is_disposable(task.runtime_dir, task.config->name)) {

@@ -1,6 +1,6 @@
 // The supervisor is a process beside a machine. It does what the machine's sandboxed process can't:
 //
-// - start the machine again when it has ended (--restart),
+// - start the machine again when it has stopped (--restart),
 // - remove a temporary machine (--rm),
 // - remove the new disks and the new configuration of a start that has failed,
 // - replace the old copy of a machine that comes back from another host,
@@ -64,17 +64,17 @@ enum supervisor_report {
 // starts.
 #define SUPERVISOR_RESTARTS "FERRY_RESTARTS"
 
-// For a process that is going to start an ended machine again. Until that process ends,
+// For a process that is going to start a stopped machine again. Until that process exits,
 // supervisor_is_restarting() is true. `failure` is why its last attempt has failed, or NULL.
 void supervisor_announce_restart(const char *runtime_dir, const char *name,
                                  const struct error *failure);
 // Returns false if a user has started, stopped or removed the machine meanwhile, or has taken its
 // restart policy away.
 bool supervisor_may_restart(const char *runtime_dir, const char *name);
-// Whether a supervisor is about to start this ended machine again.
+// Whether a supervisor is about to start this stopped machine again.
 bool supervisor_is_restarting(const struct runtime_dir *dir, const char *runtime_dir,
                               const char *name);
-// For a command that ends a machine: waits for a restart that is under way, and prevents the next
+// For a command that stops a machine: waits for a restart that is under way, and prevents the next
 // one until the returned descriptor is closed. Call saved_machine_stop_restarts() before that. May
 // return -1.
 int supervisor_hold_back(const struct runtime_dir *dir, const char *runtime_dir, const char *name);
@@ -92,7 +92,8 @@ int supervisor_hold_macvtaps(int supervisor, const struct machine_config *config
 int supervisor_switch_macvtaps(int supervisor, const struct machine_config *config,
                                struct error *err);
 // Reports to the supervisor; does nothing if `supervisor` is -1. When the machine's process reports
-// that the guest has ended, it must have closed its disks, and must still hold the machine's name.
+// that the guest has stopped, it must have closed its disks, and must still hold the machine's
+// name.
 void supervisor_notify(int supervisor, enum supervisor_report report);
 // Waits for the supervisor's answer to SUPERVISOR_STARTING or SUPERVISOR_UNDECIDED. Returns 0 or
 // -errno with a message.

@@ -96,7 +96,7 @@ static int trial_try_device(const struct disk_config *disk, bool is_held, struct
     return 0;
 }
 
-// Opens and locks the image as a start does, and closes it at once.
+// Opens and locks the image as a start does, and closes it immediately.
 static int trial_try_image(const struct machine_trial *trial, const struct disk_config *disk,
                            struct error *err)
 {
@@ -229,7 +229,7 @@ static const struct disk_config *trial_find_client(const struct machine_config *
     return same;
 }
 
-// Some NBD servers end with their first client, so the trial of a stopped machine leaves them
+// Some NBD servers exit with their first client, so the trial of a stopped machine leaves them
 // alone. Others serve one client at a time, and are silent while the predecessor is connected.
 // Returns 1 in both cases.
 static int trial_open_nbd_disk(struct machine_trial *trial, const struct disk_config *disk,

@@ -3,7 +3,7 @@
 // and takes its lock. A trial calls the same functions, but keeps no lock, and gives the machine
 // only descriptors through which it can change nothing.
 //
-// Functions return 0 or -errno with a message. They adapt `config`, the trial's own description.
+// Functions return 0 or -errno with a message. They adapt `config`, the trial's own configuration.
 #pragma once
 
 #include "host/machines/machine_trial.h"
@@ -14,13 +14,13 @@
 int trial_prepare_disks(struct machine_trial *trial, struct machine_config *config,
                         struct error *err);
 // Opens the disks for reading, with their helpers. Removes those whose server can't be tried. The
-// caller closes `files`, also after a failure.
+// caller closes `files`, even after a failure.
 int trial_open_disks(struct machine_trial *trial, struct machine_config *config,
                      struct machine_files *files, struct error *err);
 // Returns a descriptor with a private copy of config->firmware_vars, or -errno with a message.
 int trial_open_variables(const struct machine_trial *trial, const struct machine_config *config,
                          struct error *err);
 // Keeps the trial from allocating the guest's memory, which the predecessor may still have. Returns
-// 1 if the host refuses even to map that memory until the predecessor has ended.
+// 1 if the host refuses even to map that memory until the predecessor has exited.
 int trial_prepare_memory(struct machine_trial *trial, struct machine_config *config,
                          struct error *err);

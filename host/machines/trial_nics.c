@@ -195,7 +195,7 @@ int trial_try_socket(const struct machine_trial *trial, const char *path, struct
 {
     struct error why = {0};
     int r = local_socket_check_path(path, &why);
-    // The helper of a machine that has just ended keeps its socket for a moment.
+    // The helper of a machine that has just stopped keeps its socket for a moment.
     struct retry retry = retry_begin(SOCKET_RELEASE_MS, SOCKET_PAUSE_MS);
     while (r == -EADDRINUSE && !trial->predecessor && retry_pause(&retry))
         r = local_socket_check_path(path, &why);
@@ -220,7 +220,7 @@ int trial_listen(const struct machine_trial *trial, const char *path, struct err
     return r;
 }
 
-// ---- a description that hinders itself ----
+// ---- a configuration that hinders itself ----
 
 static int trial_check_distinct_ports(const struct machine_config *config, struct error *err)
 {
@@ -276,7 +276,7 @@ static bool trial_tap_is_held(const struct machine_trial *trial, const struct ne
 }
 
 // A tap with one queue refuses a second process. A tap with more would send it some of the
-// predecessor's frames, so those queues are closed at once.
+// predecessor's frames, so those queues are closed immediately.
 static int trial_open_held_tap(const struct net_config *net, int fds[MACHINE_NET_QUEUES_LIMIT],
                                struct error *err)
 {
@@ -296,7 +296,7 @@ static int trial_discard_port(void *opaque, int fd, bool is_tcp, uint16_t guest_
     return 0;
 }
 
-// This process opens the free ports, and closes them at once. The helper gets none, because it
+// This process opens the free ports, and closes them immediately. The helper gets none, because it
 // would accept clients, and hold the ports for a moment after the trial.
 static int trial_open_user_net(const struct machine_trial *trial, const struct net_config *net,
                                int fds[MACHINE_NET_QUEUES_LIMIT], struct error *err)

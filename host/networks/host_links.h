@@ -36,7 +36,7 @@ struct host_links {
 
 #define auto_host_links __attribute__((cleanup(host_links_free)))
 
-// Returns 0, or -errno with a message. The caller frees `host`, also after an error.
+// Returns 0, or -errno with a message. The caller frees `host`, even after an error.
 int host_links_read(struct host_links *host, struct error *err);
 void host_links_free(struct host_links *host);
 // These two return NULL if there is no such interface.

@@ -2,7 +2,7 @@
 //
 // Unlike a tap, a macvtap doesn't vanish with its descriptors. So each one lives in a network
 // namespace of its own, which only those descriptors keep alive. Then none is left behind, however
-// the machine ends, and the host's programs don't see it. Functions return 0, or -errno with a
+// the machine stops, and the host's programs don't see it. Functions return 0, or -errno with a
 // message. They need root.
 #pragma once
 

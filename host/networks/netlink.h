@@ -16,7 +16,7 @@ struct netlink_bytes {
 struct netlink_query {
     int protocol;     // NETLINK_ROUTE or NETLINK_NETFILTER
     uint16_t type;    // such as RTM_GETLINK
-    const void *head; // such as a struct ifinfomsg; each answer begins with the same type
+    const void *head; // such as a struct ifinfomsg; each answer starts with the same type
     size_t head_size;
     struct {
         uint16_t type;

@@ -88,7 +88,7 @@ int network_lock_if_any(void)
     return network_lock(true, NULL);
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 static json_t *network_cluster_to_json(const struct network_in_cluster *cluster)
 {

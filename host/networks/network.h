@@ -15,12 +15,12 @@
 //   DIR/.firewall-off           exists after `ferry net firewall off`
 //
 // DIR is "networks" in the data directory (base/files/data_dir.h). Interfaces, rules and dnsmasq
-// are gone after a reboot of the host. The next machine that joins the network, or `ferry net up`,
+// are lost after a reboot of the host. The next machine that joins the network, or `ferry net up`,
 // recreates them (network_state.h).
 //
 // A tap lives as long as the machine's process has it open. So no tap is left behind, however the
-// machine ends. DIR itself is locked with flock() while a function changes something. All functions
-// need CAP_NET_ADMIN, and return 0 or -errno with a message.
+// machine stops. DIR itself is locked with flock() while a function changes something. All
+// functions need CAP_NET_ADMIN, and return 0 or -errno with a message.
 #pragma once
 
 #include <jansson.h>
@@ -57,7 +57,7 @@ struct network {
     uint32_t vxlan;                                     // the VXLAN ID; 0: no tunnel
     char peers[NETWORK_PEERS_LIMIT][NETWORK_PEER_SIZE]; // the other hosts: names or IPv4 addresses
     unsigned peer_count;
-    bool filters; // the guests' frames are checked; false if the description lacks the key
+    bool filters; // the guests' frames are checked; false if the description doesn't have the key
     struct network_in_cluster cluster;
 };
 
@@ -82,7 +82,7 @@ int network_define(struct network *network, bool replaces, struct error *err);
 int network_read(struct network *network, const char *name, struct error *err);
 // Writes the network's whole state anew, and connects its machines again.
 int network_up(const char *name, struct error *err);
-// Repairs what differs in each network that is up. Returns the first error, but goes on after it.
+// Repairs what differs in each network that is up. Returns the first error, but continues after it.
 // Returns -EAGAIN while another process changes a network.
 int network_repair_all(struct error *err);
 // These two return -EBUSY if a machine is connected. The first one keeps the description.

@@ -33,7 +33,7 @@ enum { ARGUMENTS_LIMIT = 32, END_MS = 5000 };
 
 // ---- the process ----
 
-// Returns what follows `begin` in the first argument that begins so, or NULL. Each argument in
+// Returns what follows `begin` in the first argument that starts so, or NULL. Each argument in
 // `line` ends with a zero byte.
 static const char *find_argument(const char *line, ssize_t length, const char *begin)
 {
@@ -319,7 +319,7 @@ static void add_dhcp(struct arguments *arguments, const struct network *network,
         add(arguments, "--dhcp-ignore-names");
 }
 
-// dnsmasq parses what guests send, so it gets none of the caller's secrets. Its first process ends
+// dnsmasq parses what guests send, so it gets none of the caller's secrets. Its first process exits
 // when the server runs.
 static int network_dns_spawn(const char *const *arguments, struct error *err)
 {
@@ -390,7 +390,7 @@ int network_dns_start(const struct network *network, const char *directory, stru
         r = network_find_router(network, &router, err);
     if (!r)
         r = networks_network_dns_start(network, router, directory, err);
-    // dnsmasq serves all machines of the network, so it must not end with the scope of the first.
+    // dnsmasq serves all machines of the network, so it must not exit with the scope of the first.
     const pid_t server = r ? 0 : network_dns_read_pid(directory);
     if (server)
         systemd_scope_adopt("dns", network->name, server);

@@ -12,7 +12,7 @@ bool network_dns_is_running(const char *directory);
 bool network_dns_is_out_of_reach(const char *directory);
 // Whether the server is running, and was started with this version's options.
 bool network_dns_is_current(const char *directory);
-// Makes this inotify descriptor report the end of the server. Returns whether the server runs.
+// Makes this inotify descriptor report the server's exit. Returns whether the server runs.
 bool network_dns_watch(const char *directory, int inotify);
 // Runs dnsmasq without starting a server.
 int network_dns_try(struct error *err);

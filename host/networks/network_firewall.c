@@ -19,7 +19,7 @@ enum { COMMENT_SIZE = 48, CHAINS_LIMIT = 3 };
 // ---- which firewalls the host has ----
 
 // Docker and ufw keep their rules in the table "filter" of iptables. Both leave foreign rules in
-// these chains alone, also when they restart or reload.
+// these chains alone, even when they restart or reload.
 static const struct iptables_user {
     const char *name;
     const char *own_chain;            // shows that the firewall is in use
@@ -328,7 +328,7 @@ static int firewall_change_rules(const struct firewalls *all, struct firewall_ch
 
 // ---- firewalld ----
 
-// `scope` is "--permanent", or any harmless option for the present state.
+// `scope` is "--permanent", or any harmless option for the current state.
 static int firewalld_change_zone(const char *program, const char *scope, const char *verb,
                                  const struct network *network, struct error *err)
 {
@@ -443,7 +443,7 @@ static bool firewall_chain_knows(const struct firewalls *all, const json_t *chai
            host_filter_has_rule(&rules, prefix, NULL);
 }
 
-// Whether ferry opens the chain by itself.
+// Whether ferry opens the chain itself.
 static bool firewall_chain_is_served(const struct firewalls *all, const json_t *chain)
 {
     const bool is_forward = strcmp(json_field_text(chain, "hook"), "forward") == 0;

@@ -232,7 +232,7 @@ static bool network_is_own_address(const struct ifaddrs *all, const char *text)
     return is_own;
 }
 
-// Finds the addresses of --peers, without this host's own. The caller releases the array, also
+// Finds the addresses of --peers, without this host's own. The caller releases the array, even
 // after an error.
 static int network_resolve_peers(const struct network *network, json_t **peers, struct error *err)
 {
@@ -514,7 +514,7 @@ int network_links_make(const struct network *network, const struct host_links *h
 }
 
 // Disables IPv6 on the interface, so that the host sends no solicitations through it. Errors are
-// ignored, because a kernel without IPv6 lacks the setting.
+// ignored, because a kernel without IPv6 doesn't have the setting.
 static void network_interface_silence(const char *interface)
 {
     char path[64];
@@ -571,8 +571,8 @@ int network_links_down(const struct network *network, struct error *err)
 }
 
 // A bridge without an address of its own takes the lowest one of its ports, and the host's
-// neighbours then lose the host. A tap's address is higher than any interface's, which leaves only
-// bridges that have no other port. Their present address is made their own.
+// neighbors then lose the host. A tap's address is higher than any interface's, which leaves only
+// bridges that have no other port. Their current address is made their own.
 static int network_keep_bridge_address(const struct network *network, struct error *err)
 {
     char mac[NET_MAC_TEXT_SIZE];

@@ -44,7 +44,7 @@ int network_links_set_peers(const struct network *network, const json_t *peers, 
 int network_links_read_peers(const struct network *network, json_t *peers, struct error *err);
 // Checks that the uplink of a cluster's network can be used, without harm to the host.
 int network_links_check_uplink(const struct network *network, struct error *err);
-// Connects a tap. With `publishes`, its published ports begin to work (network_publish.h).
+// Connects a tap. With `publishes`, its published ports start to work (network_publish.h).
 int network_links_attach(const struct network *network, const char *tap, bool publishes,
                          struct error *err);
 // Lets ip configure a tap, which stays down and unconnected.

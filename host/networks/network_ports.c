@@ -186,7 +186,7 @@ static int network_port_choose_address(const struct network *network, const char
     if (*address || network_port_choose_free(network, nic->mac, leases, address, err) == 0)
         return 0;
     // No address is free. If only this host's machines are connected, DHCP leases without a port
-    // belong to machines that have ended, so their addresses can be reused.
+    // belong to machines that have stopped, so their addresses can be reused.
     return network->own_bridge && !network->vxlan
                ? network_port_choose_free(network, nic->mac, ports, address, err)
                : -ENOSPC;

@@ -10,7 +10,7 @@ enum { NETWORK_PORT_LINE_SIZE = 1024 }; // of a port's file; dnsmasq reads no lo
 
 // Returns a new array with an object for each port: "name", "machine_uuid", "interface", "mac", the
 // members of its struct nic_rules, and "forward" if it publishes ports. Removes the files of
-// machines that have ended.
+// machines that have stopped.
 json_t *network_ports_list(const struct network *network, const char *directory);
 // Forgets the machine that had a tap of this name before.
 void network_ports_forget(const char *directory, const char *tap);

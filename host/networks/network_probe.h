@@ -9,7 +9,7 @@
 
 // The first eight bytes of a probe's UDP payload.
 #define NETWORK_PROBE_MAGIC "0xf3e771c2a95d08b6"
-// The names of the two taps begin with this.
+// The names of the two taps start with this.
 #define NETWORK_PROBE_TAPS "ferry-try"
 // The destination that stands for the outside: an address for documentation (RFC 5737).
 #define NETWORK_PROBE_OUTSIDE "198.51.100.1"

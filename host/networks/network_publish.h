@@ -2,7 +2,7 @@
 // ports into the guest's address. A helper reserves the ports, and serves them at localhost
 // (port_relay.h).
 //
-// Nobody may be left to remove a rule when a machine ends, and a stale rule would take the port
+// Nobody may be left to remove a rule when a machine stops, and a stale rule would take the port
 // from the host. So each rule works only while the tap's marker exists: a route for an unused
 // loopback address, which the kernel deletes with the tap.
 #pragma once

@@ -18,7 +18,7 @@ int network_rules_try(const struct network *network, const char *directory, stru
 int network_rules_set_ports(const struct network *network, const char *directory,
                             struct error *err);
 int network_rules_remove(const struct network *network, struct error *err);
-// Whether the filter is gone, as after a reload of the host's firewall. Starts no program.
+// Whether the filter has disappeared, as after a reload of the host's firewall. Starts no program.
 bool network_rules_are_lost(const struct network *network);
 // Whether this version has written the filter, for the host's present firewalls. A filter that a
 // saved rule set has brought back isn't current.

@@ -315,7 +315,7 @@ unsigned network_compare(const struct network *network, const char *directory, j
 
 // ---- applying ----
 
-// Errors are ignored for a tap that is gone, because a machine can end at any time.
+// Errors are ignored for a tap that no longer exists, because a machine can stop at any time.
 static int network_attach_taps(const struct network *network, const char *directory,
                                struct error *err)
 {

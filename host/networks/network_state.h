@@ -15,7 +15,7 @@ enum network_part {
     NETWORK_FORWARDING = 1 << 3,
     NETWORK_FIREWALL = 1 << 4,
     NETWORK_DNS = 1 << 5,
-    NETWORK_RELAYS = 1 << 6, // the listeners at published ports (port_relay.h)
+    NETWORK_RELAYS = 1 << 6, // the listeners on published ports (port_relay.h)
     NETWORK_ALL_PARTS = (1 << 7) - 1,
 };
 

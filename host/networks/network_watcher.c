@@ -111,7 +111,7 @@ static int watcher_watch_files(void)
     return -1;
 }
 
-// Returns a socket that closes when the new process ends, or -1.
+// Returns a socket that closes when the new process exits, or -1.
 static int watcher_start_standby(void)
 {
     char path[32];
@@ -157,13 +157,13 @@ static void watcher_work(void)
 static int watcher_run(void *arguments, struct error *err)
 {
     struct flock whole = {.l_type = F_WRLCK};
-    signal(SIGTERM, SIG_DFL); // no machine's end would end it when the host shuts down
+    signal(SIGTERM, SIG_DFL); // no machine's exit would stop it when the host shuts down
     helper_leave_directory(NULL);
     setenv("FERRY_DATA_DIR", arguments, 1);
     // The programs that the watcher starts must not keep these two.
     fcntl(LOCK_FD, F_SETFD, FD_CLOEXEC);
     fcntl(HELPER_SOCKET, F_SETFD, FD_CLOEXEC);
-    // It serves all machines, so it must not end with the scope of the first.
+    // It serves all machines, so it must not exit with the scope of the first.
     systemd_scope_adopt("firewall", "watcher", getpid());
     if (fcntl(LOCK_FD, F_OFD_SETLKW, &whole) != 0)
         return error_set_errno(err, errno, "cannot lock " WATCHER_LOCK);

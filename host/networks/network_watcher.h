@@ -4,7 +4,7 @@
 // and sleeps until the kernel reports a change.
 //
 // There are two of these processes. One locks DIR/.watcher and works. The other one waits for that
-// lock, so that each replaces the other after a crash. Both end when the file is deleted.
+// lock, so that each replaces the other after a crash. Both exit when the file is deleted.
 //
 // The caller holds the lock of all networks.
 #pragma once
@@ -15,6 +15,6 @@
 
 // Whether a helper of this version watches the networks.
 bool network_watcher_is_running(void);
-// Starts the helper unless it runs, and ends one of another version, which would bring its own
+// Starts the helper unless it runs, and stops one of another version, which would bring its own
 // rules back. Returns 0, or -errno with a message.
 int network_watcher_start(struct error *err);

@@ -156,7 +156,7 @@ static bool relay_flow_step(struct relay_flow *flow)
     return true;
 }
 
-// Returns whether both sides have ended their streams in order.
+// Returns whether both sides have closed their streams in order.
 static bool relay_pump(struct relay_flow flows[2])
 {
     struct pollfd connecting = {.fd = flows[0].to, .events = POLLOUT};
@@ -325,7 +325,7 @@ static int relay_listen(struct relay *relay, const union relay_address *address,
     auto_close int fd = socket(address->any.sa_family, type | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
     if (fd < 0)
         return -errno;
-    if (is_tcp) // connections that have ended don't block the port
+    if (is_tcp) // connections that have closed don't block the port
         relay_enable(fd, SOL_SOCKET, SO_REUSEADDR);
     if (address->any.sa_family == AF_INET) {
         relay_enable(fd, IPPROTO_IP, IP_PKTINFO);
@@ -503,7 +503,7 @@ int port_relay_start(const struct network *network, const json_t *port, struct e
         if (port_forward_check_free(&range.ports, range.is_tcp, err))
             return -EADDRINUSE;
     if (!nic.tap)
-        return 0; // the machine has ended
+        return 0; // the machine has stopped
     struct flock byte = {.l_type = F_WRLCK, .l_start = nic.tap, .l_len = 1};
     auto_close int lock = port_relay_open_locks(O_RDWR | O_CREAT), socket = -1;
     if (lock < 0 || fcntl(lock, F_OFD_SETLK, &byte) != 0)

@@ -6,17 +6,17 @@
 // kernel could translate those only with route_localnet, which opens the host's 127.0.0.1 to the
 // guests whenever the rules are missing.
 //
-// The helper ends with the NIC's tap. While it listens, it locks the byte of DIR/.relays whose
+// The helper exits with the NIC's tap. While it listens, it locks the byte of DIR/.relays whose
 // offset is the tap's index. `port` is an element of network_ports_list(), and the caller holds the
 // lock of all networks.
 #pragma once
 
 #include "host/networks/network.h"
 
-// Whether the NIC publishes ports, and no helper listens at them.
+// Whether the NIC publishes ports, and no helper listens on them.
 bool port_relay_is_missing(const json_t *port);
 // Returns 0 when the helper listens, or -errno with a message: -EADDRINUSE if a port is in use.
 int port_relay_start(const struct network *network, const json_t *port, struct error *err);
-// Waits, for a few seconds at most, until the helpers whose taps are gone have released their
-// ports.
+// Waits, for a few seconds at most, until the helpers whose taps no longer exist have released
+// their ports.
 void port_relay_await_exited(void);

@@ -209,7 +209,7 @@ static bool request_mark_file(struct migration_request *q, const char *path,
     return fd >= 0 && block_image_set_probe(fd, how->read_only, probe) == 0;
 }
 
-// Returns the probe lock by which the target can recognise a file that both hosts reach, or 0.
+// Returns the probe lock by which the target can recognize a file that both hosts reach, or 0.
 static uint64_t request_mark_disk(struct migration_request *q, const struct disk_config *disk)
 {
     struct block_file_config how = {.read_only = disk->read_only};
@@ -305,7 +305,7 @@ static json_t *request_make_preview(struct migration_request *q)
 
 // ---- the request ----
 
-// The target recognises other shared files by their probes. A block device needs --disk, because
+// The target recognizes other shared files by their probes. A block device needs --disk, because
 // the same path often means another device there.
 static bool request_keeps_path(const struct migration_request *q, const struct disk_config *disk)
 {
@@ -340,7 +340,7 @@ static json_t *request_list_devices(const struct migration_request *q)
     return r ? NULL : machine_config_part_to_json(&devices, CONFIG_DEVICES | CONFIG_VSOCK);
 }
 
-// Returns NULL for a description that the machine doesn't have.
+// Returns NULL for a configuration that the machine doesn't have.
 static json_t *request_to_json(const struct machine_config *config)
 {
     return *config->name ? machine_config_to_json(config) : NULL;

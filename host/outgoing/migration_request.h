@@ -20,7 +20,7 @@ struct migration_request {
     char pending[200];           // the names of the settings that change with the next start
     json_t *details;             // the request, without the certificates
     json_t *obstacles, *notes;
-    // Open files that the target can recognise.
+    // Open files that the target can recognize.
     int marked[MACHINE_DISKS_LIMIT * (1 + DISK_BACKING_LIMIT)];
     unsigned marked_count;
 };

@@ -6,7 +6,7 @@
 #include "base/control/control_client.h"
 #include "base/tls/tls_signer.h"
 
-// The source's certificates for a single migration. Initialise with {0}.
+// The source's certificates for a single migration. Initialize with {0}.
 struct migration_keys {
     int fds[3];        // this side's certificate, its key, and the CA
     char paths[3][32]; // of these descriptors

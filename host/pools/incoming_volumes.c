@@ -59,7 +59,7 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const struct inventory_disk old = {
         .path = disk->path,
         .made_by_ferry = facts.made_by_ferry || pool_was_made_for(disk->path, &expected.machine)};
-    // The machine's description names the path, so the copy can't go to a different path.
+    // The machine's configuration names the path, so the copy can't go to a different path.
     if (incoming_disks_find_way(&old) == INCOMING_STAGED)
         return INCOMING_STAGED;
     return old.made_by_ferry && st.st_nlink > 1

@@ -313,7 +313,7 @@ static int pool_dir_remove_disks(const char *directory, const struct pool_remova
     return r;
 }
 
-// Removes a file that is no writable disk. `name` begins with '/'.
+// Removes a file that is no writable disk. `name` starts with '/'.
 static int pool_dir_remove_file(const char *directory, const char *name,
                                 const struct pool_removal *removal, struct error *err)
 {

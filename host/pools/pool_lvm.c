@@ -3,7 +3,7 @@
 //
 // A group that several hosts share has sanlock leases (host/disks/sanlock_lease.h): one for each
 // volume, in the small volume NAME.epoch, and one for the group's metadata, which LVM itself
-// doesn't protect against changes by two hosts at once.
+// doesn't protect against changes by two hosts at the same time.
 #include <ctype.h>
 #include <fcntl.h>
 #include <linux/fs.h>
@@ -102,7 +102,7 @@ enum { LOCK_MS = 240000, LOCK_RETRY_MS = 200 };
 
 // Takes the lease in `file`. Waits up to four minutes, because sanlock needs two and a half to
 // declare a lost host dead. Returns the socket that holds the lease. Keep the socket open until the
-// process ends, because sanlock kills the process when it is closed.
+// process exits, because sanlock kills the process when it is closed.
 static int pool_lvm_take_lease(const char *file, struct error *err)
 {
     static int socket = -1;
@@ -391,7 +391,7 @@ static int pool_lvm_space(const struct pool *pool, struct pool_space *out, struc
 
 // ---- using ----
 
-// Activates and refreshes the volume, which another host may have created or enlarged. Ignores
+// Activates and refreshes the volume, which another host may have created or grown. Ignores
 // paths other than /dev/GROUP/NAME with a group that LVM knows.
 static int activate(const char *path, struct error *err)
 {

@@ -69,7 +69,7 @@ struct pool_type {
     // Checks WHERE, and writes the path of the pool. Doesn't touch the storage.
     int (*find)(const char *where, char path[PATH_MAX], struct error *err);
     // Makes the volume, filled with zeros, and tags it with its machine (NULL: no tag). If there is
-    // one of that name already, only enlarges it if it is smaller. Another host may do the same
+    // one of that name already, only grows it if it is smaller. Another host may do the same
     // concurrently.
     int (*create)(const struct pool *pool, const char *volume, uint64_t size,
                   const struct uuid *machine, struct error *err);
@@ -117,7 +117,7 @@ bool pool_is_seed(const char *path, const struct uuid *uuid);
 // The same for a path whose name has POOL_COPIED_PREFIX. The file needn't exist.
 bool pool_is_copied(const char *path, const struct uuid *uuid);
 #define POOL_DIRECTORY_PREFIX "machine-"
-// In a machine's directory, the names of copied kernels and read-only disks begin with this.
+// In a machine's directory, the names of copied kernels and read-only disks start with this.
 #define POOL_COPIED_PREFIX "copied-"
 #define POOL_VOLUME_INFIX  ".machine-"
 // Removes ferry's files from a directory made by pool_make_directory_of() after the machine's

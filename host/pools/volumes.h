@@ -17,7 +17,7 @@ int volumes_name_disk(struct disk_config *disk, const char *pool, const char *na
 
 // The functions below run on hosts, in processes of their own, because storage can hang.
 //
-// Makes volumes, as the cluster lists them in a description. Those that exist are only enlarged.
+// Makes volumes, as the cluster lists them in a configuration. Those that exist are only grown.
 int volumes_make(const json_t *volumes, const struct uuid *machine, FILE *progress,
                  struct error *err);
 // For a trial start: asks the pools whether they could make these volumes, and changes nothing.

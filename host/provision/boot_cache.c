@@ -77,7 +77,7 @@ static json_t *boot_cache_list_texts(const char *const *texts)
     return json_incref(list);
 }
 
-// The key has the whole description, so that no future setting can be forgotten.
+// The key has the whole configuration, so that no future setting can be forgotten.
 static json_t *boot_cache_make_key(const struct boot_cache *cache,
                                    const struct new_machine *machine,
                                    const struct machine_config *config)

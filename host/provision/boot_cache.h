@@ -36,5 +36,5 @@ int boot_cache_introduce(struct boot_cache *cache, struct guest_client *client,
 // command. The caller must have connected to ferry-guest exactly once. Refuses a machine that
 // anything else has touched. A failure doesn't harm the machine.
 int boot_cache_fill(const struct boot_cache *cache, const char *name, struct error *err);
-// Call this when the machine has ended. Deletes a suspect template, so that the next run boots.
+// Call this when the machine has stopped. Deletes a suspect template, so that the next run boots.
 void boot_cache_close(struct boot_cache *cache);

@@ -86,7 +86,7 @@ void boot_reader_start(const struct image *image, uint64_t start_ns)
     char path[PATH_MAX];
     if (image_boot_files_path(image, path, NULL) != 0 || access(path, F_OK) == 0)
         return;
-    // Detach, so that the command's output and terminal are released when the command ends.
+    // Detach, so that the command's output and terminal are released when the command exits.
     if (program_fork_detached() != 0)
         return;
     close_range(STDERR_FILENO + 1, ~0U, 0);

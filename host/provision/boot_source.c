@@ -13,7 +13,7 @@
 #include "host/images/image_format.h"
 #include "host/machines/host_path.h"
 
-// A block device with unrecognised contents counts as a raw disk. Such a regular file is refused,
+// A block device with unrecognized contents counts as a raw disk. Such a regular file is refused,
 // because it may not be a disk at all.
 static int recognise_content(int fd, bool is_device, const char *path, enum boot_source *source,
                              struct error *err)

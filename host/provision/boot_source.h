@@ -15,7 +15,7 @@ enum boot_source {
     BOOT_SOURCE_IMAGE,  // not a file: the name of an image, such as "debian:12"
 };
 
-// Recognises `text`. Text with a slash is always a file. Returns 0, or -errno with a message if the
+// Recognizes `text`. Text with a slash is always a file. Returns 0, or -errno with a message if the
 // file can't be read, or if `text` is neither a file nor the name of an image.
 int boot_source_recognise(const char *text, const struct machine_config *config,
                           enum boot_source *source, struct error *err);

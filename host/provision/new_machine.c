@@ -261,7 +261,7 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     return find_boot_files(machine, config, err);
 }
 
-// Whether `what` names an image in the catalogue or the store. Such an image takes precedence over
+// Whether `what` names an image in the catalog or the store. Such an image takes precedence over
 // a file of the same name in the current directory.
 static bool new_machine_names_image(const char *what)
 {
@@ -383,7 +383,7 @@ int new_machine_choose_size(const struct image *image, uint64_t wanted, uint64_t
     return 0;
 }
 
-// Adds a disk of the machine's own, which begins as a copy of the image.
+// Adds a disk of the machine's own, which starts as a copy of the image.
 static int add_own_disk(const struct new_machine *machine, struct machine_config *config,
                         const struct image *image, const char *file, uint64_t size,
                         struct error *err)
@@ -464,7 +464,7 @@ int new_machine_create(struct new_machine *machine, struct machine_config *confi
         return r;
     machine_config_choose_macs(config); // the seed needs the MAC addresses
     const bool has_seed = new_machine_needs_seed(machine);
-    // Only the catalogue's images are known never to have been a machine.
+    // Only the catalog's images are known never to have been a machine.
     machine->options.login.is_of_clone = machine->is_copy || !*machine->image.distribution;
     if (has_seed)
         r = login_create(config, machine->directory, &machine->options.login, err);

@@ -23,7 +23,7 @@
 enum agent_choice { AGENT_AUTO, AGENT_ON, AGENT_OFF };
 extern const char *const new_machine_agent_names[];
 
-// What `ferry run` and `ferry vm create` need besides the description.
+// What `ferry run` and `ferry vm create` need besides the configuration.
 struct new_machine_options {
     const char *ports[PORT_FORWARDS_LIMIT]; // --publish
     unsigned port_count;
@@ -69,10 +69,10 @@ int new_machine_option_publish(void *options, const char *text, struct error *er
 int new_machine_option_vars(void *config, const char *text, struct error *err);
 int new_machine_option_boot(void *config, const char *text, struct error *err);
 
-// Adds the published ports to the description. Returns 0 or -errno with a message.
+// Adds the published ports to the configuration. Returns 0 or -errno with a message.
 int new_machine_publish(const struct new_machine_options *options, struct machine_config *config,
                         struct error *err);
-// Decides whether the machine gets a guest agent port, once the description is complete.
+// Decides whether the machine gets a guest agent port, once the configuration is complete.
 void new_machine_set_agent(const struct new_machine_options *options,
                            struct machine_config *config);
 
@@ -89,7 +89,7 @@ struct new_machine {
     // Set by new_machine_prepare().
     bool from_iso;
     bool from_image;
-    bool is_copy;     // its disk begins as that of a cached boot
+    bool is_copy;     // its disk starts as that of a cached boot
     bool from_export; // the image is an exported snapshot, whose guest may have no login
     struct image_store store;
     struct image image;        // held until new_machine_end()
@@ -107,7 +107,7 @@ struct new_machine {
 // in machine->chosen. The second function returns 0 or -ENOMEM.
 void new_machine_begin_options(struct machine_config *config);
 int new_machine_end_options(struct new_machine *machine, struct machine_config *config);
-// Adds the image or file `what` to the description. Downloads or imports the image if the store
+// Adds the image or file `what` to the configuration. Downloads or imports the image if the store
 // does not have it. Returns 0 or -errno with a message.
 int new_machine_prepare(struct new_machine *machine, struct machine_config *config,
                         const char *what, struct error *err);

@@ -66,7 +66,7 @@ static int rename_update_login(struct machine_config *config, void *directory, s
     return login_follow_name(config, directory, err);
 }
 
-// Every step can be repeated.
+// Every step is repeatable.
 static int rename_finish(const struct renaming *n, const char *from, const char *to,
                          char *directory, struct error *err)
 {

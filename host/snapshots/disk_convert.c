@@ -51,7 +51,7 @@ static int disk_convert_all(struct machine_config *config, void *converted, stru
                : error_set(err, ENOENT, "machine '%s' has no qcow2 disks", config->name);
 }
 
-// The description may have been saved although that was reported as a failure.
+// The configuration may have been saved although that was reported as a failure.
 static void disk_convert_undo(const char *runtime_dir, const char *name, const json_t *converted)
 {
     auto_inventory struct inventory inventory = {0};

@@ -126,7 +126,7 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
     return 0;
 }
 
-// Replaces the files of a machine that has ended, and starts it if the snapshot has its memory.
+// Replaces the files of a machine that has stopped, and starts it if the snapshot has its memory.
 static int machine_snapshot_replace(const struct machine_snapshot *request,
                                     struct snapshot_restore *restore, int record, struct error *err)
 {
@@ -144,7 +144,7 @@ static int machine_snapshot_replace(const struct machine_snapshot *request,
                : snapshot_restore_commit(restore, err);
 }
 
-// Says what has become of a machine whose restore has failed after the machine was to end.
+// Says what has become of a machine whose restore has failed after the machine was to stop.
 static int machine_snapshot_fail(const struct machine_snapshot *request, struct error *err)
 {
     const char *name = request->machine;
@@ -153,7 +153,7 @@ static int machine_snapshot_fail(const struct machine_snapshot *request, struct 
     return error_prefix(err, "'%s' was left stopped (start it with `ferry start %s`)", name, name);
 }
 
-// The user gives up the present data of the disks that a restore replaces, but not that of others.
+// The user gives up the current data of the disks that a restore replaces, but not that of others.
 static int machine_snapshot_check_deleted(const struct machine_snapshot *request,
                                           const struct snapshot_restore *restore, struct error *err)
 {

@@ -6,5 +6,5 @@
 
 // Opens the file for reading and writing. Returns a descriptor or -errno.
 int saved_changes_open(const struct snapshot_home *home, bool create);
-// Passes the file to a running machine, which saves its maps there when it ends.
+// Passes the file to a running machine, which saves its maps there when it stops.
 void saved_changes_pass(const struct snapshot_home *home, struct control_client *machine);

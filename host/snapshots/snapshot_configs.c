@@ -41,7 +41,7 @@ static bool describe_was_attached(const struct snapshot_home *home, const struct
     return disk && disk->read_only && strcmp(disk->path, then->path) == 0;
 }
 
-// Returns NULL if the disk is gone. The caller checks its contents.
+// Returns NULL if the disk no longer exists. The caller checks its contents.
 static const struct disk_config *describe_find_read_only(const struct snapshot_source *source,
                                                          const struct disk_config *then)
 {
@@ -85,7 +85,7 @@ static int describe_new_disk(const struct snapshot_source *source, struct disk_c
     disk->base = NULL;
     disk_config_make_raw(disk);
     if (disk->cache != BLOCK_CACHE_WRITETHROUGH)
-        disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may lack direct I/O
+        disk->cache = BLOCK_CACHE_WRITEBACK; // the data directory may not support direct I/O
     const bool needs_consent = describe_needs_consent(&source->home, disk);
     r = disk_identity_create(&disk->identity, err);
     disk->identity.needs_consent = needs_consent;

@@ -1,4 +1,4 @@
-// Builds the description that a snapshot of a single host's machine stores, and the description
+// Builds the configuration that a snapshot of a single host's machine stores, and the configuration
 // after a restore.
 //
 // A machine's process may be hostile. So its answers and the memory that it has saved only say
@@ -20,7 +20,7 @@ struct restore_plan {
 // removed. The caller frees plan->config, even after a failure.
 int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_source *source,
                                bool memory, json_t *notes, struct error *err);
-// Fills `next`, which may be zeroed, with the description for the next start of a machine that
+// Fills `next`, which may be zeroed, with the configuration for the next start of a machine that
 // continues from the snapshot's memory as `continued`: it has the changes that were pending when
 // the snapshot was taken. Adds a sentence to `notes` if that undoes later changes.
 int snapshot_describe_next(struct machine_config *next, const struct machine_config *continued,

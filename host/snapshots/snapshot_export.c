@@ -141,7 +141,7 @@ static int export_boot_files(struct snapshot_archive *e, struct error *err)
 
 // ---- the description ----
 
-// Adds to `omitted` the settings of the host that a description has. No archive has those.
+// Adds to `omitted` the settings of the host that a configuration has. No archive has those.
 static void snapshot_export_list_host_settings(const struct machine_config *then,
                                                char omitted[SNAPSHOT_OMITTED_SIZE])
 {
@@ -337,7 +337,7 @@ int snapshot_export(const char *runtime_dir, const char *machine, const char *sn
     int r = snapshot_source_open(&e.source, SNAPSHOTS_OF(runtime_dir, machine), snapshot, err);
     if (!r) // an imported machine boots, so it gets the settings for the next start
         r = machine_config_take(&e.source.then, &e.source.next, CONFIG_ALL & ~CONFIG_DISKS, err);
-    if (!r) // a tar archive begins with the name of its first member
+    if (!r) // a tar archive starts with the name of its first member
         r = whole_file_check_kind(file, DESCRIPTION, "snapshot archive", err);
     if (!r)
         r = whole_file_check_path(file, err);

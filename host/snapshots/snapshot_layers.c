@@ -300,9 +300,9 @@ int snapshot_layers_compare(struct snapshot_layers *below, struct block_reader *
 
 // ---- merging ----
 
-// Copies the blocks that the top layer lacks from the layer below. Their bits aren't set in the map
-// yet, so readers ignore them. If space runs out, the copied blocks are freed: a running machine
-// may need the space.
+// Copies the blocks that the top layer is missing from the layer below. Their bits aren't set in
+// the map yet, so readers ignore them. If space runs out, the copied blocks are freed: a running
+// machine may need the space.
 static int layers_fill(struct snapshot_layers *layers)
 {
     struct block_layer *top = layers->reader.layers, *below = top + 1;

@@ -17,7 +17,7 @@
 // Each open layer takes a descriptor. After this many layers, the next snapshot is a whole copy.
 enum { SNAPSHOT_LAYERS_LIMIT = 256, SNAPSHOT_FILE_NAME_SIZE = 32 };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct snapshot_layers {
     struct block_reader reader;
     unsigned numbers[SNAPSHOT_LAYERS_LIMIT]; // N of each layer

@@ -84,7 +84,7 @@ static int plan_measure_qcow2(const struct disk_config *disk, struct control_cli
     return r;
 }
 
-// Begins a layer over the parent, with the changes that the machine has no dirty bits for. Returns
+// Starts a layer over the parent, with the changes that the machine has no dirty bits for. Returns
 // 1, 0 if the disk needs a whole copy, or -errno with a message. `client` is NULL if the machine
 // doesn't run.
 static int plan_begin_layer(struct snapshot_copy *copy, struct control_client *client,

@@ -20,7 +20,7 @@ struct snapshot_record {
     uint64_t parent_created_ns;
     json_t *files; // one entry for each copy
     json_t *description;
-    json_t *next;           // the description for the next start, if it differs
+    json_t *next;           // the configuration for the next start, if it differs
     json_t *state;          // the size and the checksum of the memory's file
     json_t *read_only_sums; // by the IDs of the disks
 };

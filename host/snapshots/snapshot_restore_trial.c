@@ -86,7 +86,7 @@ int snapshot_restore_try(struct snapshot_restore *restore, struct machine_trial 
     int r = 0;
     struct machine_trial own = *trial;
     own.config = config;
-    // A cluster's machine gets the description that fits its memory only at its start.
+    // A cluster's machine gets the configuration that fits its memory only at its start.
     if (restore->has_memory && !home->config) {
         r = snapshot_file_path(home, json_field_text(restore->record, "snapshot"), "state", state,
                                err);

@@ -1,7 +1,7 @@
 // A snapshot that is open for reading. Restores, copies, exports and checks all read through it.
 //
 // A path in a snapshot's record is a label, and never names a file to write to. Disks are found by
-// their UUID in the machine's current description.
+// their UUID in the machine's current configuration.
 //
 // Functions with `err` return 0, or -errno with a message: -EBADMSG if data is damaged.
 #pragma once
@@ -15,7 +15,7 @@ struct snapshot_source {
     int snapshots; // the directory of all snapshots
     int lock;      // blocks merges
     json_t *record;
-    struct machine_config then, present; // the description in the snapshot, and the current one
+    struct machine_config then, present; // the configuration in the snapshot, and the current one
     // The settings that the machine would have started with at that time. Its disks aren't used.
     struct machine_config next;
     bool has_memory;

@@ -10,7 +10,7 @@
 
 #include "devices/block/block_reader.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct snapshot_sums {
     struct snapshot_sum {
         uint64_t piece, value;

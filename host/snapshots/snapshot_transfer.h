@@ -18,8 +18,8 @@
 // Starts a helper that is the source's side for a machine of this host. Returns as helper_start().
 int snapshot_send_start(const char *runtime_dir, const char *machine, int *socket,
                         struct error *err);
-// The source's side. Returns when the migration has ended. `home` is NULL for a machine that can't
-// have snapshots.
+// The source's side. Returns when the migration has finished. `home` is NULL for a machine that
+// can't have snapshots.
 void snapshot_send_serve(int socket, const struct snapshot_home *home);
 // Reads these entries of snapshot_list() in full, and returns the bytes to send. Ignores errors.
 uint64_t snapshot_send_measure(const struct snapshot_home *home, const json_t *list);

@@ -411,7 +411,7 @@ static int tree_delete(const struct tree_merge *m, const char *name)
     return r == -ENOTEMPTY || r == -EBUSY ? 0 : r;
 }
 
-// Returns 1 if the snapshot is gone, 0 if `only_leaf` has kept it, or -errno with a message.
+// Returns 1 if the snapshot was deleted, 0 if `only_leaf` has kept it, or -errno with a message.
 static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struct error *err)
 {
     json_auto_t *record = snapshot_tree_read(snapshots, name, NULL);

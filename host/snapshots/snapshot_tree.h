@@ -1,8 +1,8 @@
 // The snapshots of one machine as a tree: each names its parent, on whose files its layers are
 // based. `snapshots` is their directory (snapshots.h).
 //
-// A snapshot is removed in two steps. The file "removed" hides it from users at once. A merge then
-// copies the data that its children need into them, and deletes the snapshot. Any later merge
+// A snapshot is removed in two steps. The file "removed" hides it from users immediately. A merge
+// then copies the data that its children need into them, and deletes the snapshot. Any later merge
 // completes one that was interrupted.
 //
 // Locks, in this order: a command that changes the tree locks `snapshots`, and never waits for it.

@@ -591,7 +591,8 @@ int snapshot_find_file(const json_t *record, const char *path, struct error *err
 
 // ---- snapshots of ferry 0.2 ----
 
-// Which disks without a UUID get one: the disk at `path`, or else those that `present` lacks.
+// Which disks without a UUID get one: the disk at `path`, or else those that `present` doesn't
+// have.
 struct identification {
     const char *path;
     const struct disk_identity *identity;

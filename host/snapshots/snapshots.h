@@ -35,7 +35,7 @@ struct snapshot_home {
     const char *machine;
     const char *runtime_dir; // as for saved_machine_path()
     // Only for a cluster's machine (cluster/worker/cluster_snapshots.h): the directory that
-    // replaces DIR/NAME, and the machine's description. The paths may be confined
+    // replaces DIR/NAME, and the machine's configuration. The paths may be confined
     // (base/files/confined_path.h).
     const char *directory;
     const struct machine_config *config;
@@ -43,7 +43,7 @@ struct snapshot_home {
     bool is_running, without_memory;
     bool with_hardware; // even without its memory, the machine gets the hardware of that time
     bool force;         // overwrite a file that has taken the place of a disk
-    const struct machine_config *running; // the description of its process, if that is known
+    const struct machine_config *running; // the configuration of its process, if that is known
 };
 // The snapshot_home for a machine of this host.
 #define SNAPSHOTS_OF(dir, name)                                                                    \
@@ -91,7 +91,7 @@ int snapshot_copy_stopped(struct snapshot_copy *copy, struct error *err);
 // machine can run meanwhile. Returns `result`, or -errno with a message.
 int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err);
 
-// Reads a snapshot: its record, and the description that the machine had. Returns NULL with a
+// Reads a snapshot: its record, and the configuration that the machine had. Returns NULL with a
 // message if there is none.
 json_t *snapshot_read(const struct snapshot_home *home, const char *name,
                       struct machine_config *config, struct error *err);
@@ -112,8 +112,8 @@ struct snapshot_restore {
     struct snapshot_home home;
     int snapshots;  // the directory of all snapshots, locked
     json_t *record; // the marker: the "files" to replace, and the machine's next "description"
-    struct machine_config continued; // with `has_memory`: the description that the memory needs
-    struct machine_config before; // the description that was current when the restore was planned
+    struct machine_config continued; // with `has_memory`: the configuration that the memory needs
+    struct machine_config before; // the configuration that was current when the restore was planned
     json_t *notes;                // messages for the user about added and removed disks
     int *claims;                  // the machine's files, locked; 0 or below: none
     bool was_running;             // the machine was running when the snapshot was taken
@@ -132,7 +132,7 @@ int snapshot_restore_begin(struct snapshot_restore *restore, const struct snapsh
                            const char *name, struct error *err);
 // Runs a trial start (host/machines/machine_trial.h) with the staged files, after
 // snapshot_restore_begin(). `trial` only says how the machine runs, and returns what is untried:
-// the description, the files and the memory are those of the restore. Returns 0 or -errno with a
+// the configuration, the files and the memory are those of the restore. Returns 0 or -errno with a
 // message.
 struct machine_trial;
 int snapshot_restore_try(struct snapshot_restore *restore, struct machine_trial *trial,
@@ -150,8 +150,8 @@ int snapshot_restore_claim(struct snapshot_restore *restore, struct error *err);
 // start, all those of the snapshot.
 int snapshot_restore_commit(struct snapshot_restore *restore, struct error *err);
 // Like snapshot_restore_commit(), for a single host's machine, which launch() then starts. If
-// launch() fails, the machine gets its earlier files and description back. The message says whether
-// this undo has worked.
+// launch() fails, the machine gets its earlier files and configuration back. The message says
+// whether this undo has worked.
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,
                                        int (*launch)(void *opaque, struct error *err), void *opaque,
                                        struct error *err);
@@ -163,15 +163,16 @@ void snapshot_remove_copies_of(const char *path);
 // copies. The caller keeps other restores out.
 void snapshot_remove_uncommitted_copies(const struct snapshot_home *home);
 // Gives the user's file `path` the contents of the whole disk `staged`, which is beside it, and the
-// stopped machine the description `next`. After a crash, snapshot_restore_finish() completes both,
-// or neither has happened. The caller has locked the file. Returns 0 or -errno with a message.
+// stopped machine the configuration `next`. After a crash, snapshot_restore_finish() completes
+// both, or neither has happened. The caller has locked the file. Returns 0 or -errno with a
+// message.
 int snapshot_restore_replace_disk(const struct snapshot_home *home, const char *path,
                                   const char *staged, const struct machine_config *next,
                                   struct error *err);
 // Completes an interrupted restore. Call it before the machine's disks are used.
 int snapshot_restore_finish(const struct snapshot_home *home, struct error *err);
 // Like snapshot_restore_finish(), for a caller that doesn't hold the machine's migration record,
-// and hasn't read its description yet. This also deletes the copies of a restore that was
+// and hasn't read its configuration yet. This also deletes the copies of a restore that was
 // interrupted before its commit.
 int snapshot_restore_recover(const struct snapshot_home *home, struct error *err);
 // Lists or deletes (host/images/prune_list.h) what an interrupted snapshot or restore of a local
@@ -194,7 +195,7 @@ json_t *snapshot_list(const struct snapshot_home *home, struct error *err);
 // Returns an array of only the snapshots' names, or NULL with a message. The array includes the
 // snapshots whose record is damaged or lost.
 json_t *snapshot_list_names(const struct snapshot_home *home, struct error *err);
-// Removes a snapshot at once. Its files stay until they are merged. Returns 0 or -errno with a
+// Removes a snapshot immediately. Its files stay until they are merged. Returns 0 or -errno with a
 // message.
 int snapshot_discard(const struct snapshot_home *home, const char *name, struct error *err);
 // How many removed snapshots aren't merged yet.

@@ -1,4 +1,4 @@
-// Functions of snapshots.c for the other files of this folder. Functions with `err` fail with a
+// Functions of snapshots.c for the other files of this directory. Functions with `err` fail with a
 // message.
 #pragma once
 

@@ -49,7 +49,7 @@ void transfer_note_removal(int snapshots, const char *name);
 // One snapshot that arrives (receive_files.c).
 struct receive_files {
     struct transfer_link *link;
-    const struct machine_config *config;  // the incoming machine's description
+    const struct machine_config *config;  // the incoming machine's configuration
     const struct snapshot_source *parent; // NULL: none
     const json_t *offer;
     int snapshots;

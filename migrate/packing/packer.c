@@ -21,7 +21,7 @@ _Static_assert((size_t)CAPACITY <= (size_t)MIGRATE_PACKED_LIMIT, "a target accep
 // Holes of a slow disk fill a batch so slowly that the target would consider the source dead.
 #define BATCH_AGE_LIMIT (100 * NSEC_PER_MSEC)
 
-// Without the library or the memory, the migration goes on uncompressed.
+// Without the library or the memory, the migration continues uncompressed.
 static bool packer_prepare(struct packer *p)
 {
     if (!p->context && zstd_library_load()) {

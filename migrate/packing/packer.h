@@ -14,7 +14,7 @@
 #include "migrate/packing/packing_policy.h"
 #include "migrate/send_rate.h"
 
-// Initialise the first three members, and the rest with zeros.
+// Initialize the first three members, and the rest with zeros.
 struct packer {
     struct channel *channel;
     struct send_rate *rate; // counts and limits the bytes

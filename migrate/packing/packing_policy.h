@@ -1,6 +1,6 @@
 // Decides whether a data connection compresses what it sends. A pure policy over measured times.
 //
-// A connection begins without compression, so a fast link pays nothing. It compresses when a byte
+// A connection starts without compression, so a fast link pays nothing. It compresses when a byte
 // takes longer to send than it would take to compress. The level follows whichever of the link and
 // the compressor waits for the other. It stops when compression turns out to be slower, for example
 // because the target or this host's CPU is the limit. Both decisions are checked again from time to
@@ -17,7 +17,7 @@ struct packing_work {
     uint64_t sending_ns;  // spent on sending, and on waiting for the link
 };
 
-// Initialise with zeros.
+// Initialize with zeros.
 struct packing_policy {
     int level; // of zstd, for the next data; 0: no compression
     // The policy's internal state. Costs are in ns for each KiB before compression.

@@ -13,10 +13,10 @@
 #include "base/zstd_library.h"
 #include "migrate/channel.h"
 
-// Initialise the first two members, and the rest with zeros.
+// Initialize the first two members, and the rest with zeros.
 struct unpacker {
     struct channel *channel;
-    _Atomic uint64_t *wire_bytes; // grows by the size of each frame that begins to arrive
+    _Atomic uint64_t *wire_bytes; // grows by the size of each frame that starts to arrive
 
     ZSTD_DCtx *context; // NULL until the first PACKED frame, like the buffers
     uint8_t *plain, *packed;

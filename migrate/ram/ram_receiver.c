@@ -57,10 +57,10 @@ static uint8_t *find_pages(const struct ram_receiver *r, uint64_t gpa, uint64_t 
     return guest_memory_slice(r->memory, gpa, pages * GUEST_PAGE_SIZE);
 }
 
-// Allocates pages before the kernel copies into them. The kernel would do it by itself, but with
-// the socket locked. Clearing 2 MiB takes long, in particular if this host is itself a guest that
-// gets page by page from its own host. Meanwhile the sender receives no acknowledgement, assumes
-// that packets were lost, and slows down.
+// Allocates pages before the kernel copies into them. The kernel would do it automatically, but
+// with the socket locked. Clearing 2 MiB takes long, in particular if this host is itself a guest
+// that gets page by page from its own host. Meanwhile the sender receives no acknowledgment,
+// assumes that packets were lost, and slows down.
 static int ram_receiver_fill(const struct stream *t, uint8_t *hva, size_t length, struct error *err)
 {
     if (t->receiver->memory->is_preallocated)

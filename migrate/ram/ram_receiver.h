@@ -36,5 +36,5 @@ int ram_receiver_start(struct ram_receiver **receiver, struct guest_memory *memo
 int ram_receiver_add(struct ram_receiver *receiver, unsigned index, struct channel *channel);
 // Any thread: bytes received so far, which shows whether the source is alive.
 uint64_t ram_receiver_bytes(const struct ram_receiver *receiver);
-// Shuts down the channels and ends the threads. No callback follows. NULL is allowed.
+// Shuts down the channels and stops the threads. No callback follows. NULL is allowed.
 void ram_receiver_stop(struct ram_receiver *receiver);

@@ -21,7 +21,7 @@ enum {
     PIECE_WORDS = PIECE_PAGES / 64,
     AHEAD = 3,          // pieces that a connection announces to the target in advance
     SAMPLE_STEP = 64,   // distance between the pages that are sampled for that
-    CLEAR_PIECES = 128, // the most pieces whose dirty bits are cleared at once
+    CLEAR_PIECES = 128, // the most pieces whose dirty bits are cleared at a time
 };
 
 // The rate of the connections is measured over at least two ticks and this many bytes. A tick has
@@ -42,7 +42,7 @@ struct ram_sender {
     struct guest_memory *memory;
     struct stream streams[MIGRATE_STREAMS_LIMIT];
     unsigned stream_count;
-    unsigned initial_count; // the number of streams that the target expects by itself
+    unsigned initial_count; // the number of streams that the target expects on its own
     struct used_pages used;
     struct page_bitmap nonzero; // pages of which the target has the contents
     uint64_t piece_count;
@@ -295,7 +295,7 @@ static int ram_sender_clear(struct ram_sender *s, const struct piece *p)
 
 // ---- rounds ----
 
-// Whether the stream may take more work. With `waits`, false means that its round has ended.
+// Whether the stream may take more work. With `waits`, false means that its round has finished.
 static bool ram_sender_is_active(struct stream *t, bool waits)
 {
     struct ram_sender *s = t->sender;
@@ -475,7 +475,7 @@ struct measurement {
     uint64_t ns, bytes;
 };
 
-// Counts what the target has acknowledged. An idle connection's buffer takes megabytes at once.
+// Counts what the target has acknowledged. An idle connection's buffer takes megabytes immediately.
 static struct measurement ram_sender_measure(const struct ram_sender *s)
 {
     struct measurement now = {.ns = clock_monotonic_ns()};

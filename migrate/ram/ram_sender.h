@@ -62,5 +62,5 @@ struct ram_sender_totals ram_sender_totals(const struct ram_sender *sender);
 uint64_t ram_sender_acknowledged_bytes(struct ram_sender *sender);
 // Any thread. Makes the current round fail soon; the caller must also shut down the channels.
 void ram_sender_cancel(struct ram_sender *sender);
-// Ends the threads. NULL is allowed.
+// Stops the threads. NULL is allowed.
 void ram_sender_stop(struct ram_sender *sender);

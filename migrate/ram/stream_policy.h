@@ -1,14 +1,14 @@
 // Decides how many of a migration's data connections carry data. A pure policy over measured rates.
 //
 // More connections help where each one is limited: by a cloud's network, by a bond of interfaces,
-// or by the CPU that encrypts it. Elsewhere they only cost CPU time. So a migration begins with
+// or by the CPU that encrypts it. Elsewhere they only cost CPU time. So a migration starts with
 // one, and doubles the number for as long as that raises the rate. After a trial without a gain, it
 // returns to the number before, and tries again later, because links and loads change.
 #pragma once
 
 #include <stdint.h>
 
-// Initialise the first two members, and the rest with zeros.
+// Initialize the first two members, and the rest with zeros.
 struct stream_policy {
     unsigned active; // connections that carry data now
     unsigned most;   // connections that can be had

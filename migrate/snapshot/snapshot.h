@@ -2,7 +2,7 @@
 // (docs/reference/state-format.md).
 //
 //   0      header: magic, version, where the metadata is, its length and checksum; written last
-//   4096   metadata: description, image offsets, RAM table, disks, running, machine state
+//   4096   metadata: configuration, image offsets, RAM table, disks, running, machine state
 //   ...    images (page-aligned), then RAM, each region at a multiple of 2 MiB, with holes for zero
 //   pages
 //
@@ -10,9 +10,9 @@
 // as in a migration. A short pause gets the last changes. After a failure the machine continues as
 // before, and the file has no header, so it cannot be loaded.
 //
-// A restore maps the RAM copy-on-write from the file, so that the machine runs at once. Then the
-// file must not change until vmm/ram_loader.h has loaded it, or while a clone exists. Alternatively
-// the RAM is loaded first.
+// A restore maps the RAM copy-on-write from the file, so that the machine runs immediately. Then
+// the file must not change until vmm/ram_loader.h has loaded it, or while a clone exists.
+// Alternatively the RAM is loaded first.
 #pragma once
 
 #include <stdbool.h>
@@ -72,10 +72,10 @@ int snapshot_give_images(struct snapshot_file *file, struct machine_files *files
 // has.
 int snapshot_check_disks(const struct snapshot_file *file, const struct machine_files *files,
                          struct error *err);
-// Does the same for one disk of the snapshot's description, whose image is open as `fd`.
+// Does the same for one disk of the snapshot's configuration, whose image is open as `fd`.
 int snapshot_check_disk(const struct snapshot_file *file, unsigned index, int fd,
                         struct error *err);
-// Returns what machine_file_fingerprint() gave for a disk of the snapshot's description.
+// Returns what machine_file_fingerprint() gave for a disk of the snapshot's configuration.
 void snapshot_disk_fingerprint(const struct snapshot_file *file, unsigned index, uint64_t *size,
                                uint64_t *changed_ns);
 // Loads RAM and state into a machine of machine_create_incoming(). RAM is mapped from the file, or

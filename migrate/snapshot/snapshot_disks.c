@@ -17,7 +17,7 @@
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine_migration.h"
 
-enum { PIECE = 1 << 20 }; // bytes that are read at once
+enum { PIECE = 1 << 20 }; // bytes that are read at a time
 
 static int snapshot_disks_fail(const struct snapshot_file_copy *file, int code, struct error *err)
 {
@@ -40,7 +40,7 @@ static int find_unit(struct snapshot_file_copy *file, int map_fd, struct error *
     return r;
 }
 
-// A layer begins with the changes since its point. A whole copy needs no earlier changes.
+// A layer starts with the changes since its point. A whole copy needs no earlier changes.
 static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_copy *file,
                                 struct error *err)
 {
@@ -255,7 +255,7 @@ static int copy_changes(struct snapshot_disks *d, struct snapshot_output *output
                         struct snapshot_file_copy *file)
 {
     int r = 0;
-    uint64_t begin = 0, end = 0; // neighbours are copied together
+    uint64_t begin = 0, end = 0; // neighbors are copied together
     for (uint64_t word = 0;
          r == 0 && (word = block_changes_next(file->changes, word)) < file->changes->word_count;
          word++) {
@@ -298,7 +298,7 @@ int snapshot_disks_round(struct snapshot_disks *d, struct snapshot_output *outpu
     return 0;
 }
 
-// The bytes of the large blocks that a layer lacks, and that have changed.
+// The bytes of the large blocks that a layer is missing, and that have changed.
 static uint64_t snapshot_disks_left_in_blocks(const struct snapshot_file_copy *file)
 {
     const uint64_t block = file->map.header.block_size, words = block / BLOCK_CHANGES_WORD;

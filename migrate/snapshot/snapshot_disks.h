@@ -1,7 +1,7 @@
 // Copies the files that a machine writes to, for a snapshot, while the guest uses them.
 //
-// A whole copy of a disk begins with all of the disk's data, or shares its blocks if the file
-// system can do that. A layer begins with what has changed since a point (change_map.h). Then
+// A whole copy of a disk starts with all of the disk's data, or shares its blocks if the file
+// system can do that. A layer starts with what has changed since a point (change_map.h). Then
 // both get what the guest has written meanwhile, in rounds. The last round is in the pause. Small
 // files are copied in the pause: the maps of overlays and the UEFI variables.
 //
@@ -20,7 +20,7 @@
 enum { SNAPSHOT_FILES_LIMIT = 2 * MACHINE_DISKS_LIMIT + 1 };
 
 struct snapshot_file_copy {
-    char *path; // as the machine's description has it
+    char *path; // as the machine's configuration has it
     int fd;     // the copy: an empty file, or a layer that has what changed until `point`
     int map_fd; // says which blocks the layer has; -1: a whole copy
     // Results: the original as it was in the pause, and the point of that moment.
@@ -45,7 +45,7 @@ struct snapshot_disks {
     uint8_t *buffer;
 };
 
-// Begins with `buffer_limit`, `files` and `count` set. Call snapshot_disks_end() also after a
+// Starts with `buffer_limit`, `files` and `count` set. Call snapshot_disks_end() also after a
 // failure.
 int snapshot_disks_begin(struct snapshot_disks *disks, struct machine *machine, struct error *err);
 // Whether the disk `index` is copied.
@@ -59,7 +59,7 @@ uint64_t snapshot_disks_left(const struct snapshot_disks *disks);
 void snapshot_disks_limit(struct snapshot_disks *disks, uint64_t bytes_per_second);
 // Writes the copies to stable storage, because a flush in the pause could have to wait for them.
 int snapshot_disks_sync(struct snapshot_disks *disks, struct error *err);
-// Begins a generation in the map of each disk, in the pause.
+// Starts a generation in the map of each disk, in the pause.
 int snapshot_disks_set_points(struct snapshot_disks *disks, struct error *err);
 // The last step, in the pause.
 int snapshot_disks_finish(struct snapshot_disks *disks, struct snapshot_output *output,

@@ -28,7 +28,7 @@ struct snapshot_disk {
     uint64_t size, changed_ns; // from stat, after a flush
 };
 
-// The metadata except the machine's description and state, which are stored as blobs.
+// The metadata except the machine's configuration and state, which are stored as blobs.
 struct snapshot_layout {
     uint64_t image_offset[2];
     uint32_t region_count;

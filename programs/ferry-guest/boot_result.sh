@@ -7,7 +7,7 @@ NOT_MOUNTED=5
 result=/run/cloud-init/result.json
 reported=/var/lib/cloud/instance/ferry-errors-reported
 
-# The seed lacks the folders that were added later. Outer folders are mounted first.
+# The seed is missing the folders that were added later. Outer folders are mounted first.
 # shellcheck disable=SC2034
 mount_added_shares() {
     is_first_boot='' turn=early
@@ -32,7 +32,7 @@ check_mounts() {
     return 0
 }
 
-# If cloud-init was switched off, its copy of mount_shares.sh hasn't run in this boot.
+# If cloud-init was disabled, its copy of mount_shares.sh hasn't run in this boot.
 mount_without_cloud_init() {
     script=$(grep -ls '^state=/run/ferry-shares$' /var/lib/cloud/instance/boothooks/* | head -n 1)
     [ -z "$script" ] || [ ! -e /var/lib/cloud/instance/sem/config_ssh ] || sh "$script"
@@ -114,7 +114,7 @@ if [ ! -e $result ]; then
 fi
 
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
-# A script that calls reboot ends cloud-init with SIGTERM, which newer versions record as an error.
+# A script that calls reboot terminates cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
 [ -n "$errors" ] || errors=$(errors_before_reboot)
 if [ -n "$errors" ]; then

@@ -21,7 +21,7 @@ static const char *living_child_name(pid_t parent, const char *pid, char *line, 
     auto_fclose FILE *file = fopen(path, "re");
     if (!file || !fgets(line, size, file))
         return NULL;
-    // The line begins with "PID (NAME) STATE PARENT", and the name may have parentheses.
+    // The line starts with "PID (NAME) STATE PARENT", and the name may have parentheses.
     char *begin = strchr(line, '('), *end = strrchr(line, ')');
     if (!begin || !end || strlen(end) < sizeof(") S 1") || end[2] == 'Z' ||
         strtol(end + 4, NULL, 10) != parent)
@@ -47,11 +47,11 @@ void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE])
         if (name)
             snprintf(names + used, GUEST_LEFT_RUNNING_SIZE - used, "%s%s", used ? ", " : "", name);
     }
-    if (!*names) // the guest has no /proc, or the last child has just ended
+    if (!*names) // the guest has no /proc, or the last child has just exited
         snprintf(names, GUEST_LEFT_RUNNING_SIZE, "names unknown");
 }
 
-// Returns whether a child was still alive. At its end, its own children go to `parent`.
+// Returns whether a child was still alive. When it exits, its own children go to `parent`.
 static bool kill_children(pid_t parent)
 {
     bool has_killed = false;
@@ -68,7 +68,7 @@ static bool kill_children(pid_t parent)
 void kill_descendants(pid_t parent)
 {
     struct retry retry = retry_begin(RETRY_FOREVER, KILL_POLL_MS);
-    // A child that ends during a scan can hand over a process that the scan has passed.
+    // A child that exits during a scan can hand over a process that the scan has passed.
     while (kill_children(parent) || kill_children(parent))
         retry_pause(&retry);
 }

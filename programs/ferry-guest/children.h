@@ -8,5 +8,5 @@
 
 // Writes the names of this process's living children, with commas between them.
 void list_living_children(char names[GUEST_LEFT_RUNNING_SIZE]);
-// Kills all descendants of a subreaper that this process may kill, and waits for their ends.
+// Kills all descendants of a subreaper that this process may kill, and waits for them to exit.
 void kill_descendants(pid_t parent);

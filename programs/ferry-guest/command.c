@@ -287,7 +287,7 @@ bool request_send_kernel_log(struct guest_channel *channel, int kernel_log, unsi
     return kernel_log >= 0;
 }
 
-// Returns whether the command has ended. Also collects its orphans.
+// Returns whether the command has exited. Also collects its orphans.
 static bool command_collect_children(const struct command *c, int *status, struct rusage *usage)
 {
     pid_t child;
@@ -368,7 +368,7 @@ static int command_finish_output(struct command *c, struct error *err)
 }
 
 // Background processes would die of SIGPIPE at their next line. So a process outlives the session,
-// and drops their output until they have ended.
+// and drops their output until they have exited.
 static void command_discard_output(struct command *c)
 {
     if (!command_has_output(c) || fork() != 0)
@@ -390,8 +390,9 @@ static void command_discard_output(struct command *c)
     _exit(0);
 }
 
-// For a command that has got a signal. Only a timeout also ends other process groups: programs such
-// as tmux must outlast a terminal that was closed. The children of sudo can be killed only by root.
+// For a command that has got a signal. Only a timeout also terminates other process groups:
+// programs such as tmux must outlast a terminal that was closed. The children of sudo can be killed
+// only by root.
 static void command_kill_rest(const struct command *c)
 {
     kill(-c->pid, SIGKILL);
@@ -405,7 +406,7 @@ static void command_kill_rest(const struct command *c)
     }
 }
 
-// The client has gone. In a shutdown, the command has got SIGTERM, and may finish its own end.
+// The client has gone. In a shutdown, the command has got SIGTERM, and may finish shutting down.
 static void command_abandon(struct command *c)
 {
     sigset_t pending;
@@ -456,7 +457,7 @@ static int command_run_to_exit(struct command *c, struct error *err)
         r = held_output_send(&c->held[i], c->channel, command_output_type(i), err);
     request_send_kernel_log(c->channel, c->kernel_log, KERNEL_LAST_CHUNKS);
     command_discard_output(c);
-    // In a shutdown, this process ends here: `ferry run` would kill the machine after the status.
+    // In a shutdown, this process exits here: `ferry run` would kill the machine after the status.
     command_mask_end_signals(SIG_UNBLOCK);
     byte_writer_u8(&body, WIFSIGNALED(status) ? WTERMSIG(status) : 0);
     for (int i = STDOUT_FILENO; i <= STDERR_FILENO; i++)

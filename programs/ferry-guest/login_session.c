@@ -25,7 +25,7 @@ int login_session_serve(const char *shell)
     struct error err = {0};
     for (int fd = CLIENT_FD; fd < FD_COUNT; fd++)
         fcntl(fd, F_SETFD, FD_CLOEXEC);
-    // su kills its child two seconds after a SIGTERM, but a command may need longer for its end.
+    // su kills its child two seconds after a SIGTERM, but a command may need longer to exit.
     if (fork() > 0) {
         for (int fd = CLIENT_FD; fd < FD_COUNT; fd++)
             close(fd);
@@ -76,7 +76,7 @@ static void login_session_execute_su(const struct user *user, int fds[FD_COUNT])
 }
 
 // su becomes a child of init. needrestart restarts the service of an outdated process's parent, and
-// a restart of ferry-guest would end the command that has upgraded a library.
+// a restart of ferry-guest would terminate the command that has upgraded a library.
 static void login_session_start_su(const struct user *user, int fds[FD_COUNT])
 {
     const pid_t child = fork();
@@ -89,7 +89,7 @@ static void login_session_start_su(const struct user *user, int fds[FD_COUNT])
         waitpid(child, NULL, 0);
 }
 
-// Returns whether the process in the session has got the request. Without it, that process ends.
+// Returns whether the process in the session has got the request. Without it, that process exits.
 static bool login_session_pass_request(const struct guest_channel *client,
                                        struct guest_channel *link, int su_output)
 {
@@ -101,7 +101,7 @@ static bool login_session_pass_request(const struct guest_channel *client,
         return false;
     }
     if (fds[1].revents)
-        _exit(0); // the command has no client any more
+        _exit(0); // the command no longer has a client
     return guest_message_expect(link, GUEST_MESSAGE_DONE, &err) == 0 &&
            guest_message_send(link, GUEST_MESSAGE_RUN, client->body.data, client->body.length,
                               &err) == 0;
@@ -120,8 +120,8 @@ static void login_session_warn(struct guest_channel *client, int su_output)
     guest_message_send(client, GUEST_MESSAGE_ERROR_OUTPUT, text, (size_t)length, NULL);
 }
 
-// Sessions end early in a shutdown. `ferry run` kills its machine when the command has ended, so it
-// must not hear of that before the guest's services have stopped.
+// Sessions end early in a shutdown. `ferry run` kills its machine when the command has exited, so
+// it must not hear of that before the guest's services have stopped.
 static void login_session_report_loss(struct guest_channel *client)
 {
     struct error err = {0};

@@ -9,12 +9,12 @@
 
 #define LOGIN_SESSION_OPTION "--in-session"
 
-// Has the request in channel->body served in a session, and then ends this process. Returns only if
-// there can be no session, and the caller must run the command. `kernel_log` is a descriptor, or
-// -1.
+// Has the request in channel->body served in a session, and then terminates this process. Returns
+// only if there can be no session, and the caller must run the command. `kernel_log` is a
+// descriptor, or -1.
 void login_session_take_over(struct guest_channel *channel, const struct user *user,
                              int kernel_log);
 // The program that su starts. `shell` is the user's own. Returns an exit status.
 int login_session_serve(const char *shell);
-// In the session: has root kill the descendants of this process, and waits for their ends.
+// In the session: has root kill the descendants of this process, and waits for them to exit.
 void login_session_kill_descendants(struct guest_channel *link);

@@ -142,7 +142,7 @@ static void server_serve_sessions(struct server *s)
 
 // ---- the port ----
 
-// Returns false when the port is gone.
+// Returns false when the port has disappeared.
 static bool server_read_port(struct server *s)
 {
     uint8_t bytes[4096]; // the driver returns at most a page

@@ -1,5 +1,5 @@
 # ferry-guest, which runs in guests of any distribution, and so is static. It becomes a part of the
-# programs that write seeds. All flavours have the same code, without sanitizers.
+# programs that write seeds. All flavors have the same code, without sanitizers.
 GUEST_PROGRAM := $(BUILD_ROOT)/guest/ferry-guest
 GUEST_PROGRAM_SRCS := $(sort $(wildcard programs/ferry-guest/*.c base/guest_link/*.c)) base/bytes.c base/error.c \
 	base/files/directory_names.c base/files/file_range.c base/files/free_space.c base/text/message.c base/text/printable.c

@@ -48,7 +48,7 @@ copy_keys_below() { # PATH
 
 # ---- the order ----
 
-# cloud-init's module "ssh" comes after the users, and before the SSH server and the user's scripts. Its mark appears when it begins.
+# cloud-init's module "ssh" comes after the users, and before the SSH server and the user's scripts. Its mark appears when it starts.
 has_keys() {
     [ -e /var/lib/cloud/instance/sem/config_ssh ] || [ -e /run/cloud-init/result.json ]
 }

@@ -44,7 +44,7 @@ void request_protect_from_oom_killer(bool protect)
 {
     const char *score = protect ? "-1000" : "0";
     auto_close int fd = open("/proc/self/oom_score_adj", O_WRONLY | O_CLOEXEC);
-    (void)!write(fd, score, strlen(score)); // a container may lack the right
+    (void)!write(fd, score, strlen(score)); // a container may not have the permission
 }
 
 // The directory and its file "enabled" also exist if cloud-init's services are disabled.

@@ -1,4 +1,4 @@
-// The requests that ferry-guest serves. Each runs in a process of its own, which ends afterwards.
+// The requests that ferry-guest serves. Each runs in a process of its own, which exits afterwards.
 // The functions find the request in channel->body, and return 0 or -errno with a message.
 #pragma once
 
@@ -8,11 +8,11 @@
 void request_serve(int fd, bool owns_kernel);
 
 int request_run(struct guest_channel *channel, struct error *err);
-// The same in a process that has the user's rights already. `link` is for login_session.h.
+// The same in a process that has the user's privileges already. `link` is for login_session.h.
 // `kernel_log` is /dev/kmsg, or -1.
 int request_run_in_session(struct guest_channel *channel, struct guest_channel *link,
                            int kernel_log, struct error *err);
-enum { KERNEL_LAST_CHUNKS = 64 }; // a kernel that keeps printing must not delay a command's end
+enum { KERNEL_LAST_CHUNKS = 64 }; // a kernel that keeps printing must not delay a command's exit
 // Sends the new records of `kernel_log` in at most `chunks` messages, ignoring a broken session.
 // Returns false if the log is unreadable.
 bool request_send_kernel_log(struct guest_channel *channel, int kernel_log, unsigned chunks);

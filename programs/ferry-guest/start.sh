@@ -13,7 +13,7 @@ install_program() { # MOUNT_POINT
     chmod 755 $program
 }
 
-# The unit stays on the disk, so the program also starts if cloud-init is switched off later. Otherwise systemd must wait for
+# The unit stays on the disk, so the program also starts if cloud-init is disabled later. Otherwise systemd must wait for
 # this script, which may bring another program or user.
 install_unit() { # LOGIN_USER
     text="[Unit]

@@ -79,7 +79,7 @@ static int user_take_rights(const struct user *user, bool may_return)
 {
     if (user->account.pw_uid == getuid() && (!user->has_group || user->group == getgid()))
         return 0;
-    request_protect_from_oom_killer(false); // after setuid(), a command couldn't do this any more
+    request_protect_from_oom_killer(false); // after setuid(), a command could no longer do this
     if (user->has_group ? setgroups(1, &user->group) || setgid(user->group)
                         : user_set_groups(&user->account))
         return -1;

@@ -21,6 +21,6 @@ struct user {
 // Finds USER[:GROUP], as names or numbers ("": the login user), and changes that text. Both
 // functions return 0 or -errno with a message.
 int user_find(char *text, struct user *user, struct error *err);
-// Takes on the user's rights, home directory and variables.
+// Takes on the user's privileges, home directory and variables.
 // With `may_return`, this process can become root again, but no program that it executes.
 int user_become(const struct user *user, bool may_return, struct error *err);

@@ -23,7 +23,7 @@ struct foreground {
     uv_async_t wake;
     pthread_t reader, writer;
     int input_fd; // -1 if reading would stop this process, because other processes use the terminal
-    int stop_fd;  // readable once the reader must end
+    int stop_fd;  // readable once the reader must exit
     bool raw;
 
     pthread_mutex_t lock; // guards the fields up to the blank line
@@ -292,7 +292,7 @@ int foreground_start(struct foreground **out, uv_loop_t *loop, struct console_hu
 
 close_wake:
     // The loop still uses the handle, which is part of the struct. So the struct isn't freed: the
-    // process is about to end with an error.
+    // process is about to exit with an error.
     uv_close((uv_handle_t *)&f->wake, NULL);
     close(f->stop_fd);
     return error_set_errno(err, -r, "cannot start the foreground threads");

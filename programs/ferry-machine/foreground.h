@@ -33,5 +33,5 @@ void foreground_flush(struct foreground *foreground, void (*done)(void *opaque),
 // Stops waiting for the reader of standard output. The log still gets all output.
 void foreground_drop_output(struct foreground *foreground);
 // Restores the terminal and disconnects from the hub. `foreground` may be NULL. A writer that is
-// blocked by a full pipe keeps running, because the process is about to end.
+// blocked by a full pipe keeps running, because the process is about to exit.
 void foreground_stop(struct foreground *foreground);

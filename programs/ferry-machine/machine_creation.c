@@ -124,7 +124,7 @@ static int machine_creation_identify_disks(struct process *p, struct error *err)
     for (unsigned i = 0; i < p->config->disk_count && !r; i++)
         if (request->incoming_files.new_disks & 1u << i && p->files.epoch_fds[i] >= 0)
             r = managed_disk_hold(p->files.epoch_fds[i], p->config->disks[i].path, err);
-    // An arriving disk keeps its branch, also if it replaces the copy of an earlier attempt.
+    // An arriving disk keeps its branch, even if it replaces the copy of an earlier attempt.
     const unsigned added = request->lease->new_disks & ~request->incoming_files.new_disks;
     return r ? r
              : managed_disks_identify(p->config, request->expected, added, request->lease->epoch,
@@ -184,7 +184,7 @@ static int prepare_cpu_time(struct process *p, struct error *err)
 static void choose_user(struct process *p, struct sandbox_access *allowed)
 {
     struct error why = {0};
-    int lock; // held until the process ends
+    int lock; // held until the process exits
     if (geteuid() != 0 || p->request->sandbox_off)
         return;
     if (sandbox_user_take(p->runtime.path, &allowed->user, &lock, &why) < 0 ||
@@ -350,7 +350,7 @@ static int create_incoming(struct process *p, struct error *err)
     struct migration_target *target = p->request->incoming;
     struct incoming_files *incoming_files = &p->incoming_files;
     *incoming_files = p->request->incoming_files;
-    // A source on this host holds the machine's ports until the migration has ended.
+    // A source on this host holds the machine's ports until the migration has finished.
     int r = migration_target_has_local_peer(target)
                 ? 0
                 : incoming_check_ports(p->request->runtime_dir, p->config, err);
@@ -454,7 +454,7 @@ static int create_restored(struct process *p, struct error *err)
     return snapshot_load(snapshot, p->machine, p->request->load_whole, clock, err);
 }
 
-// Makes volumes of storage pools usable on this host. Another host may have created or enlarged
+// Makes volumes of storage pools usable on this host. Another host may have created or grown
 // them.
 static int activate_disks(const struct process *p, struct error *err)
 {

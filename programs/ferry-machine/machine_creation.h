@@ -38,11 +38,12 @@ struct process {
     struct machine_saving saving;
     struct incoming_files incoming_files; // a copy from the request, once the new disks are created
     int supervisor;                       // -1 for none (host/machines/supervisor.h)
-    int control_fd;                       // the machine's socket, until `control` listens at it
+    int control_fd;                       // the machine's socket, until `control` listens on it
     int lease_fd;                         // the same for `lease_listener`; -1 without a lease
     int machine_lock;                     // for a cluster's machine (vmm/machine_lock.h), or -1
     // The control socket of a cluster's machine, or -1. The host's agent reaches the machine
-    // through this descriptor if the socket's path is gone (cluster/agent/process_search.h).
+    // through this descriptor if the socket's path no longer exists
+    // (cluster/agent/process_search.h).
     int way_in;
     uint16_t ssh_port; // chosen by this host for a cluster's machine, or 0
     struct machine_files files;

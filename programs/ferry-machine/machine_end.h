@@ -1,4 +1,4 @@
-// Reports how a machine has ended: the exit status, log messages and exit.json.
+// Reports how a machine stopped: the exit status, log messages and exit.json.
 #pragma once
 
 #include <stdbool.h>
@@ -19,7 +19,7 @@ struct machine_end {
 
 // Returns the exit status of the process.
 int machine_end_status(const struct machine_end *end);
-// Logs a crash of the guest, and in the foreground prints why the machine has ended.
+// Logs a crash of the guest, and in the foreground prints why the machine stopped.
 void machine_end_report(const struct machine_end *end);
 // Writes exit.json.
 void machine_end_write(const struct machine_end *end, int status);

@@ -21,7 +21,7 @@
 #include "programs/ferry-machine/machine_process.h"
 #include "vmm/qcow2/backing_record.h"
 
-// A trial gets more time than its slowest helper may take to start. Its helpers end at once.
+// A trial gets more time than its slowest helper may take to start. Its helpers exit immediately.
 enum { TRIAL_LIMIT_SECONDS = 150, TRIAL_HELPERS_SECONDS = 5 };
 
 // ---- in a new process ----
@@ -42,7 +42,7 @@ static void start_report_send(int *fd, int status, const char *name,
     snprintf(report.name, sizeof(report.name), "%s", name);
     if (trial)
         memcpy(report.untried, trial->untried, sizeof(report.untried));
-    // The starter may have ended already. That must not end the machine.
+    // The starter may have exited already. That must not stop the machine.
     signal(SIGPIPE, SIG_IGN);
     if (write(*fd, &report, sizeof(report)) < 0)
         log_debug("the command that started the machine already exited");
@@ -168,7 +168,7 @@ int machine_launch(struct machine_config *config, struct start_request *request,
         error_set_errno(err, errno, "cannot create a pipe");
         return failure;
     }
-    // Ctrl-C reaches this process, too. The starter ends the machine then, and must learn that it
+    // Ctrl-C reaches this process, too. The starter stops the machine then, and must learn that it
     // runs.
     static const int stops[] = {SIGINT, SIGTERM, SIGHUP, SIGQUIT};
     for (size_t i = 0; request->awaits_client && i < sizeof(stops) / sizeof(stops[0]); i++)
@@ -228,14 +228,14 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
 {
     struct machine_config config = {0};
     request->save = request->again = true;
-    // An interrupted restore may still change the description.
+    // An interrupted restore may still change the configuration.
     int r = request->record
                 ? 0
                 : snapshot_restore_recover(SNAPSHOTS_OF(request->runtime_dir, name), err);
     if (!r)
         r = saved_machine_read(request->runtime_dir, name, &config, err);
     // The machine's process checks this again, when no other process can start the machine. But by
-    // then the logs of the previous run are gone.
+    // then the logs of the previous run no longer exist.
     if (!r && !request->force)
         r = machine_location_require(request->runtime_dir, name, NEED_START, err);
     if (!r && config.temporary && saved_machine_is_held(request->runtime_dir, name)) {
@@ -253,7 +253,7 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
     return status;
 }
 
-// Copies the requested description to `record`, and checks that the migration stream matches it.
+// Copies the requested configuration to `record`, and checks that the migration stream matches it.
 static int machine_launch_read_request(const struct start_request *request,
                                        struct machine_offer *offer, struct machine_config *record,
                                        struct error *err)
@@ -307,7 +307,8 @@ static int machine_launch_check_copies(const struct start_request *request,
     return 0;
 }
 
-// An option for a device that the machine lacks is probably meant for another of its devices.
+// An option for a device that the machine doesn't have is probably meant for another of its
+// devices.
 static int machine_launch_check_options(const struct machine_config *options,
                                         const struct machine_config *config, struct error *err)
 {
@@ -379,7 +380,7 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
                                           : is_known          ? &known
                                                               : NULL;
     grants_take_settings(record, config);
-    // A description from this host is complete: the source can add nothing to it.
+    // A configuration from this host is complete: the source can add nothing to it.
     if (!r && request->incoming && !request->own_images)
         r = incoming_files_choose(&request->incoming_files, request->grants,
                                   migration_target_description(request->incoming),
@@ -415,9 +416,9 @@ int machine_launch_snapshot(const char *path, struct start_request *request, str
         return STATUS_FAILED;
     struct machine_config *config = snapshot_config(request->snapshot);
     int status = STATUS_FAILED;
-    // For a named snapshot, the restore has saved a description that matches the memory. The
-    // description in the file was written by the machine's process, which must not choose files of
-    // the host.
+    // For a named snapshot, the restore has saved a configuration that matches the memory. The
+    // configuration in the file was written by the machine's process, which must not choose files
+    // of the host.
     if (request->again)
         status = machine_launch_saved(request->name, request, err);
     else if (check_snapshot_cluster(config, request, err) == 0 &&

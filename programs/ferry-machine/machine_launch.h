@@ -8,12 +8,12 @@
 
 #include "host/machines/start_request.h"
 
-// Starts a machine from a complete description. This function and the ones below overwrite
+// Starts a machine from a complete configuration. This function and the ones below overwrite
 // request->started and request->opaque.
 int machine_launch(struct machine_config *config, struct start_request *request, struct error *err);
 // The same for a saved machine, and then starts the command that `ferry run --detach` has saved.
 // A guest that continues from its memory needs that, too: it kills the command that it was running,
-// because that command's client is gone.
+// because that command's client has disconnected.
 int machine_launch_with_command(struct machine_config *config, struct start_request *request,
                                 struct error *err);
 // Starts a saved machine again, unless it may run on another host.
@@ -22,8 +22,8 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
 // With request->again, the snapshot belongs to a saved machine, which needs neither field.
 int machine_launch_snapshot(const char *path, struct start_request *request, struct error *err);
 
-// Adds this host's files and networks to the description of request->incoming or request->snapshot
-// (vmm/grants.h). `origin` is "the snapshot" or "the source". Returns 0 or -errno with a message
-// that names the options which `command` lacks.
+// Adds this host's files and networks to the configuration of request->incoming or
+// request->snapshot (vmm/grants.h). `origin` is "the snapshot" or "the source". Returns 0 or -errno
+// with a message that names the options which `command` doesn't have.
 int machine_launch_admit(struct machine_config *config, struct start_request *request,
                          const char *origin, const char *command, struct error *err);

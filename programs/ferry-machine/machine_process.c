@@ -136,7 +136,7 @@ static void on_machine_event(void *opaque, enum machine_event event)
     if (event != MACHINE_EVENT_STOPPED || p->ending)
         return;
     p->ending = true;
-    // A migration that is still running reports its end before the process ends.
+    // A migration that is still running reports its end before the process exits.
     migrate_control_machine_stopped(p->migrate);
     if (migrate_control_is_busy(p->migrate))
         return;
@@ -170,8 +170,8 @@ static void on_migration_settled(void *opaque, const struct migration_params *pa
         process_limit_reader(p);
 }
 
-// Ends a machine that was only started to migrate. If it isn't certain which host has the machine,
-// a user decides. In a cluster the agent ends the process, once it knows the outcome.
+// Stops a machine that was only started to migrate. If it isn't certain which host has the machine,
+// a user decides. In a cluster the agent terminates the process, once it knows the outcome.
 static void end_offline(const struct process *p)
 {
     if (p->saving.is_offline && !p->request->lease && machine_state(p->machine) == MACHINE_PAUSED &&
@@ -419,13 +419,13 @@ static int start_handles(struct process *p, struct error *err)
     return 0;
 }
 
-// ---- what the end means ----
+// ---- what the exit means ----
 
-// Classifies the machine's end for the supervisor and for the next start.
+// Classifies the machine's exit for the supervisor and for the next start.
 static enum supervisor_report process_describe_end(const struct process *p, int status)
 {
     enum machine_stop_reason reason = machine_stop_reason(p->machine);
-    // A machine is killed when its command has ended, whatever the command's status is.
+    // A machine is killed when its command has exited, whatever the command's status is.
     const bool is_success =
         status == STATUS_OK || guest_hub_has_succeeded(machine_guest_hub(p->machine));
     const enum button_reason press = machine_button_update(p->machine);
@@ -718,8 +718,8 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     supervisor_notify(p->supervisor, end);
     if (end == SUPERVISOR_NOT_STARTED || is_temporary || has_arrived_offline)
         is_temporary &= supervisor_await(p->supervisor);
-    // A new machine that failed to start leaves no description. Once the process is sandboxed, and
-    // the runtime directory closed, it can't remove files: then the supervisor has done so.
+    // A new machine that failed to start leaves no configuration. Once the process is sandboxed,
+    // and the runtime directory closed, it can't remove files: then the supervisor has done so.
     const struct start_request *request = p->request;
     if (end == SUPERVISOR_NOT_STARTED && p->saving.is_new && !request->again &&
         p->runtime.fd >= 0 && p->dir.fd >= 0 &&
@@ -733,12 +733,12 @@ static bool process_clean_up(struct process *p, enum supervisor_report end)
     else
         runtime_machine_release(&p->dir, &p->runtime, is_temporary || has_arrived_offline);
     runtime_dir_close(&p->dir);
-    // Clients learn of the end only now, when nothing of the machine is left.
+    // Clients learn of the exit only now, when nothing of the machine is left.
     guest_hub_finish(guest_hub);
     return is_reported;
 }
 
-// Large buffers that begin as zeros, and are used only in part or for a short time, get a mapping
+// Large buffers that start as zeros, and are used only in part or for a short time, get a mapping
 // of their own. On the heap they would reuse dirty memory, and calloc() would have to write, and so
 // allocate, every page.
 static void spare_memory(void)

@@ -26,7 +26,7 @@ static int machine_saving_move_port(struct machine_config *saved, void *renewed,
 }
 
 // Another program may use the port for `ferry ssh` by now. Only that port changes in the saved
-// description, which may have other settings than this process.
+// configuration, which may have other settings than this process.
 static int renew_port(struct machine_saving *saving, struct error *err)
 {
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
@@ -117,7 +117,7 @@ static int take_images(const struct machine_saving *saving, const struct machine
     return r || !config->initrd ? r : keep_image(saving, 1, old->initrd, &config->initrd, err);
 }
 
-// Saves the description of an incoming machine, with what its user has set for the next start.
+// Saves the configuration of an incoming machine, with what its user has set for the next start.
 static int machine_saving_write_incoming(const struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;
@@ -237,7 +237,7 @@ static int prepare_again(struct machine_saving *saving, struct error *err)
     return 0;
 }
 
-// Saves the description of an incoming background machine, so that `ferry start` works on this
+// Saves the configuration of an incoming background machine, so that `ferry start` works on this
 // host. Until the machine runs here, its migration record says that it is elsewhere, so that it
 // can't be started twice.
 static int save_incoming(struct machine_saving *saving, struct error *err)
@@ -295,7 +295,7 @@ static int machine_saving_write_new(struct machine_saving *saving, struct error 
     return saved_machine_write(runtime_dir, saving->config, err);
 }
 
-// Saves the description. The machine has its name now, and no other process can start it.
+// Saves the configuration. The machine has its name now, and no other process can start it.
 int machine_saving_begin(struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;

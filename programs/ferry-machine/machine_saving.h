@@ -1,4 +1,4 @@
-// Saves the description of a machine while it starts (host/machines/saved_machine.h).
+// Saves the configuration of a machine while it starts (host/machines/saved_machine.h).
 #pragma once
 
 #include <stdbool.h>
@@ -11,8 +11,8 @@ struct machine_saving {
     struct machine_config *config;
     const struct start_request *request;
     int migration_fd; // the migration record, or -1; the caller closes it
-    bool is_new;      // this process wrote the description in the data directory
-    bool is_next;     // the description replaces the old copy's once the machine runs here
+    bool is_new;      // this process wrote the configuration in the data directory
+    bool is_next;     // the configuration replaces the old copy's once the machine runs here
     bool is_arriving; // the record says that the disks are incomplete
     bool takes_back;  // a forced start of a machine that may be on another host
     bool is_offline;  // the guest hasn't run in this process, which exists only to migrate it

@@ -40,7 +40,7 @@ static int receiver_start_key(struct receiver *receiver, struct error *err)
     if (r == 0)
         r = tls_credentials_load_signed(&receiver->params.tls, files.certificate, signer, files.ca,
                                         err);
-    return r; // never freed: the credentials are needed until the process ends
+    return r; // never freed: the credentials are needed until the process exits
 }
 
 static int receiver_load_tls(struct receiver *receiver, struct error *err)
@@ -95,8 +95,8 @@ static struct incoming_files plan_incoming_pool_disks(const struct receiver *rec
     return incoming_files;
 }
 
-// A description from this host names all files. Without a token or certificates, anyone could fill
-// this host's disks.
+// A configuration from this host names all files. Without a token or certificates, anyone could
+// fill this host's disks.
 static struct incoming_files receiver_plan_files(const struct receiver *receiver)
 {
     const char *directory = receiver->new_disks;
@@ -125,7 +125,7 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
     params->discard_images = receiver->request.grants->config &&
                              !((receiver->creatable_files | receiver->unshared_files) & 3);
     receiver->request.incoming_files = receiver_plan_files(receiver);
-    // If no source connects before the machine's first deadline, the receiver ends: the machine
+    // If no source connects before the machine's first deadline, the receiver exits: the machine
     // could never run.
     if (lease)
         params->until_ns = lease->begin_until_ns                   ? lease->begin_until_ns

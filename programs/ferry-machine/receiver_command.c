@@ -99,7 +99,7 @@ static int receive_many(struct receiver *receiver)
     return STATUS_FAILED;
 }
 
-// The caller's descriptors may hold its locks, as under flock(1). Only they lack FD_CLOEXEC.
+// The caller's descriptors may hold its locks, as under flock(1). Only they don't have FD_CLOEXEC.
 static void receiver_command_close_inherited(void)
 {
     DIR *list = opendir("/proc/self/fd");

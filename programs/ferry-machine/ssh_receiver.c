@@ -172,7 +172,7 @@ static int ssh_receiver_listen(struct receiver *receiver, struct ssh_receiver_op
     return status;
 }
 
-// The answer begins a new line, because the login may have printed something without a line feed.
+// The answer starts a new line, because the login may have printed something without a line feed.
 static int ssh_receiver_answer(struct receiver *receiver, const json_t *request,
                                const struct ssh_receiver_options *o)
 {

@@ -5,5 +5,5 @@
 
 // Reads the request from standard input, and listens. A new process receives the machine. The
 // calling process prints the address and the plan, and serves the tunnel until standard input ends.
-// If no source has connected by then, the new process ends, too. Returns the exit status.
+// If no source has connected by then, the new process exits, too. Returns the exit status.
 int receive_by_ssh(struct receiver *receiver, struct error *err);

@@ -18,7 +18,7 @@
 
 // The distribution's interpreter. FERRY_PYTHON names another one.
 #define BENCH_PYTHON "/usr/bin/python3"
-// Options of `ferry run` that contradict how a benchmark starts and ends its machines.
+// Options of `ferry run` that contradict how a benchmark starts and stops its machines.
 #define BENCH_REFUSED_OPTIONS                                                                      \
     "name detach no-wait rm restart report no-cache tty interactive lease debug-exit out format "  \
     "runtime-dir config share publish setup env-file"

@@ -19,7 +19,7 @@ static const struct option_spec options[] = {OPTIONS_RUNTIME_DIR, OPTIONS_CLUSTE
 struct console {
     int socket_fd;
     struct typed_input typed;
-    bool has_input; // standard input hasn't ended, and may be read
+    bool has_input; // standard input hasn't closed, and may be read
     bool left;      // the user chose to leave in the menu
 };
 
@@ -57,7 +57,7 @@ static void console_read_input(struct console *c)
     shutdown(c->socket_fd, SHUT_WR);
 }
 
-// Returns false if the machine has ended.
+// Returns false if the machine has stopped.
 static bool console_send_input(struct console *c)
 {
     const uint8_t *bytes;
@@ -69,7 +69,7 @@ static bool console_send_input(struct console *c)
     return true;
 }
 
-// Returns false if the machine has ended, or standard output is closed.
+// Returns false if the machine has stopped, or standard output is closed.
 static bool console_print_output(struct console *c)
 {
     char bytes[4096];
@@ -77,7 +77,7 @@ static bool console_print_output(struct console *c)
     return n > 0 && file_stream_write(STDOUT_FILENO, bytes, (size_t)n) == 0;
 }
 
-// Copies bytes in both directions until the machine ends or the user leaves.
+// Copies bytes in both directions until the machine stops or the user leaves.
 static int converse(struct console *c, struct error *err)
 {
     while (!c->left) {

@@ -76,7 +76,7 @@ static int events_follow_here(const struct runtime_dir *dir, const char *name, v
             events_print_one(event, o->common.format);
     }
     control_client_close(client);
-    return r == -ECONNRESET ? 0 : r; // the machine has ended
+    return r == -ECONNRESET ? 0 : r; // the machine has stopped
 }
 
 // ---- the cluster ----
@@ -147,7 +147,7 @@ static int events_follow_in_cluster(const char *name, void *opaque, struct error
     event_text_init(&o->text);
     int r = events_print_next(o, name, &since, &more, err);
     // After the first answer, wait while the store has no majority, and for a remote cluster while
-    // no host answers. Stop if this host's own ferryd is gone.
+    // no host answers. Stop if this host's own ferryd has exited.
     bool elsewhere = cluster_access_is_elsewhere(&o->common);
     while ((!o->once || (more && !r)) && !ferror(stdout) &&
            (!r || ((elsewhere || r == -EREMOTEIO) && since != UINT64_MAX &&

@@ -85,7 +85,7 @@ static int exec_start_command(const struct common_options *common, char **argume
     return r;
 }
 
-// ---- QEMU's agent: the command's end ----
+// ---- QEMU's agent: the command's exit ----
 
 // While a machine is paused, also by a snapshot, its commands neither run nor end.
 static bool is_paused(const struct common_options *common, const char *name)
@@ -118,7 +118,7 @@ static int exec_await_end(const struct common_options *common, const char *name,
     return 0;
 }
 
-// Ends the command in the guest when the user interrupts `ferry exec`.
+// Terminates the command in the guest when the user interrupts `ferry exec`.
 static void kill_command(const struct common_options *common, const char *name, json_int_t pid)
 {
     struct error err = {0};

@@ -17,7 +17,7 @@ int kill_and_report_loss(const struct runtime_dir *dir, const char *name, struct
 {
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     int r = kill_machine(dir, name, err);
-    if (r == -EAGAIN || r == -EPIPE) { // the process was ending by itself
+    if (r == -EAGAIN || r == -EPIPE) { // the process was exiting on its own
         *err = (struct error){0};
         r = kill_machine(dir, name, err);
     }
@@ -38,7 +38,7 @@ static int kill_one(const struct runtime_dir *dir, const char *name, void *opaqu
         supervisor_hold_back(dir, common->runtime_dir, name);
     running_disks_warn_of_displaced(dir, name);
     int r = kill_and_report_loss(dir, name, err);
-    // The machine has ended, but would be started again.
+    // The machine has stopped, but would be started again.
     if (saved_machine_stop_restarts(common->runtime_dir, name) && r == -ESRCH)
         r = 0;
     return stop_report(dir, common, name, r, "killed");

@@ -281,7 +281,7 @@ static int migrate_send_start(struct control_client *client, const char *name,
     return migration_start_call(client, &start, params, err);
 }
 
-// After a migration: waits until the process on this host has ended, because only then is the name
+// After a migration: waits until the process on this host has exited, because only then is the name
 // free again.
 static void await_process(int pid_fd)
 {
@@ -500,7 +500,7 @@ static bool migrate_is_abandoned(struct control_client *client)
     return location.is_offline && location.state == LOCATION_SENDING;
 }
 
-// Returns when the migration has ended, so that the next one can begin.
+// Returns when the migration has finished, so that the next one can start.
 static int migrate_cancel(const struct runtime_dir *dir, const char *name,
                           struct control_client *client, struct error *err)
 {
@@ -517,7 +517,7 @@ static int migrate_cancel(const struct runtime_dir *dir, const char *name,
         r = control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
                                 err);
         if (r == -ECONNRESET ||
-            r == -EPIPE) { // the process of a stopped machine ends with its migration
+            r == -EPIPE) { // the process of a stopped machine exits with its migration
             *err = (struct error){0};
             return 0;
         }
@@ -530,8 +530,8 @@ static int migrate_cancel(const struct runtime_dir *dir, const char *name,
     return r;
 }
 
-// The target ends if ssh does so before the machine has connected to it. Returns 0, or -errno with
-// a message, also if the migration has failed already.
+// The target exits if ssh does so before the machine has connected to it. Returns 0, or -errno with
+// a message, including when the migration has failed already.
 static int migrate_await_connection(struct control_client *client, struct error *err)
 {
     for (;;) {
@@ -545,7 +545,7 @@ static int migrate_await_connection(struct control_client *client, struct error 
                    : control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                                          &status, err);
         if (r == -ECONNRESET || r == -EPIPE)
-            continue; // the process has ended, and its last event has the result
+            continue; // the process has exited, and its last event has the result
         if (r < 0)
             return r;
         if (json_object_get(status, "error"))
@@ -556,7 +556,7 @@ static int migrate_await_connection(struct control_client *client, struct error 
     }
 }
 
-// Starts the process of a stopped machine without running the guest. Its process ends with the
+// Starts the process of a stopped machine without running the guest. Its process exits with the
 // migration.
 static int migrate_open_stopped(const struct runtime_dir *dir, const char *name,
                                 const struct migrate_options *o, struct control_client **client,
@@ -652,7 +652,7 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
             error_prefix(err, "'%s'", name);
     }
     control_client_close(client);
-    // The machine's socket closes a moment before its process ends.
+    // The machine's socket closes a moment before its process exits.
     bool ends = r == -EAGAIN || r == -ECONNRESET;
     if (r == -ESRCH || (ends && machine_client_await_end(dir, name, ACCESS_TIMEOUT_MS))) {
         json_auto_t *end = runtime_dir_read_exit(dir, name);
@@ -798,7 +798,7 @@ static int migrate_with_options(const struct subcommand *command, struct migrate
     int status = migrate_check_options(command, o);
     if (status != OPTIONS_GO)
         return status;
-    if (!o->to && !o->vm.cancel && !o->status) { // only a cluster chooses a host by itself
+    if (!o->to && !o->vm.cancel && !o->status) { // only a cluster chooses a host automatically
         if (machine_access_find(command, &o->vm.common, arguments[0], NEED_NOTHING, &err))
             return command_fail(command, &err);
         if (!o->vm.common.in_cluster)

@@ -129,7 +129,7 @@ static void ps_add_location(json_t *machine, const struct machine_location *loca
     }
 }
 
-// Asks a running machine for its configuration. Returns NULL if it has ended meanwhile.
+// Asks a running machine for its configuration. Returns NULL if it has stopped meanwhile.
 static json_t *describe_alive(const struct runtime_dir *dir, const char *name, json_t **record,
                               struct machine_location *location)
 {
@@ -236,7 +236,7 @@ static int visit_saved(const char *name, void *opaque)
     return 0;
 }
 
-// Machines run on if their runtime directory is deleted.
+// Machines keep running if their runtime directory is deleted.
 static void ps_add_unreachable(const struct runtime_dir *dir, json_t *list)
 {
     json_auto_t *machines = recorded_process_list_unreachable(dir);
@@ -425,7 +425,8 @@ static const char *ps_name_of(const json_t *machine)
     return name[0] ? name : output_text_of(machine, "name");
 }
 
-// Why the machine has ended or waits; or which disk or folder of a running one has lost its server.
+// Why the machine has stopped or waits; or which disk or folder of a running one has lost its
+// server.
 static const char *explain_state(const json_t *machine, char *out, size_t size)
 {
     const json_t *lost = json_array_get(json_object_get(machine, "lost"), 0);

@@ -34,7 +34,7 @@ static int receive_set_new_disks(void *values, const char *text, struct error *e
         return error_set(
             err, EINVAL,
             "invalid value '%s': expected DIR,size=SIZE, such as /srv/machines,size=100G", text);
-    receiver->new_disks = strndup(text, (size_t)(comma - text)); // needed until the process ends
+    receiver->new_disks = strndup(text, (size_t)(comma - text)); // needed until the process exits
     return receiver->new_disks ? 0 : error_set(err, ENOMEM, "out of memory");
 }
 

@@ -118,14 +118,14 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     signal(SIGPIPE, SIG_IGN);
     if (is_alive)
         r = stop_machine(dir, runtime_dir, name, stop_timeout(o), &how, err);
-    if (r == -ESRCH && !machine_client_has_migrated(dir, name, NULL)) { // it has ended meanwhile
+    if (r == -ESRCH && !machine_client_has_migrated(dir, name, NULL)) { // it has stopped meanwhile
         *err = (struct error){0};
         r = 0;
     }
     if (r)
         return restart_fail_after_stop(dir, name, err);
     restart_warn_of_kill(name, how);
-    // Former hosts can't go on forwarding to a NIC whose ports or rules have changed.
+    // Former hosts can't keep forwarding to a NIC whose ports or rules have changed.
     const unsigned former_hosts = forwarding_count_former_hosts(dir->path, name);
     r = start_machine(&o->common, name, o->no_command, err);
     forwarding_text_note_loss(dir->path, name, former_hosts);

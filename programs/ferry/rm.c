@@ -98,7 +98,7 @@ static void rm_print_plan(const struct inventory_machine *machine)
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
         const char *kept = disk->made_by_ferry ? "keeping shared disk" : "keeping your file";
-        // A user's file is only mentioned if it may lack the guest's latest data.
+        // A user's file is only mentioned if it may be missing the guest's latest data.
         if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
             fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
                     inventory_deletes_with(machine, disk) ? "deleting disk" : kept,
@@ -183,7 +183,7 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
     return rm_ask(err);
 }
 
-// The connections and ports of former hosts don't belong to this copy, so they go on.
+// The connections and ports of former hosts don't belong to this copy, so they continue.
 static int rm_end_forwarding(const char *directory, const char *name, struct error *err)
 {
     char text[FORWARDING_TEXT_SIZE];
@@ -220,7 +220,8 @@ static bool rm_is_gone(const struct runtime_dir *dir, const char *runtime_dir, c
 static int rm_prepare(const struct runtime_dir *dir, const struct rm_options *o, const char *name,
                       struct error *err)
 {
-    // A refused migration tells its user to remove the machine, while the receiver is still ending.
+    // A refused migration tells its user to remove the machine, while the receiver is still
+    // exiting.
     if (!o->force && runtime_dir_await_receiver(dir, name, err) != 0)
         return -err->code;
     __attribute__((unused)) auto_close int hold =

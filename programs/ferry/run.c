@@ -353,8 +353,8 @@ static int run_open_files(struct run_options *o, struct error *err)
 }
 
 // Adds the image or file that the first argument names. That can mean a long download, so
-// everything that can be checked at once is checked first. Returns the command's exit status, or
-// OPTIONS_GO.
+// everything that can be checked immediately is checked first. Returns the command's exit status,
+// or OPTIONS_GO.
 static int run_prepare(struct run_options *o, const char *what, struct error *err)
 {
     int failure = start_failure_status(&o->config);
@@ -515,7 +515,7 @@ static int run_attach(const struct runtime_dir *dir, const char *name, struct er
     return console_on(fd, err);
 }
 
-// Ctrl-C only ends the wait. Without a message, it would look as if Ctrl-C had ended the machine.
+// Ctrl-C only ends the wait. Without a message, it would look as if Ctrl-C had killed the machine.
 static void run_on_interrupt(int number)
 {
     static const char text[] = "\n"
@@ -673,7 +673,7 @@ static int run_create_only(struct run_options *o)
     return STATUS_OK;
 }
 
-// `ferry snapshot import` takes only archives, also if an image has the file's name.
+// `ferry snapshot import` takes only archives, even if an image has the file's name.
 static int run_prepare_archive(struct run_options *o, const char *file, struct error *err)
 {
     char path[PATH_MAX];

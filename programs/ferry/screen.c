@@ -50,7 +50,7 @@ struct screen_server {
     int admitted[2]; // login helpers send connections to the second socket
 };
 
-// Opens the screen once, so that the user learns at once if it is unavailable.
+// Opens the screen once, so that the user learns immediately if it is unavailable.
 static int screen_try(struct machine_link *link, void *opaque, struct error *err)
 {
     auto_close int fd = screen_link_vnc(link, err);
@@ -71,7 +71,7 @@ static void screen_serve_viewer(const struct subcommand *command, struct common_
     _exit(STATUS_OK);
 }
 
-// Serves one viewer, in a child process that ends with its parent. Closes `viewer`.
+// Serves one viewer, in a child process that exits with its parent. Closes `viewer`.
 static void screen_add_viewer(struct screen_server *s, int viewer)
 {
     if (viewer < 0)
@@ -120,7 +120,7 @@ static void screen_accept_tcp(struct screen_server *s)
         screen_report_login(login, &err);
 }
 
-// Reaps a child that has ended. Returns its ID, or 0 if there is none.
+// Reaps a child that has exited. Returns its ID, or 0 if there is none.
 static pid_t screen_reap(struct screen_server *s)
 {
     siginfo_t exited = {0};
@@ -136,7 +136,7 @@ static pid_t screen_reap(struct screen_server *s)
     return exited.si_pid;
 }
 
-// Serves viewers until a signal arrives, or until the command's own viewer has ended.
+// Serves viewers until a signal arrives, or until the command's own viewer has exited.
 static int screen_serve(struct screen_server *s, struct error *err)
 {
     struct signalfd_siginfo info;

@@ -53,7 +53,7 @@ struct change {
     unsigned kept_disks;       // one bit for each of `added` that the running machine has already
     unsigned removed, plugged; // devices removed from and added to the running machine so far
     unsigned new_disks;        // one bit for each of `added` whose image was created
-    uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that get enlarged; else 0
+    uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that will grow; else 0
     int janitors[SET_REMOVALS_LIMIT];        // each saves one removal if this process is killed
     json_t *report;
     const char *name;
@@ -598,7 +598,7 @@ static int set_resolve_paths(const struct change *change, struct set_options *o,
     return r;
 }
 
-// Tries the changes on a copy of the configuration, before a disk is created or enlarged.
+// Tries the changes on a copy of the configuration, before a disk is created or grown.
 static int set_check(struct change *change, struct set_options *o, struct error *err)
 {
     auto_config struct machine_config trial = {0};

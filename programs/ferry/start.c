@@ -1,4 +1,4 @@
-// ferry start: starts machines that have ended
+// ferry start: starts machines that have stopped
 #include <stdio.h>
 #include <string.h>
 #include <unistd.h>

@@ -124,7 +124,7 @@ static int boot_begin_start(struct boot *boot, const char *name, struct error *e
     return 0;
 }
 
-// Starts the machine if its policy says so. A temporary machine, whose process ended when the host
+// Starts the machine if its policy says so. A temporary machine, whose process exited when the host
 // went down, is removed.
 static int boot_follow_policy(struct boot *boot, const char *name,
                               const struct machine_config *config, struct error *err)

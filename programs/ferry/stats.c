@@ -132,14 +132,14 @@ static int stats_one(struct machine_link *link, void *opaque, struct error *err)
     while (o->watch && !r && !ferror(stdout)) {
         sleep(1);
         r = print_once(link, o, err);
-        // The machine has ended, which is the normal end of --watch.
+        // The machine has stopped, which is the normal end of --watch.
         if (r == -ECONNRESET && !machine_link_has_moved(link, &o->common))
             return 0;
     }
     return r;
 }
 
-// Returns the last counters of an ended machine of this host as a new object, or NULL.
+// Returns the last counters of a stopped machine of this host as a new object, or NULL.
 static json_t *stats_of_stopped(const struct common_options *common, const char *name)
 {
     struct runtime_dir dir;

@@ -44,8 +44,8 @@ static const struct option_spec options[] = {
 
 static const char *press_reason = "stop"; // changed by --at-shutdown
 
-// A guest that is still booting ignores its power button. So press it again until the machine ends.
-// Returns false on a timeout.
+// A guest that is still booting ignores its power button. So press it again until the machine
+// stops. Returns false on a timeout.
 static bool press_until_end(const struct runtime_dir *dir, const char *name, uint64_t timeout_ns)
 {
     const uint64_t again_ns = 5 * NSEC_PER_SEC;
@@ -55,7 +55,7 @@ static bool press_until_end(const struct runtime_dir *dir, const char *name, uin
         if (machine_client_await_end(dir, name, (int)(again_ns / NSEC_PER_MSEC)))
             return true;
         timeout_ns -= again_ns;
-        // Ignore errors: the machine may have ended or been paused since the first press.
+        // Ignore errors: the machine may have stopped or been paused since the first press.
         machine_client_press(dir, name, press_reason, &err);
         // Some guests have nothing that handles the button. The agent answers only if it refuses.
         if (++presses == 3)
@@ -80,7 +80,7 @@ bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
 
 // ---- deleted disks ----
 
-// Whether the machine's process has a deleted disk, and would end with its guest, as version 0.3.0
+// Whether the machine's process has a deleted disk, and would stop with its guest, as version 0.3.0
 // does. The disk would be lost then.
 static bool stop_would_lose_disks(const struct runtime_dir *dir, const char *name)
 {
@@ -151,7 +151,7 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
     if (r && (r != -EREMOTEIO || !stop_waits_for_space(dir, name)))
         return r;
     *err = (struct error){0};
-    // The process also ends if a migration moves the machine before its guest has shut down.
+    // The process also exits if a migration moves the machine before its guest has shut down.
     if (press_until_end(dir, name, timeout_ns))
         return machine_client_has_migrated(dir, name, err) ? -err->code : 0;
     *how = "killed"; // the guest didn't react to its power button
@@ -164,7 +164,7 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
     return stop_save_and_kill(dir, runtime_dir, name, err);
 }
 
-// Whether the error `r` comes from a process that is starting, or is ending by itself.
+// Whether the error `r` comes from a process that is starting, or is exiting on its own.
 static bool stop_should_try_again(const struct runtime_dir *dir, const char *name, int r)
 {
     json_auto_t *summary = NULL;
@@ -185,7 +185,7 @@ int stop_machine(const struct runtime_dir *dir, const char *runtime_dir, const c
         *err = (struct error){0};
         r = stop_process(dir, runtime_dir, name, timeout_ns, how, err);
     } while (stop_should_try_again(dir, name, r) && retry_pause(&retry));
-    // A machine that has ended by itself would be started again.
+    // A machine that has stopped on its own would be started again.
     return (!r || r == -ESRCH) && saved_machine_stop_restarts(runtime_dir, name) ? 0 : r;
 }
 
@@ -265,7 +265,7 @@ struct names {
 };
 
 // Machines of a cluster have their UUIDs as names. The cluster manages them. A machine that waits
-// for its restart must not start after the others have ended.
+// for its restart must not start after the others have stopped.
 static int add_running(const char *name, bool alive, void *opaque)
 {
     struct names *names = opaque;
@@ -296,7 +296,7 @@ static int stop_until_boot(const struct runtime_dir *dir, const char *name,
         r = kill_machine(dir, name, &err);
     }
     saved_machine_forget_stop(runtime_dir, name);
-    if (r && r != -ESRCH) // -ESRCH: it has ended meanwhile
+    if (r && r != -ESRCH) // -ESRCH: it has stopped meanwhile
         return command_fail(&command_stop, &err);
     output_stopped(name, how, o->vm.common.format);
     fflush(stdout);

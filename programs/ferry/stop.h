@@ -5,7 +5,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "vmm/runtime_dir.h"
 
-// For a struct vm_options, whose timeout begins as VM_TIMEOUT_UNSET.
+// For a struct vm_options, whose timeout starts as VM_TIMEOUT_UNSET.
 #define OPTION_STOP_TIMEOUT                                                                        \
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout,                                  \
                    "How long to wait for the guest to shut down before killing it (default: 30s)", \
@@ -19,7 +19,7 @@ bool stop_waits_for_space(const struct runtime_dir *dir, const char *name);
 int stop_by_cluster(const struct vm_options *o, const char *name, const char *method,
                     const char **how, struct error *err);
 // Ends `ferry stop` or `ferry kill` for a machine of this host, after an attempt with the result
-// `r`. A machine that had ended already is no error. Returns 0 or `r`.
+// `r`. A machine that had stopped already is no error. Returns 0 or `r`.
 int stop_report(const struct runtime_dir *dir, const struct common_options *common,
                 const char *name, int r, const char *how);
 // Presses the power button, and kills the machine after the timeout. `runtime_dir` is the command's

@@ -120,7 +120,7 @@ static int top_visit_machine(const char *name, bool alive, void *opaque)
     const struct visit *visit = opaque;
     struct error err = {0};
     json_auto_t *stats = NULL;
-    // A machine that starts, ends or hangs isn't part of this sample.
+    // A machine that starts, stops or hangs isn't part of this sample.
     if (!alive || machine_client_call(visit->dir, name, "stats", &stats, &err) != 0 ||
         !machine_counters_are_valid(stats))
         return 0;

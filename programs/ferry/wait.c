@@ -21,7 +21,7 @@
 enum {
     COMMAND_POLL_MS = 20,
     RESTART_POLL_MS = 50,
-    ANNOUNCE_MS = 2000, // from a machine's end until its supervisor announces a restart
+    ANNOUNCE_MS = 2000, // from a machine's exit until its supervisor announces a restart
 };
 
 struct wait_options {
@@ -66,7 +66,7 @@ static enum start_phase wait_first_phase(const struct wait_options *o, const cha
     return has_kernel ? START_KERNEL : START_FIRMWARE;
 }
 
-// Waits for the restart of an ended machine by its policy. Returns whether the machine may run
+// Waits for the restart of a stopped machine by its policy. Returns whether the machine may run
 // again.
 static bool wait_for_restart(const struct runtime_dir *dir, const char *runtime_dir,
                              const char *name)
@@ -188,7 +188,7 @@ static int wait_one(const struct runtime_dir *dir, const char *name, void *opaqu
             return wait_give_up(o, name, err);
     if (command < 0) // the machine may have been starting
         command = command_record_open(dir, name);
-    // After a migration, the command continues although the machine has ended here.
+    // After a migration, the command continues although the machine has stopped here.
     struct retry retry = {.deadline_ns = o->deadline_ns,
                           .pause_ns = COMMAND_POLL_MS * NSEC_PER_MSEC};
     while (command_record_is_busy(command))
@@ -210,7 +210,7 @@ static int wait_check_end(void *opaque, const json_t *machine, struct error *err
     return *end == NULL;
 }
 
-// A machine that its cluster starts again, perhaps on another host, hasn't ended.
+// A machine that its cluster starts again, perhaps on another host, hasn't stopped.
 static int wait_in_cluster(const char *name, void *opaque, struct error *err)
 {
     struct wait_options *o = opaque;

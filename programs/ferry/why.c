@@ -1,4 +1,4 @@
-// ferry why: measures a machine and its neighbours, and says what slows it down.
+// ferry why: measures a machine and its neighbors, and says what slows it down.
 #include <stdio.h>
 #include <stdlib.h>
 #include <unistd.h>
@@ -83,7 +83,8 @@ static int why_in_cluster(const char *name, void *opaque, struct error *err)
 {
     const struct why_options *o = opaque;
     json_auto_t *status = NULL;
-    // An error is no obstacle: older versions lack the method, and the next call reports the rest.
+    // An error is no obstacle: older versions don't have the method, and the next call reports the
+    // rest.
     daemon_call(&o->common, "vm.backup.status", json_pack("{s:s}", "name", name), &status,
                 &(struct error){0});
     json_t *loss = json_object_get(status, "loss");

@@ -20,6 +20,6 @@ struct certificate_watch {
 };
 
 void certificate_watch_start(struct certificate_watch *watch, uv_loop_t *loop);
-// Checks at once. The timer does so every few seconds.
+// Checks immediately. The timer does so every few seconds.
 void certificate_watch_check(struct certificate_watch *watch);
 void certificate_watch_stop(struct certificate_watch *watch);

@@ -41,7 +41,7 @@ struct proxied {
     int fd;                        // -1 once the bridge owns it
     struct connection *connection; // to a member, until the bridge owns it
     struct bridge *bridge;
-    unsigned member; // index of the member that is dialled
+    unsigned member; // index of the member that is dialed
     uint64_t begun, dialled;
 };
 
@@ -267,7 +267,7 @@ static void member_reached(void *owner, struct connection *connection)
     proxied_free(one);
 }
 
-// The next tick dials again. Dialling here could end in a loop of failures.
+// The next tick dials again. Dialing here could end in a loop of failures.
 static void member_lost(void *owner, struct connection *connection, const char *reason)
 {
     struct proxied *one = owner;

@@ -320,7 +320,7 @@ static int command_line_read_file(struct command_line *line, FILE *faults)
     if (!line->config && !line->check && access(path, F_OK) < 0 && errno == ENOENT)
         return 0;
     int r = options_file_read(&line->file, &ferryd, path, faults);
-    // Values are checked even if there are wrong lines, so that all errors appear at once.
+    // Values are checked even if there are wrong lines, so that all errors appear together.
     int wrong = options_file_apply(&line->file, line->given, line, faults);
     return r ? r : wrong;
 }

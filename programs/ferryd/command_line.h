@@ -19,7 +19,7 @@ struct command_line {
 };
 
 // Sets the defaults, and parses the options and the configuration file. Returns OPTIONS_GO, or the
-// exit status after --help, --version or an error. `line` is initialised in any case. `faults` is
+// exit status after --help, --version or an error. `line` is initialized in any case. `faults` is
 // where errors of the file go.
 int command_line_parse(struct command_line *line, int argc, char **argv, FILE *faults);
 void command_line_free(struct command_line *line);

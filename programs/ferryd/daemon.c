@@ -67,7 +67,7 @@ struct host_daemon {
     struct metrics metrics;
     struct front *web, *metrics_port;
     struct optional_services optional;
-    uv_timer_t timer; // runs until the cluster is initialised
+    uv_timer_t timer; // runs until the cluster is initialized
     uv_work_t work, join;
     void (*stopped)(void *context);
     void *stopped_context;
@@ -277,7 +277,7 @@ static struct record_client record_client_of(const struct host_daemon *daemon)
     };
 }
 
-// Describes the certificate by which other hosts recognise this host, and refuse it after its
+// Describes the certificate by which other hosts recognize this host, and refuse it after its
 // removal. Certificates of the cluster are renewed for the same id, so the id describes them.
 // Others are described by their digest.
 static void describe_certificate(const struct host_daemon_options *o, char *text, size_t size)
@@ -469,7 +469,7 @@ static void read_settings(uv_work_t *work)
     struct error err;
     if (!daemon->lease.records.local)
         daemon->lease.records = record_client_of(daemon);
-    // The next attempt, and then the lease's thread, go on with this connection.
+    // The next attempt, and then the lease's thread, continue with this connection.
     record_client_get(&daemon->lease.records, RECORD_SETTINGS, "", &daemon->settings, &err);
     if (daemon->settings.value.mod && !daemon_identify_store(daemon, &err))
         daemon->settings.value.mod = 0; // the next poll tries again

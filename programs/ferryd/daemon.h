@@ -1,7 +1,7 @@
 // The parts of a host beside its member of the store: the host lease, the agent and the manager,
 // each with its own thread, and the socket for clients.
 //
-// The threads start once the cluster is initialised (`ferry cluster init`). Machines outlive this
+// The threads start once the cluster is initialized (`ferry cluster init`). Machines outlive this
 // process: the heartbeat, which outlives it too, gives them their deadlines.
 #pragma once
 
@@ -42,7 +42,7 @@ struct host_daemon_options {
     bool own_tls;     // the cluster makes the certificates, which then identify a host by its id
     bool unprotected; // an old cluster without certificates, at loopback
     struct store_route *route; // for a client host
-    // Returns why a certificate isn't valid any more, or NULL if it is
+    // Returns why a certificate is no longer valid, or NULL if it is
     // (member_certificate_fault()).
     const char *(*fault)(void *context, const struct tls_subject *subject);
     // Connects to another host's address for clients with this host's certificate
@@ -73,7 +73,7 @@ void host_daemon_report_copy(struct host_daemon *daemon, const char *host, const
 // The callback for member_options.promises (lost-write detection).
 void host_daemon_visit_promises(struct host_daemon *daemon, uint64_t since, promise_visitor *visit,
                                 void *opaque);
-// Ends the heartbeat if the reason for the member's end also voids the host's lease: the host was
+// Stops the heartbeat if the reason for the member's end also voids the host's lease: the host was
 // removed (`error` is 0) or is a copy, or etcd has lost changes.
 void host_daemon_member_stopped(struct host_daemon *daemon, int error);
 // Applies `facts`, `cpus`, `memory` and `stop_timeout_ns`, which may change while the daemon runs.
@@ -84,7 +84,7 @@ int host_daemon_publish(struct host_daemon *daemon, struct error *err);
 // The callback for member_options.remote, with the daemon as its context.
 void host_daemon_accept(void *daemon, struct connection *connection,
                         const struct tls_subject *subject, const char *refusal);
-// Ends the threads and then calls stopped(). The member must still answer until then. The loop must
-// run until the handles are closed. Then free the daemon.
+// Stops the threads and then calls stopped(). The member must still answer until then. The loop
+// must run until the handles are closed. Then free the daemon.
 void host_daemon_stop(struct host_daemon *daemon, void (*stopped)(void *context), void *context);
 void host_daemon_free(struct host_daemon *daemon);

@@ -94,7 +94,7 @@ static void use_own_tls(struct daemon *daemon, struct member_options *o)
 
 // All users of a host reach its loopback addresses, so these need certificates, too. Unix sockets
 // are only for ferryd's own user. A cluster at loopback that already exists without
-// certificates goes on without them.
+// certificates continues without them.
 static int check_security(struct daemon *daemon, struct member_options *o)
 {
     bool exists = (member_exists(o->directory) || client_host_file_exists(o->directory)) &&
@@ -140,7 +140,7 @@ static void stop_member(void *context)
 static void stop_daemon(struct daemon *daemon)
 {
     certificate_watch_stop(&daemon->certificates);
-    // The host's threads use the member, so they end first.
+    // The host's threads use the member, so they exit first.
     if (daemon->host)
         host_daemon_stop(daemon->host, stop_member, daemon);
     else
@@ -177,8 +177,8 @@ static void report_ignored(int number)
     errno = code;
 }
 
-// By default, each of these signals ends the process without a message. Log rotation, a closing
-// terminal and administrators who expect a reload send them.
+// By default, each of these signals terminates the process without a message. Log rotation, a
+// closing terminal and administrators who expect a reload send them.
 static void prepare_signals(void)
 {
     static const int ignored[] = {SIGHUP, SIGUSR1, SIGUSR2};

@@ -9,6 +9,6 @@ struct ferryd_test {
     uint32_t newest_command;           // newest command version that it understands; 0: all
 };
 
-// Parses the options and runs until a signal arrives or the member ends. Returns the exit code.
+// Parses the options and runs until a signal arrives or the member stops. Returns the exit code.
 // `test` may be NULL.
 int ferryd_run(int argc, char **argv, const struct ferryd_test *test);

@@ -38,7 +38,7 @@ static struct command_line *read_again(const struct reload *reload)
     return line;
 }
 
-// Lists the changed options: either those that apply at once, or those that need a restart.
+// Lists the changed options: either those that apply immediately, or those that need a restart.
 static const char *list_changes(const struct command_line *before, const struct command_line *now,
                                 bool live, char *out, size_t size)
 {

@@ -2,7 +2,7 @@
 // another id, so members of the old one can't connect. It has the next generation, so its epochs
 // are larger than all earlier ones. It has no hosts, and its machines have no owners. It is on
 // hold: no machine starts until an operator confirms with `ferry cluster release` that nothing of
-// the old cluster runs any more.
+// the old cluster is still running.
 #pragma once
 
 #include "cluster/member/member.h"

@@ -49,5 +49,5 @@ void supervision_stop(struct supervision *supervision)
 {
     uv_close((uv_handle_t *)&supervision->watchdog, NULL);
     uv_close((uv_handle_t *)&supervision->hangup, NULL);
-    signal(SIGHUP, SIG_IGN); // libuv has restored the default, which ends the process
+    signal(SIGHUP, SIG_IGN); // libuv has restored the default, which terminates the process
 }

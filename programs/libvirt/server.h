@@ -13,8 +13,8 @@ struct libvirt_sockets {
     char path[PATH_MAX]; // of the first socket that exists; absolute
 };
 
-// Takes the service manager's sockets, or else listens at `wanted` (NULL: the default). Returns 0,
-// or -errno with a message, after which the process should end.
+// Takes the service manager's sockets, or else listens on `wanted` (NULL: the default). Returns 0,
+// or -errno with a message, after which the process should exit.
 int libvirt_server_listen(const char *runtime_dir, const char *wanted,
                           struct libvirt_sockets *sockets, struct error *err);
 // Serves all who can connect. Only returns -errno with a message.

@@ -26,5 +26,5 @@ struct libvirt_session {
     struct libvirt_migration *migrations; // those that have begun on this connection
 };
 
-// Serves a blocking socket until the client leaves. The process must end afterwards.
+// Serves a blocking socket until the client leaves. The process must exit afterwards.
 void libvirt_session_run(int client, const char *runtime_dir, bool is_read_only);

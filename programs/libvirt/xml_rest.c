@@ -107,7 +107,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_DROPPED, .path = "rng|memballoon|video|interface/driver"},
     {XML_DROPPED, .path = "memballoon/stats|@autodeflate|@freePageReporting"},
     {XML_IMPLIED, "panic/@model", .when = {"", "isa|pvpanic"}},
-    // libvirt and its clients add these two by themselves.
+    // libvirt and its clients add these two automatically.
     {XML_CHANGED, "devices/sound", .text = "sound devices aren't supported"},
     {XML_CHANGED, "devices/watchdog", .when = {"@model", "itco"},
      .text = "this watchdog model isn't supported"},

@@ -220,7 +220,7 @@ static void *watcher_main(void *argument)
             if (error)
                 break;
             if (type == PROTOCOL_EVENTS && lost_touch(payload))
-                break; // that member was cut off: another one goes on
+                break; // that member was cut off: another one continues
             if (type == PROTOCOL_EVENTS && !take_events(watcher, &payload)) {
                 watcher->wrong = true;
                 break;
@@ -310,7 +310,7 @@ static int common_entries(const struct seen_states *a, const struct seen_states 
 }
 
 // Within two minutes each member was seen after an entry that the first one was seen after, in the
-// same state. Others may go on writing meanwhile.
+// same state. Others may keep writing meanwhile.
 static bool check_members(void)
 {
     static struct seen_states members[MEMBERS_MAX];

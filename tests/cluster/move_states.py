@@ -227,7 +227,7 @@ class Move:
         has_come = self.hosts.arm(self.source, "arbiter-asked:kill")
         self.begin()
         if not comes_true(lambda: has_come() and not self.hosts.ferryd(self.source)):
-            return  # a fence has ended the migration
+            return  # a fence aborted the migration
         for pid in self.hosts.machine_pids(self.target, self.uuid):
             send_signal(pid, signal.SIGKILL)
         self.hosts.sh(f"ferryd_kill {self.source}")  # nsenter is left

@@ -404,7 +404,7 @@ class World:
         before = copies["disk0"].read_bytes()
         in_place = [file for file in copies.values() if file.stat().st_nlink > 1]
         staged = f"own{target}/{copies['disk0'].name}.incoming-*"
-        # No switch is that short, so the migration goes on until it is cancelled.
+        # No switch is that short, so the migration continues until it is cancelled.
         self.ferry("vm", "migrate", machine, "--to", f"h{target}", "--bandwidth", "64K", "--downtime", "1ms", "--no-wait")
         wait_until("the copy begins", lambda: any(self.work.glob(staged)))
         if dice.chance(0.5):
@@ -469,7 +469,7 @@ class World:
         backup = self.work / "backup"
         for machine in self.machines:
             self.halt(machine)
-            self.boot(machine)  # so that the backup knows how each migration has ended
+            self.boot(machine)  # so that the backup knows how each migration ended
             self.halt(machine)
         late = Machine("late")
         self.ferry("vm", "create", late, "--kernel", self.hosts.guest, "--append", "test=disks",

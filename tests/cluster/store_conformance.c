@@ -391,7 +391,7 @@ static bool test_a_large_range(void)
     return write_op(span_op(STORE_DELETE, "t/l/", "t/l0")) > 0;
 }
 
-// What one member has done, the others know at once.
+// What one member has done, the others know immediately.
 static bool test_linearizable_reads(void)
 {
     struct store_client *at[MEMBERS_MAX];
@@ -676,7 +676,7 @@ static bool test_compaction(void)
         EXPECT(events.status == STORE_OK && events.count == m + 1);
     }
     struct seen seen;
-    EXPECT(get_at(client, "t/old", &seen) && seen.mod == old); // the present state stays
+    EXPECT(get_at(client, "t/old", &seen) && seen.mod == old); // the current state stays
     return true;
 }
 

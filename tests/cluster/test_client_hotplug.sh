@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm namespaces
-# A hot plug obeys what the machine's real host offers, also if a client host has put its own name into the owner record.
+# A hot plug obeys what the machine's real host offers, even if a client host has put its own name into the owner record.
 security=
 . tests/lib/hosts.sh
 

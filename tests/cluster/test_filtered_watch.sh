@@ -46,7 +46,7 @@ check "a machine migrates to a host that has known nothing of it" quiet on 1 vm 
 check "it is deleted" quiet on 1 vm delete one --wait
 check "and no host keeps it" await eval 'is_gone 2 "$one" && is_gone 3 "$one"'
 
-# No record names the host any more, as if the machine had been on many others since. Its process has to end.
+# No record still names the host, as if the machine had been on many others since. Its process has to end.
 ferryd_kill 2
 member_store get "ferry/machines/$two" | jq -c '.wish = "stopped"' >"$work/machine"
 quiet member_store put "ferry/machines/$two" "$(cat "$work/machine")"

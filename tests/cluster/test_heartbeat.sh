@@ -95,7 +95,7 @@ check "longer times are set" quiet on 1 cluster set --lease 8s --deadline 7s
 check "and take effect" await status_has "^lease     8.0 s, machines stop after 7.0 s$"
 check "shorter ones are set" quiet on 1 cluster set --lease 7s --deadline 6s
 ip netns exec "$net-3" nft add rule inet cut in udp dport 7001 drop
-kill -KILL "$(heartbeat_pid 1)" # the next one probes at once
+kill -KILL "$(heartbeat_pid 1)" # the next one probes immediately
 check "the status warns of a firewall between heartbeats" await status_has "h1' is stuck: it can't exchange heartbeats with 'h3'"
 heal
 check "the shorter times take effect" await status_has "^lease     7.0 s, machines stop after 6.0 s$"

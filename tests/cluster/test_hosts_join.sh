@@ -155,7 +155,7 @@ for i in 2 3; do
 done
 check "nothing of joining is left" test ! -e "$work/data3/joining"
 
-# All hosts get new addresses at once (docs/reference/cluster.md).
+# All hosts get new addresses at the same time (docs/reference/cluster.md).
 members=4
 host_boot 4 --join "$(on 1 cluster token --quiet)@$(member_address 1)" --role client
 check "a client host joins" await hosts_alive 4

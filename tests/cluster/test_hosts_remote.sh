@@ -195,7 +195,7 @@ check "a list is harmless for the terminal" harmless vm ls
 check "and so is a description" harmless vm show web
 kill "$false_host"
 
-# Taken back: at once, at every host, for connections that are there too.
+# Taken back: immediately, at every host, for connections that are there too.
 raw 0 "$work/alice" </dev/null >"$work/held" 2>&1 &
 holder=$!
 await grep -q hello "$work/held"

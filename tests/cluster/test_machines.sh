@@ -100,7 +100,7 @@ only_one() {
 }
 check "and its old process is gone" await only_one
 
-# ferryd is stopped for longer than the lease: the machine stops itself, and goes on somewhere.
+# ferryd is stopped for longer than the lease: the machine stops itself, and continues somewhere.
 stopped=$(machine_field a host "$other" | tr -d h)
 other=$((stopped % 3 + 1))
 daemons_stop "$stopped"

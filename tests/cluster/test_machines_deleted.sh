@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check kvm namespaces leases
-# Machines that are deleted while a host with their memory is lost: the name is free at once, and the
-# tombstone stays until that host has ended what it had, or was removed from the cluster.
+# Machines that are deleted while a host with their memory is lost: the name is free immediately, and the
+# tombstone stays until that host has stopped what it had, or was removed from the cluster.
 . tests/lib/hosts.sh
 
 require "three hosts form a cluster" hosts_start 3

@@ -79,7 +79,7 @@ check "an option for machines of one host is refused" refuses "cluster machine.*
 check "without a name, the events are those of the cluster" grep -q "^$time web is running on h1$" - <<END
 $(on 2 events --since 1h --once)
 END
-mkdir "$work/run2/web" && touch "$work/run2/web/lock" # a machine of this host that has ended
+mkdir "$work/run2/web" && touch "$work/run2/web/lock" # a machine of this host that has stopped
 check "a name that the host also has is an error" refuses "'web' is ambiguous: use .ferry vm pause." on 2 pause web
 check "\`ferry vm\` means that of the cluster" test "$(on 2 vm inspect web --format json | jq -r .uuid)" = "$uuid"
 check "and --cluster none that of the host" refuses "'web' is not running" on 2 pause web --cluster none

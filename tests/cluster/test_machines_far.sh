@@ -62,7 +62,7 @@ check "its log stays, for other hosts" await logged
 check "and for clients" far_log bob
 on 1 vm delete web other --wait >/dev/null
 check "no machine ran twice" check_traces
-# What ferryd started to read logs has ended with them.
+# What ferryd started to read logs has exited with them.
 no_readers() {
     ! pgrep -f "__stream log $uuid" >/dev/null
 }

@@ -12,7 +12,7 @@ for i in 1 2 3; do
     mkdir "$work/near$i"
     facts "$i" --host-pool "near=$work/near$i,local" --host-pool "disks=$work/pool" --host-pool far=nbd:10.77.0.200 --host-dir "operator=$(dirname "$guest")"
 done
-export XDG_CONFIG_HOME="$work/config" # where ferryd finds the catalogue for requests that only name an image
+export XDG_CONFIG_HOME="$work/config" # where ferryd finds the catalog for requests that only name an image
 require "three hosts form a cluster" hosts_start 3
 
 # An image with data that the test guest can check.
@@ -36,7 +36,7 @@ publish
 key="ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIGferryferryferryferryferryferryferryferryfe tester"
 echo "$key" >"$work/home/.ssh/id_ed25519.pub"
 
-# The catalogue and the keys are those of the user who makes the machine.
+# The catalog and the keys are those of the user who makes the machine.
 create() { # NAME TEST [OPTION]...
     create_name=$1 create_test=$2
     shift 2
@@ -120,7 +120,7 @@ ask_ferryd '{"name": "bad", "description": {"cpus": 1, "memory": 67108864}, "use
 check "users are for images" grep -q "requires .*image" "$work/output"
 on 1 vm delete api --wait >/dev/null
 
-# ---- many at once, while the server is silent ----
+# ---- many in parallel, while the server is silent ----
 request_image() { # NUMBER: as the API does it, where ferryd looks the image up
     echo "{\"id\": 1, \"method\": \"vm.create\", \"params\": {\"name\": \"many$1\", \"image\": \"test:1\", \"start\": false}}" |
         socat -t 60 - "UNIX-CONNECT:$work/run1/.ferryd.sock" >"$work/many$1"

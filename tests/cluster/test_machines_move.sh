@@ -32,7 +32,7 @@ move() { # NAME: to the next host
     machine_is "$1" running && [ "$(machine_field "$1" host)" = "h$to" ]
 }
 
-# A guest that writes faster than the link carries. The first migration goes on during the next checks.
+# A guest that writes faster than the link carries. The first migration continues during the next checks.
 on 1 vm create writer --kernel "$guest" --append "test=dirty size=2M rate=20 bytes=512 fill=random seconds=0" --memory 64M --wait >/dev/null
 there=$(machine_field writer host | tr -d h)
 writes() { on "$there" vm logs writer | grep -q 'dirty ms='; }

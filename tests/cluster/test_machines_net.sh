@@ -17,7 +17,7 @@ guest() { # NAME PARAMETERS [OPTION]...
     on 1 vm create "$name" --kernel "$guest" --append "test=net ip=dhcp $parameters" --memory 32M --net lan \
         --restart never "$@" >/dev/null
 }
-prints_there() { # HOST NAME WORDS: its log on that host, also after its end
+prints_there() { # HOST NAME WORDS: its log on that host, even after its end
     grep -qs "$3" "$work/run$1/$(machine_field "$2" uuid)/console.log"
 }
 waits_for_net() { on 1 vm explain web | grep -q "lan"; }

@@ -68,7 +68,7 @@ ferryd_start "$home"
 check "and is found again" await is_again "$epoch"
 
 # A host forgets its machines: their directories are gone, or ferryd has another runtime directory.
-# A missing file is no proof that a process has ended.
+# A missing file is no proof that a process has exited.
 finds_both() { # ferryd has found both processes without their directories, so many times
     [ "$(grep -c 'running as process .* directory or sockets are missing' "$work/log$home")" = "$((2 * $1))" ]
 }

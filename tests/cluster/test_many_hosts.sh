@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: soak namespaces alone
 # So many client hosts that they need more than 1,024 connections. One of them can't take those of the others.
-# They all start at once, and don't flood a leader that is slow. Their threads would starve other tests.
+# They all start at the same time, and don't flood a leader that is slow. Their threads would starve other tests.
 security=
 . tests/lib/hosts.sh
 [ "$(ulimit -H -n)" = unlimited ] || [ "$(ulimit -H -n)" -ge 10000 ] || skip_all "the whole script" "too few open files are allowed"

@@ -24,7 +24,7 @@ for i in 1 2 3; do
     quiet on 1 cluster undrain "h$i"
 done
 says "a migration warns of connections through NAT" 0 "*drop*NAT connections*'shop'*" on 1 vm migrate web --to h3 --wait
-has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has ended
+has_rules() { [ "$(sends ports client web)" = tcp-answer ]; } # fails until the old process has exited
 check "the rules have come along" await has_rules
 publishes() { [ "$(echo hello | hub socat -t 1 - "udp:10.77.0.$1:5007")" = hello ]; }
 [ -z "$port" ] || check "and so has the published port" await publishes 3

@@ -1,6 +1,6 @@
 #!/bin/bash
 # test: check kvm namespaces leases
-# Operations: every host knows what has become of a change, also after the loss of the one that began it, and a
+# Operations: every host knows what has become of a change, even after the loss of the one that began it, and a
 # repeated request has no further effect.
 . tests/lib/hosts.sh
 

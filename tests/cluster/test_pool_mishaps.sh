@@ -16,7 +16,7 @@ create() { # NAME HOST DISK
     quiet on 1 vm create "$1" --wait --kernel "$guest" --append test=idle --memory 32M --host "$2" --disk "$3" &&
         quiet on 1 vm set "$1" --any-host
 }
-restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the pools at once
+restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the pools immediately
 has_deadline() { machine_runs_with "$1" ".deadline == $2"; }
 
 # ---- a full pool, with another mode ----

@@ -24,7 +24,7 @@ states() { on 1 cluster storage --format json | jq -r --arg key "$1" '[.[] | sel
 has_states() { [ "$(states "$1")" = "$2" ]; }
 runs_on() { machine_runs_with "$1" ".host == \"$2\" and .deadline == ${3:-true}"; }
 never_ran_on_1() { [ ! -e "$work/run1/$(machine_field db uuid)/console.log" ]; }
-restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the markers at once
+restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the markers immediately
 
 # ---- an empty mount point ----
 require "a machine gets a disk in the pool" create db h2 data:1M
@@ -101,7 +101,7 @@ quiet on 1 rm --force --yes web link mount inner
 quiet on 1 vm stop db --wait
 cp -a "$work/pool/." "$work/copy"
 is_dead() { on 1 cluster hosts --format json | jq -e --arg name "h$1" '.[] | select(.name == $name).state == "dead"'; }
-for i in 2 3; do # one by one: a majority that fails at once isn't fenced
+for i in 2 3; do # one by one: a majority that fails at the same time isn't fenced
     power_off "$i"
     await is_dead "$i"
 done

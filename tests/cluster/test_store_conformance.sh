@@ -29,7 +29,7 @@ has_leader() {
 history_start "$seconds" 1 $((seconds * 10 / 3)) # so slow that no change is compacted
 check "one member leads" await has_leader
 $lose "$one"
-sleep 2 # clients go on meanwhile
+sleep 2 # clients continue meanwhile
 $restore "$one"
 history_end "with the leader lost meanwhile"
 etcd_agrees() { # its members have the same data as of the last revision

@@ -15,7 +15,7 @@ rules "0 0 1 30 3 pass"
 sleep 2
 one=$(leader)
 two=$((one % size + 1))
-# Two of five, the leader among them, speak into the void: three go on, and hear it all afterwards.
+# Two of five, the leader among them, speak into the void: three continue, and hear it all afterwards.
 rules "$one 0 0 0 0 hole" "$two 0 0 0 0 hole"
 sleep 2
 rules "0 0 1 20 1 pass"

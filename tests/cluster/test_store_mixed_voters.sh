@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: check namespaces
 # A leader that is removed hands over to a member of the previous release. That one finishes the
-# removal, and the store goes on.
+# removal, and the store continues.
 . tests/lib/members.sh
 old=$("$root/scripts/previous-release" 2>"$work/output") || skip_all "no previous release: $(tail -n 1 "$work/output")"
 

@@ -17,7 +17,7 @@ sleep 3
 rules "0 0 1 10 5 pass"
 sleep 3
 one=$(leader)
-rules "$one 0 100 150 0 pass" # the leader's words come late, everybody else's at once
+rules "$one 0 100 150 0 pass" # the leader's words come late, everybody else's immediately
 sleep 2
 rules
 history_end "delays and lost packets"
@@ -44,7 +44,7 @@ done
 rules
 history_end "held back words and broken connections"
 
-# A watch at a member that was cut off goes on at another one.
+# A watch at a member that was cut off continues at another one.
 one=$(follower)
 others=$(addresses | sed "s/$(member_address "$one"),*//")
 ip netns exec "$net-hub" "$ferry" cluster store watch watched --store "$(member_address "$one"),$others" >"$work/watched" 2>&1 &

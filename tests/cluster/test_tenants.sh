@@ -135,7 +135,7 @@ check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
 check "which counts" refuses "other machines use 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
-# Many at once want the last vCPUs, from both hosts.
+# Many compete for the last vCPUs, from both hosts.
 race() { # NUMBER
     i=1
     racers=

@@ -4,7 +4,7 @@
 // It reports, and exits with status 1, if
 //   - two processes ran, or wrote to the disks, at the same time or in another order than that of
 //     their epochs;
-//   - a process went on with its old memory after another one had run.
+//   - a process continued with its old memory after another one had run.
 #include <fcntl.h>
 #include <inttypes.h>
 #include <stdio.h>

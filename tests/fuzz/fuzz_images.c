@@ -1,5 +1,5 @@
 // What comes from the network or from users and is read by ferry itself: checksum files, the first
-// bytes of images, armoured keys, catalogues, and descriptions of machines. The first byte chooses.
+// bytes of images, armoured keys, catalogs, and descriptions of machines. The first byte chooses.
 #include <assert.h>
 #include <stdlib.h>
 #include <string.h>

@@ -35,7 +35,7 @@ struct wire {
     int fd; // the peer's end; -1 when it's closed
     uint8_t *bytes;
     uint32_t length, taken; // sent to the backend, and received from it as frames
-    bool unsure;            // what was sent may be lost, as the peer has ended a direction
+    bool unsure;            // what was sent may be lost, as the peer has closed a direction
 };
 
 struct world {

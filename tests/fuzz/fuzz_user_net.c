@@ -369,7 +369,7 @@ static void await_monitor_thread(void)
     has_waited = true;
 }
 
-// Each input has a new engine, so that it can be repeated. Returns the engine's process.
+// Each input has a new engine, so that it is reproducible. Returns the engine's process.
 static pid_t start_engine(int *frames, int *calls)
 {
     int streams[2], packets[2];

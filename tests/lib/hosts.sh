@@ -4,7 +4,7 @@
 # With security= (empty) the cluster makes certificates of its own.
 #
 #   hosts_start N [V]    a cluster of N hosts, set up, V of them voters (all); of two hosts, one votes
-#   host_boot I          powers host I on; power_off I: all its processes die at once
+#   host_boot I          powers host I on; power_off I: all its processes die immediately
 #   ferryd_kill I, ferryd_stop I, ferryd_continue I, ferryd_runs I   the heartbeat runs on, and with it the machines
 #   daemons_kill I, daemons_stop I, daemons_continue I   ferryd and the heartbeat: the host is silent; heartbeat_pid I
 #   on I COMMAND...      `ferry COMMAND` with host I's ferryd
@@ -36,7 +36,7 @@ use_own_pool() { # DIRECTORY
 }
 
 # A computer that stalls for longer than the deadline stops all machines. So only tests that wait for the end of a lease
-# have a short one. They say "leases" in their head, and fewer of them run at once.
+# have a short one. They say "leases" in their head, and fewer of them run at the same time.
 lease_seconds=70
 lease_times="--lease 70s --deadline 60s --stop 500ms --renew 400ms"
 election_times="--heartbeat 100ms --election 1s-2s"

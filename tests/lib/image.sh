@@ -15,7 +15,7 @@ serve() {
     await test -s "$web/.port"
     url=http://127.0.0.1:$(cat "$web/.port")
 }
-# entry NAME MEMBERS: an image of the catalogue. MEMBERS are JSON, with a comma at the end.
+# entry NAME MEMBERS: an image of the catalog. MEMBERS are JSON, with a comma at the end.
 entry() {
     echo "{\"images\": {\"$1\": {$2 \"http\": true}}}" >"$XDG_CONFIG_HOME/ferry/images.d/$1.json"
 }

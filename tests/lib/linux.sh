@@ -36,7 +36,7 @@ has() {
 has_lines() { [ "$(log "$1" | grep -cE -- "$2")" -ge "$3" ]; }
 has_lines_or_stopped() { has_lines "$@" || ! ferry ps | grep -q "^$1 "; }
 
-# wait_line NAME PATTERN [TIMES]: waits until that many lines match, or the machine has ended.
+# wait_line NAME PATTERN [TIMES]: waits until that many lines match, or the machine has stopped.
 wait_line() { await has_lines_or_stopped "$1" "$2" "${3:-1}" && has_lines "$1" "$2" "${3:-1}"; }
 
 # wait_stopped NAME: waits for the end; true when its exit status is 0.

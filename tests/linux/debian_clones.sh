@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: none
 # debian_clones.sh IMAGE: in the lab, as debian_login.sh. Three clones of a Debian in a named network are machines of their
-# own, also after a reboot. The second command in the image takes no boot.
+# own, even after a reboot. The second command in the image takes no boot.
 . tests/lib/machine.sh
 await_seconds=1800
 tests/linux/debian_host /srv/data || exit

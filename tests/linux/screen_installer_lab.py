@@ -71,7 +71,7 @@ def steps_of_shell():
 
 
 def steps_of_installer(variant, mirror):
-    # The graphical installer asks some questions at once.
+    # The graphical installer asks some questions immediately.
     next_field = "{Tab}" if variant == "gtk" else "{Enter}"
 
     return [

@@ -22,7 +22,7 @@ done
 sync
 echo 3 >/proc/sys/vm/drop_caches
 [ "$(dd if=/dev/vda bs=1M count=24 2>/dev/null | md5sum)" = "$(md5sum <pattern)" ] && check verify
-# Several readers and writers at once.
+# Several readers and writers in parallel.
 for i in 0 1 2 3; do
     (dd if=pattern of=/dev/vda bs=64k skip=$((i * 96)) seek=$((i * 96)) count=96 oflag=direct conv=notrunc &
      dd if=/dev/vda of=/dev/null bs=4k skip=$((i * 1536)) count=500 iflag=direct; wait) 2>/dev/null &

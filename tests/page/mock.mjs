@@ -4,7 +4,7 @@
 //   node tests/page/mock.mjs [PORT] [MACHINES]     then open http://127.0.0.1:PORT; every token is valid
 //   LONG=1 node ...                                the same with the longest names and reasons
 //   LOST=gamma node ...                            the same without one of the hosts
-//   ENDLESS=1 node ...                             migrations go on until they are cancelled
+//   ENDLESS=1 node ...                             migrations continue until they are cancelled
 import { createHash } from 'node:crypto';
 import { readFileSync } from 'node:fs';
 import { createServer } from 'node:http';

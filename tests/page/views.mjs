@@ -109,7 +109,7 @@ await check('a restart says what it waits for', async () => {
     await button('Restart').click();
     await admin.getByRole('dialog').getByRole('button', { name: 'Restart' }).click();
     await admin.getByText('Waiting for the guest to shut down').waitFor();
-    await (await held).abort(); // or the request goes on when the page closes, and later checks find the machine restarting
+    await (await held).abort(); // or the request continues when the page closes, and later checks find the machine restarting
     await admin.getByRole('dialog').getByRole('alert').waitFor();
     await admin.keyboard.press('Escape');
 });

@@ -5,7 +5,7 @@
 # HOSTS are real ferryds, SIMULATED are further client hosts (simulated_hosts.c), which run the MACHINES.
 # Without simulated hosts, the machines are stopped. With them, two events follow the idle time, or those in EVENTS:
 #   leader   the leader's ferryd is killed, and started again
-#   return   all simulated hosts lose their power, and come back at once
+#   return   all simulated hosts lose their power, and come back immediately
 # MEMBERS=N makes client hosts of the real ones after the first N. LEASE has options for `ferry cluster init`.
 # Needs root and network namespaces, no KVM, and `make build/performance/simulated_hosts`.
 hosts=$1

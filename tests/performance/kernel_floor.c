@@ -68,7 +68,7 @@ static void floor_renewals(void)
 }
 
 // Makes a VM and closes it. The first figure is for a memory slot just after the interrupt
-// controllers. The second one is for closing, when nothing of the creation is pending any more.
+// controllers. The second one is for closing, when nothing of the creation is still pending.
 static void floor_time_vm(bool has_pit, double *slot_ms, double *close_ms)
 {
     void *memory = floor_memory(GUEST_BYTES);

@@ -6,8 +6,8 @@
 //
 // The hosts have the numbers from FIRST on, and keep their data in DIRECTORY. TLS-DIRECTORY is that
 // of a member, and is needed for tokens. Prints a line when all have their leases and the records,
-// and then runs until it is killed. All hosts start at once. After SIGUSR1 it prints a line about
-// the deadlines since the line before.
+// and then runs until it is killed. All hosts start at the same time. After SIGUSR1 it prints a
+// line about the deadlines since the line before.
 #include <poll.h>
 #include <signal.h>
 #include <stdio.h>

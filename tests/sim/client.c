@@ -153,7 +153,7 @@ void sim_client_receive(struct sim_client *client, const struct sim_packet *pack
         bytes_get_u32(bytes + 4) != client->session)
         return;
     if (!bytes[8]) {
-        // Not here: at once where the leader is said to be, else after a while.
+        // Not here: immediately where the leader is said to be, else after a while.
         if (bytes[9])
             client->target = bytes[9] - 1u;
         else

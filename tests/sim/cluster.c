@@ -217,7 +217,8 @@ static sim_time quiet_from(const struct sim_cluster *cluster)
     return cluster->healed_at + packets + 2 * election_time(cluster);
 }
 
-// In a settled cluster a transfer of leadership works, at once and to the server that was named.
+// In a settled cluster a transfer of leadership works, immediately and to the server that was
+// named.
 static void begin_last_transfer(struct sim_cluster *cluster)
 {
     const struct sim_member *leader = settled_leader(cluster);

@@ -93,7 +93,7 @@ static bool directory_names(const struct sim_disk_directory *directory, int file
     return false;
 }
 
-// Frees files that no directory state names any more.
+// Frees files that no directory state still names.
 static void disk_collect(struct sim_disk *disk)
 {
     for (int i = 0; i < SIM_DISK_FILES; i++) {

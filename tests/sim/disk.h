@@ -6,7 +6,7 @@
 // prefix. A failed sync loses unsynced writes for good while the cache still shows them, as kernels
 // do: who tries again and succeeds has lost data without knowing.
 //
-// Operations act at once and return 0 or -errno. sim_disk_sync_later() takes simulated time and
+// Operations act immediately and return 0 or -errno. sim_disk_sync_later() takes simulated time and
 // then tells its caller; a program written with blocking calls uses sim_disk_sync() and may look at
 // `busy` for the time that it would have waited. Nothing here knows what the bytes mean.
 #pragma once

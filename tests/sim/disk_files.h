@@ -36,5 +36,5 @@ struct sim_disk_files {
 
 void sim_disk_files_init(struct sim_disk_files *adapter, struct sim_disk *disk,
                          struct files *files);
-// After sim_disk_crash() or sim_disk_killed(): nothing is open any more.
+// After sim_disk_crash() or sim_disk_killed(): nothing is still open.
 void sim_disk_files_forget(struct sim_disk_files *adapter);

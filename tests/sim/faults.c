@@ -272,7 +272,7 @@ static void propose(struct sim_cluster *cluster, struct sim_member *leader,
     sim_member_pump(leader);
 }
 
-// A random set of members near the present one; false if it would not be able to go on.
+// A random set of members near the current one; false if it would not be able to continue.
 static bool draw_members(struct sim_cluster *cluster, struct sim_member *leader,
                          bool without_leader, struct raft_configuration *next)
 {

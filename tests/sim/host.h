@@ -41,7 +41,7 @@ void sim_host_stop(struct sim_host *host);
 
 void sim_host_pause(struct sim_host *host);
 
-// Goes on: first the waiting packets or first the missed ticks, as asked; at most `missed_max` of
+// Continues: first the waiting packets or first the missed ticks, as asked; at most `missed_max` of
 // the ticks are made up for. The process may crash in any of these.
 void sim_host_resume(struct sim_host *host, bool ticks_first, unsigned missed_max);
 

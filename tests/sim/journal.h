@@ -29,7 +29,7 @@ struct sim_stored_entry {
     enum raft_entry_type type;
 };
 
-// Bytes of entries: freed all at once, at the end of a run.
+// Bytes of entries: freed all together, at the end of a run.
 struct sim_arena_block {
     struct sim_arena_block *next;
     size_t used, size;

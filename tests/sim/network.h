@@ -10,7 +10,7 @@
 #include "random.h"
 
 #define SIM_NODES          32
-#define SIM_NETWORK_FLIGHT 8192 // packets under way at once; more are lost, as in a full switch
+#define SIM_NETWORK_FLIGHT 8192 // packets in flight; more are lost, as in a full switch
 #define SIM_PACKET_MAX     (1u << 20)
 
 struct sim_packet {

@@ -30,8 +30,8 @@ struct adversary {
 
 static struct adversary adversary;
 
-// All pre-votes of a round are granted at the same moment, so all become candidates at once;
-// requests for votes arrive when everyone has long voted for itself.
+// All pre-votes of a round are granted at the same moment, so all become candidates at the same
+// time; requests for votes arrive when everyone has long voted for itself.
 static bool adversary_schedule(void *context, const struct sim_packet *packet, sim_time *delay)
 {
     sim_time now = adversary.cluster->events.now, arrival = now + *delay;

@@ -8,7 +8,7 @@
 //   wal_crashes --seed N [--trace]          one disk and its crashes
 //   wal_crashes --suite [--seeds N] [--from N]   many, as TAP, and disks that lie must be noticed
 //
-// The log's two threads (wal_thread.h) are fibers here: which one goes on is drawn before each
+// The log's two threads (wal_thread.h) are fibers here: which one continues is drawn before each
 // operation of the disk, so that a spare segment is being written, or a snapshot, at any point of a
 // commit, and a seed is the same run every time.
 #include "disk_files.h"
@@ -234,7 +234,7 @@ static bool housekeeper_step(struct world *world)
     return world->housekeeper.active;
 }
 
-// Runs both threads until the writer has ended, with looks at the log between.
+// Runs both threads until the writer has finished, with looks at the log between.
 static bool run_writer(struct world *world)
 {
     fiber_start(world, &world->writer, commit);

@@ -182,7 +182,7 @@ bool wal_model_plan(struct wal_model *model)
         first = sure->last - below(model, sure->last - model->applied);
     }
     if (model->receiving && (below(model, 20) == 0 || model->incoming.index <= model->applied))
-        model->receiving = false; // its sender went away, or it is of no use any more
+        model->receiving = false; // its sender went away, or it is no longer useful
     if (model->receiving || (kind == 3 && plan_incoming(model))) {
         plan_chunk(model);
         first = model->after.last + 1;

@@ -7,7 +7,7 @@
 
 #include "base/clock.h"
 
-// Generous for anything that takes milliseconds, also when many tests share few CPUs.
+// Generous for anything that takes milliseconds, even when many tests share few CPUs.
 // CK_TIMEOUT_MULTIPLIER extends it, as it does libcheck's timeouts.
 enum { AWAIT_LIMIT_MS = 10000 };
 

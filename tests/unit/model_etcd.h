@@ -26,7 +26,7 @@ struct model_etcd {
     // Set by the test.
     unsigned lose_requests, lose_answers; // of the next transactions
     uint64_t
-        answers_old;   // ranges and refused transactions show this earlier revision; 0: the present
+        answers_old;   // ranges and refused transactions show this earlier revision; 0: the latest
     uint64_t claims;   // the next transaction says that it had this revision; 0: its own
     bool watches_hang; // and bring nothing
     unsigned delay_ranges; // ms between the state that a range shows and its answer

@@ -60,7 +60,7 @@ static FAKE_UNUSED int fake_msi_new(void *machine, int *event_fd)
     return -ENOSPC;
 }
 
-// As irqfd does: an unmasked vector's count is consumed at once. True when there was one.
+// As irqfd does: an unmasked vector's count is consumed immediately. True when there was one.
 static FAKE_UNUSED bool fake_vector_fired(struct fake_machine *m, int vector)
 {
     uint64_t count;

@@ -2,7 +2,7 @@
 // by hand. Messages pass through their encoding. Every test includes this once, so it is a header
 // of static functions.
 //
-// A disk is either prompt (each write is durable at once) or held: then the write waits until
+// A disk is either prompt (each write is durable immediately) or held: then the write waits until
 // test_disk_complete(), and a crash loses it.
 #pragma once
 
@@ -581,7 +581,7 @@ UNUSED static struct test_server *test_leader(struct test_cluster *cluster)
     return leader;
 }
 
-// Server `id` leads, by campaigning at once.
+// Server `id` leads, by campaigning immediately.
 UNUSED static struct test_server *test_elect(struct test_cluster *cluster, uint64_t id)
 {
     for (int tries = 0; tries < 50 && test_leader(cluster) != test_at(cluster, id); tries++) {

@@ -19,8 +19,8 @@ struct store_server {
     uint64_t received_at; // when the last request came (CLOCK_BOOTTIME)
     uint64_t delay_ns;    // of each answer
     bool silent;          // requests are lost
-    bool cut;             // the same, until the present connection ends
-    unsigned lost;        // requests that the present connection has lost
+    bool cut;             // the same, until the current connection ends
+    unsigned lost;        // requests that the current connection has lost
     unsigned lost_before; // the same for the last one that was cut
     // The answer to all requests. STORE_OK: they are executed.
     enum store_status refusal;

@@ -388,7 +388,7 @@ START_TEST(timer_runs_and_survives_a_move)
     byte_reader_init(&r, w.data, w.length);
     ck_assert_int_eq(g.device->ops->load(g.device, &r, &err), 0);
     ck_assert(g.fake.lines[SCI]);
-    // It went on from the saved value, not from 0: both count the same clock.
+    // It continued from the saved value, not from 0: both count the same clock.
     uint32_t loaded = (uint32_t)fake_in(&g.fake, PM + 8, 4);
     ck_assert_uint_lt(saved - loaded + (1u << 30), 1u << 31);
     for (size_t length = 0; length < w.length; length++) {

@@ -165,7 +165,7 @@ START_TEST(test_a_start_that_was_not_carried_out_is_no_end)
     }
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_SPAWN);
     agent_machine_started(&f.machine, f.now);
-    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT); // this one has ended
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT); // this one has stopped
     ck_assert_int_eq(f.change.puts[0].value.owner.stage, OWNER_NONE);
     record_view_free(&f.view);
 }

@@ -134,7 +134,7 @@ START_TEST(lock_passes_with_the_descriptor)
 END_TEST
 
 // Seen by who opened the same file, also read-only ones beside other readers; not on a copy, and
-// not any more when it was taken away.
+// no longer when it was taken away.
 START_TEST(probes_tell_files_apart)
 {
     int fds[] = {open_image(_i), open_image(_i)}, reader = open_image(true);

@@ -1,4 +1,4 @@
-// A disk above a base image: what it reads is what was written, also after the power has failed at
+// A disk above a base image: what it reads is what was written, even after the power has failed at
 // any moment, with any part of the unflushed writes on the disk.
 #include <check.h>
 #include <errno.h>
@@ -247,7 +247,7 @@ static void on_checked(void *opaque, struct block_request *block)
     EXPECT(block->result == 0, "%s", strerror(-block->result));
 }
 
-// Reads every sector, compares it with what is allowed, and goes on from what it finds.
+// Reads every sector, compares it with what is allowed, and continues from what it finds.
 static void check_everything(bool after_failure)
 {
     uint32_t data[SECTOR / 4];

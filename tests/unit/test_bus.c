@@ -125,7 +125,7 @@ START_TEST(overlaps_are_refused)
 }
 END_TEST
 
-// One thread adds and removes a range for ever; look-ups of others must go on, find the lasting
+// One thread adds and removes a range for ever; look-ups of others must continue, find the lasting
 // range always, and the replaced tables must not pile up.
 struct traffic {
     struct bus bus;

@@ -318,7 +318,7 @@ START_TEST(clients_are_bounded)
 }
 END_TEST
 
-// The log and what follows it are joined without a gap, also if the guest writes at that moment.
+// The log and what follows it are joined without a gap, even if the guest writes at that moment.
 START_TEST(a_client_can_have_the_last_output_first)
 {
     int ends[2][2];

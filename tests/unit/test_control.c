@@ -347,7 +347,7 @@ START_TEST(descriptors_belong_to_their_request)
 {
     int before = open_fds(), fd = join_past_hello();
     int files[] = {text_fd("first"), text_fd("second"), text_fd("third")};
-    // The kernel may deliver both requests at once, because nothing reads before all is sent.
+    // The kernel may deliver both requests together, because nothing reads before all is sent.
     send_with_fds(
         fd,
         "{\"id\": 1, \"method\": \"echo\"}\n{\"id\": 2, \"method\": \"read\", \"fds\": 2, "

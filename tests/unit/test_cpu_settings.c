@@ -386,7 +386,7 @@ START_TEST(groups_with_something_in_their_way)
 }
 END_TEST
 
-// Removes the groups of a process that was killed, also while it is a zombie. Groups of living
+// Removes the groups of a process that was killed, even while it is a zombie. Groups of living
 // processes and other directories stay.
 START_TEST(groups_are_cleaned_up)
 {

@@ -318,7 +318,7 @@ START_TEST(test_a_guest_that_crashes_stays_on_its_host)
 }
 END_TEST
 
-// After `ferry cluster stop`, host "c" comes back at once, and "a" late or never.
+// After `ferry cluster stop`, host "c" comes back immediately, and "a" late or never.
 START_TEST(test_machines_wait_for_the_hosts_of_a_stopped_cluster)
 {
     union record_value value = {.host = host_of(0)->host};
@@ -341,7 +341,7 @@ START_TEST(test_machines_wait_for_the_hosts_of_a_stopped_cluster)
 END_TEST
 
 // Placed anew, the larger machine would go to "a", and take the room of the one that is bound
-// there. _i: the machines have ended with `ferry cluster stop`, or with a power failure.
+// there. _i: the machines have stopped with `ferry cluster stop`, or with a power failure.
 START_TEST(test_machines_return_to_their_hosts)
 {
     static const char large[] = "99999999-9999-4999-8999-999999999999";
@@ -375,7 +375,7 @@ START_TEST(test_a_manager_whose_host_shuts_down_is_relieved_at_once)
 }
 END_TEST
 
-// ferryd's lease thread would otherwise cancel the revocation at once.
+// ferryd's lease thread would otherwise cancel the revocation immediately.
 START_TEST(test_a_stalled_host_stays_revoked)
 {
     struct registration registration = {.host = "a", .identity = "", .boot_id = ""};

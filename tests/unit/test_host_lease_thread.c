@@ -501,7 +501,7 @@ START_TEST(test_a_copy_stays_out)
     AWAIT_WHILE (!strstr(trouble, "Duplicate hosts"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_int_eq(host_copy_check(server.directory, &err), -ENOTUNIQ);
-    // Also when another host could register.
+    // Even when another host could register.
     status.host_status.unreported = true;
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
     nanosleep(&(struct timespec){.tv_nsec = 300 * (long)MS}, NULL); // some attempts to register
@@ -532,7 +532,7 @@ START_TEST(test_a_copy_of_the_memory_is_found)
 }
 END_TEST
 
-// An attempt whose outcome was unknown is committed after later ones. The heartbeat must go on
+// An attempt whose outcome was unknown is committed after later ones. The heartbeat must continue
 // without another grant, because ferryd may be dead.
 START_TEST(test_a_late_renewal_ends_no_lease)
 {

@@ -1,4 +1,4 @@
-// What ferry reads itself of images and their catalogue, and the store with machines that use
+// What ferry reads itself of images and their catalog, and the store with machines that use
 // images.
 #include <check.h>
 #include <fcntl.h>
@@ -170,14 +170,14 @@ START_TEST(it_decodes_armour)
 }
 END_TEST
 
-// ---- the catalogue ----
+// ---- the catalog ----
 
 static int add(struct catalogue *catalogue, const char *text)
 {
     return catalogue_add(catalogue, text, strlen(text), "test", &err);
 }
 
-// ferry's own catalogue: each entry is complete, by https, and its keys are there.
+// ferry's own catalog: each entry is complete, by https, and its keys are there.
 START_TEST(its_catalogue_is_complete)
 {
     size_t length;
@@ -350,7 +350,7 @@ START_TEST(it_finds_images)
     ck_assert_int_eq(image_store_find(&store, "one", &found, &err), -ENOENT);
     ck_assert_int_eq(image_store_find(&store, "../one:1", &found, &err), -ENOENT);
     ck_assert_int_eq(image_store_find(&store, "debian", &found, &err), -ENOENT);
-    // The catalogue's other names lead to an image, too.
+    // The catalog's other names lead to an image, too.
     image = import("two", "debian:12");
     image_release(&image);
     ck_assert_int_eq(image_store_find(&store, "debian:bookworm", &found, &err), 0);

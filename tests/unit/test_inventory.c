@@ -108,7 +108,7 @@ static const struct {
     {KEPT, {{WEB, "{}"}}},
     {KEPT, {{WEB, "{'disks': 1}"}}},
     {KEPT, {{WEB, SCENE_UNREADABLE}}},
-    // An incomplete copy goes, unless the configuration says that its migration has ended.
+    // An incomplete copy goes, unless the configuration says that its migration has finished.
     {PRUNED, {{WEB_DISKS, COPIES(OWN("incomplete") "'next_state': 3, " STATES("1, 2, 3"))}}},
     {KEPT, {{WEB_DISKS, COPIES(USERS("incomplete") STATES("1"))}}},
     {ON_REQUEST, {{WEB_DISKS, COPIES(OWN("incomplete") STATES("1"))}, {WEB, SCENE_GONE}}},
@@ -742,7 +742,7 @@ START_TEST(a_forced_start_diverges_from_the_disk_that_has_left)
     ck_assert_int_eq(disk_identity_compare(&arriving.disks[0].identity, &there.disks[0].identity),
                      DISK_DIVERGED);
     ck_assert_int_eq(inventory_take_back(scene_path("machines"), &arriving, &err), 0);
-    ck_assert_int_eq(choose(DESCENDANT), REFUSED); // also if the record isn't written any more
+    ck_assert_int_eq(choose(DESCENDANT), REFUSED); // even if the record is no longer written
 }
 END_TEST
 

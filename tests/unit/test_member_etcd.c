@@ -30,7 +30,7 @@ struct test {
     uv_async_t stop;
     struct member *member;
     pthread_t thread;
-    atomic_int stopped; // the error with which the member has ended by itself, or -1
+    atomic_int stopped; // the error with which the member has stopped by itself, or -1
     struct store_client *client;
 };
 
@@ -219,7 +219,7 @@ START_TEST(test_a_write_without_an_answer_is_unknown)
 }
 END_TEST
 
-// A client of its own, which waits for an answer while the test goes on.
+// A client of its own, which waits for an answer while the test continues.
 struct other_client {
     pthread_t thread;
     bool writes;
@@ -270,7 +270,7 @@ START_TEST(test_a_read_waits_for_its_own_question)
 }
 END_TEST
 
-// etcd carries out a write, loses it, and gets another one in its place. The watch can go on,
+// etcd carries out a write, loses it, and gets another one in its place. The watch can continue,
 // because this host had seen neither.
 START_TEST(test_another_change_in_place_of_a_write_is_no_answer)
 {
@@ -452,7 +452,7 @@ static struct etcd_change remembered(void)
     return memory.saved;
 }
 
-// The member ends, and refuses to start from then on, also if nothing is missing any more.
+// The member ends, and refuses to start from then on, even if nothing is still missing.
 static void refuses_for_good(void)
 {
     struct error err = {0};
@@ -468,7 +468,7 @@ static void refuses_for_good(void)
     start_member();
 }
 
-// The other hosts learn of a loss that they can't see, also if the first attempts to write the note
+// The other hosts learn of a loss that they can't see, even if the first attempts to write the note
 // fail. Here a host without a memory is one of them.
 START_TEST(test_a_loss_stops_all_hosts)
 {
@@ -546,7 +546,8 @@ START_TEST(test_other_changes_in_place_of_lost_ones_are_noticed)
 }
 END_TEST
 
-// The host is restarted at once after it was allowed to run a machine. It knows that all the same.
+// The host is restarted immediately after it was allowed to run a machine. It knows that all the
+// same.
 START_TEST(test_a_right_is_remembered_after_a_crash)
 {
     be_a_cluster_of(1);

@@ -188,7 +188,7 @@ START_TEST(test_cancel_while_connecting)
 }
 END_TEST
 
-// A sandboxed machine connects through a connector, again and again: also after a refusal, and
+// A sandboxed machine connects through a connector, again and again: even after a refusal, and
 // while another connection is open. The connector knows the target's host, its port, and one more.
 START_TEST(test_connector)
 {

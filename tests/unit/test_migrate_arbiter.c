@@ -127,7 +127,7 @@ static void *end_leases(void *opaque)
 static void settle_record(const struct source_side *source)
 {
     pthread_mutex_lock(&record_lock);
-    // What the cluster does when the source reports that it goes on without having asked.
+    // What the cluster does when the source reports that it continues without having asked.
     if (record == RECORD_SWITCHING && source->machine->state == MACHINE_RUNNING)
         record = RECORD_ABORTED;
     pthread_mutex_unlock(&record_lock);

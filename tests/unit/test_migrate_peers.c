@@ -162,8 +162,8 @@ START_TEST(test_not_started_is_final)
 }
 END_TEST
 
-// The target was stopped for a while: it finds COMMIT and a question at once. Whatever it answers,
-// it does.
+// The target was stopped for a while: it finds COMMIT and a question immediately. Whatever it
+// answers, it does.
 START_TEST(test_commit_and_question_together)
 {
     struct script s;

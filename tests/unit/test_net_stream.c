@@ -188,7 +188,8 @@ START_TEST(frames_go_both_ways)
             ck_assert_uint_eq(got[j], 0);
         ck_assert_mem_eq(got + NET_HEADER_SIZE, "0123456789abcdef", length);
     }
-    // Both at once come one by one, and the descriptor to watch says that there is something.
+    // Two simultaneous ones come one by one, and the descriptor to watch says that there is
+    // something.
     struct pollfd p = {.fd = backend->ops->receive_fd(backend, 0), .events = POLLIN};
     ck_assert_int_eq(poll(&p, 1, 0), 0);
     ck_assert_int_eq(write(peer, wire, sizeof(wire) - 1), sizeof(wire) - 1);

@@ -113,7 +113,7 @@ START_TEST(test_state_follows_from_records)
     snprintf(operation.method, sizeof(operation.method), "%s", cases[_i].method);
     snprintf(operation.name, sizeof(operation.name), "%s", drain ? "a" : "web");
     snprintf(operation.uuid, sizeof(operation.uuid), "%s", drain ? "" : "u");
-    if (strcmp(cases[_i].method, "vm.set") == 0) // it was done at once
+    if (strcmp(cases[_i].method, "vm.set") == 0) // it was done immediately
         operation.state = OPERATION_DONE;
     make_view(&view, &cases[_i].situation);
     struct operation_status status = operation_check(&view, &operation);

@@ -80,7 +80,7 @@ static const struct {
     {"{\"cpus\":5}", "a", 4, 0}, // it grows from 2
     {"{\"cpus\":5}", "a", 5, -EDQUOT},
     {"{\"cpus\":1}", "a", 1, 0},       // above the limit, but it shrinks
-    {"{\"cpus\":2}", "c", 1, -EDQUOT}, // a stopped machine gives its place back at once
+    {"{\"cpus\":2}", "c", 1, -EDQUOT}, // a stopped machine gives its place back immediately
     {"{\"machines\":3}", "new", 1, -EDQUOT},
     {"{\"machines\":3}", "b", 1, 0},
     {"{\"memory\":3221225472}", "new", 1, -EDQUOT},

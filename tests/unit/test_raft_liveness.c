@@ -91,8 +91,8 @@ START_TEST(with_dice_it_loses_soon)
 }
 END_TEST
 
-// An adversary that sees each leader at once and cuts it off: there is always another, as long as
-// it leaves a majority connected between its attacks for as long as an election takes.
+// An adversary that sees each leader immediately and cuts it off: there is always another, as long
+// as it leaves a majority connected between its attacks for as long as an election takes.
 START_TEST(a_hunted_leader_is_replaced_each_time)
 {
     struct test_cluster *c = test_cluster_new(5, 5);

@@ -291,7 +291,7 @@ START_TEST(CONF3_one_at_a_time)
     test_acknowledge(s, 2, 1);
     ck_assert_int_eq(change(s, "VV"), 0);
     ck_assert_int_eq(change(s, "VVVL"), RAFT_ERROR_CHANGE_PENDING);
-    test_acknowledge(s, 2, 2); // joint committed, left at once
+    test_acknowledge(s, 2, 2); // joint committed, left immediately
     assert_configuration(s, "VV");
     ck_assert_int_eq(change(s, "VVL"), RAFT_ERROR_CHANGE_PENDING);
     test_acknowledge(s, 2, 3);

@@ -286,7 +286,7 @@ START_TEST(LEAD7_a_leader_whose_write_hangs_hands_over)
     test_cluster_tick(c, ELECTION_MIN + 1);
     ck_assert_int_ne(test_status(one).role, RAFT_LEADER);
     ck_assert_uint_eq(test_status(one).counters->stepped_down_disk, 1);
-    ck_assert_ptr_nonnull(test_leader(c)); // at once: it got a message to campaign
+    ck_assert_ptr_nonnull(test_leader(c)); // immediately: it got a message to campaign
     ck_assert(test_has_applied(test_leader(c), "x"));
     // It doesn't campaign, whatever happens, until a write has completed.
     test_isolate(c, 1, true);

@@ -120,7 +120,7 @@ START_TEST(READ1_a_leader_that_slept_confirms_again)
     struct test_cluster *c = test_cluster_new(3, 3);
     struct test_server *old = test_elect(c, 1);
 
-    // It sleeps (no ticks), the others go on without it.
+    // It sleeps (no ticks), the others continue without it.
     test_isolate(c, 1, true);
     for (int t = 0; t < ELECTION_MAX * 5; t++) {
         raft_tick(test_at(c, 2)->raft);

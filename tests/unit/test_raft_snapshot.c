@@ -75,7 +75,7 @@ START_TEST(SNAP1_who_needs_what_is_gone_gets_the_snapshot)
     ck_assert_uint_eq(test_status(behind).applied, test_status(leader).applied);
     ck_assert_int_eq(memcmp(behind->disk.snapshot_data, leader->disk.snapshot_data, SNAPSHOT_SIZE),
                      0);
-    // And goes on by the log.
+    // And continues by the log.
     test_propose(leader, "after");
     test_deliver(c);
     ck_assert(test_has_applied(behind, "after"));

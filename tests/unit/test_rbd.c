@@ -246,7 +246,7 @@ static int fake_flush(rbd_image_t image)
     return 0;
 }
 
-// Requests end at once, on the calling thread.
+// Requests end immediately, on the calling thread.
 struct fake_completion {
     void *opaque;
     rbd_callback_t callback;

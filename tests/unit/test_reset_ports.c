@@ -23,7 +23,7 @@ static void set_up(void)
 static void tear_down(void)
 {
     device->ops->destroy(device);
-    ck_assert_uint_eq(fake_in(&fake, KEYBOARD, 1), 0xff); // nothing is there any more
+    ck_assert_uint_eq(fake_in(&fake, KEYBOARD, 1), 0xff); // nothing is there now
     ck_assert_uint_eq(fake_in(&fake, CONTROL, 1), 0xff);
     fake_machine_close(&fake);
 }

@@ -207,7 +207,7 @@ START_TEST(former_members_leave_nothing)
 END_TEST
 
 // A file that living machines of another version use is refused and stays unchanged. After they
-// have ended it is initialised.
+// have stopped it is initialised.
 START_TEST(other_versions_are_refused)
 {
     struct run_queue *run_queue = open_run_queue(), *other;

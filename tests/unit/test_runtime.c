@@ -170,7 +170,7 @@ END_TEST
 START_TEST(races_leave_one_owner)
 {
     enum { PROCESSES = 6, ROUNDS = 150 };
-    atomic_uint *refusals = shared_counter(); // they go on until their claims have met
+    atomic_uint *refusals = shared_counter(); // they continue until their claims have met
     for (int p = 0; p < PROCESSES; p++) {
         if (fork() != 0)
             continue;

@@ -16,10 +16,10 @@
 
 // The machine's owner record changes with each revision.
 static struct {
-    atomic_ulong newest, shown; // the present revision, and the one that reads show
+    atomic_ulong newest, shown; // the current revision, and the one that reads show
     atomic_bool fails;          // reads end with an error, after a part
     atomic_bool watch_fails;
-    atomic_bool watch_hangs, watch_ends; // only the present one
+    atomic_bool watch_hangs, watch_ends; // only the current one
     atomic_uint reads, generation;
     int watch;          // readable after a change
     atomic_ulong asked; // the watch has to report this revision
@@ -264,7 +264,7 @@ START_TEST(test_reading_an_older_state)
 }
 END_TEST
 
-// A thread that has committed a change sees it from then on, also if the store's revision is old.
+// A thread that has committed a change sees it from then on, even if the store's revision is old.
 START_TEST(test_an_own_change)
 {
     last.revision = 15;
@@ -470,8 +470,8 @@ START_TEST(test_a_view_without_renewals)
 }
 END_TEST
 
-// Lets the store go on to this revision, and waits until the agent sees it. Returns whether it sees
-// a part.
+// Lets the store advance to this revision, and waits until the agent sees it. Returns whether it
+// sees a part.
 static bool agent_follows_to(uint64_t revision)
 {
     struct record_client records = {0};

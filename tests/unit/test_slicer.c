@@ -172,7 +172,7 @@ START_TEST(a_throttle_holds_only_whom_it_is_for)
     struct machine *m = start(2, weights, true);
     await_use(&m->spinners[0], 5 * MS);
     slicer_throttle(m->slicer, 1, 100);
-    await_use(&m->spinners[0], 5 * MS); // the grants of before have ended
+    await_use(&m->spinners[0], 5 * MS); // the grants of before have expired
     uint64_t since = clock_monotonic_ns(), before = atomic_load(&m->spinners[0].used);
     uint64_t others = atomic_load(&m->spinners[1].steal), used, passed;
     do { // on a busy host a run can be too long, which later periods pay

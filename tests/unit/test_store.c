@@ -246,7 +246,7 @@ START_TEST(test_against_model)
         if (random_below(50) == 0) {
             struct state_machine *copy = copy_by_snapshot(machine, 1 + random_below(500));
             ck_assert_uint_eq(state_machine_hash(copy), state_machine_hash(machine));
-            if (random_below(2)) { // go on with the copy
+            if (random_below(2)) { // continue with the copy
                 struct state_machine *swap = machine;
                 machine = copy;
                 copy = swap;

@@ -78,7 +78,7 @@ static void delete_machine(struct fixture *f, uint64_t time_ms)
     commit(f, &change, time_ms, NULL);
 }
 
-// All that was used in a month, by ended intervals and by the present one.
+// All that was used in a month, by ended intervals and by the current one.
 static struct usage_month_record sum_of(struct fixture *f, const char *name, uint64_t now)
 {
     struct usage_month_record sum = {0};
@@ -116,7 +116,7 @@ START_TEST(test_months)
 END_TEST
 
 // A month of 720 hours has 720 hours, whatever happens in it.
-// A disk that a stopped machine loses doesn't count any more, also if the machine never starts
+// A disk that a stopped machine loses no longer counts, even if the machine never starts
 // again.
 START_TEST(test_a_removed_disk_ends)
 {

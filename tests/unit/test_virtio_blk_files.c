@@ -101,7 +101,7 @@ START_TEST(file_keeps_what_was_written)
         driver.allocated += odd;
         ck_assert_uint_eq(run(&r, IN, DISK_SIZE), OK);
         ck_assert_mem_eq(driver_hva(&driver, r.data), mirror, DISK_SIZE);
-        // Written back as it was, at once.
+        // Written back as it was, immediately.
         r = (struct request){r.header, r.data, r.status, 0};
         bytes_put_u32(driver_hva(&driver, r.header), OUT);
         ck_assert_uint_eq(run(&r, OUT, DISK_SIZE), OK);

@@ -245,7 +245,7 @@ START_TEST(hostile_answers_end_the_connection)
     // Whoever answers twice may have been right the first time.
     ck_assert(error == ENOTCONN || error == EIO || (error == 0 && _i == FAKE_TWICE));
     ck_assert_int_eq(ask(FUSE_READ, LARGE, &r), ENOTCONN);
-    // The device itself works on, also after a reset.
+    // The device itself works on, even after a reset.
     driver_start(&driver, UINT64_MAX, 2, QUEUE_SIZE);
     ck_assert_int_eq(ask(FUSE_INIT, 16, &r), ENOTCONN);
 }
@@ -287,7 +287,7 @@ START_TEST(a_reset_ends_the_session)
         ck_assert_uint_eq(atomic_load(&server.destroyed), round);
         ck_assert_uint_eq(atomic_load(&server.requests), 3 * round);
     }
-    // A guest that unmounts the folder has ended it already.
+    // A guest that unmounts the folder has closed it already.
     ck_assert_int_eq(ask(FUSE_INIT, 64, &r), 0);
     ck_assert_int_eq(ask(FUSE_DESTROY, 0, &r), 0);
     driver_reset(&driver);

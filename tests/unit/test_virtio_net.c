@@ -202,7 +202,7 @@ START_TEST(frames_come_in)
 }
 END_TEST
 
-// A backend of a stream reads many frames at once. All of them must arrive without another one.
+// A backend of a stream reads many frames in one call. All of them must arrive without another one.
 START_TEST(frames_that_were_read_ahead_come_in)
 {
     uint8_t frame[HEADER + 60];
@@ -678,7 +678,7 @@ START_TEST(broken_receive_ring_does_not_spin)
     fake_machine_settle(&machine);
     struct timespec before, after;
     clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &before);
-    transmit(TX, frame, sizeof(frame)); // sending goes on
+    transmit(TX, frame, sizeof(frame)); // sending continues
     ck_assert_int_eq(network_gets(0, got, sizeof(got), DRIVER_TIMEOUT_MS), sizeof(frame));
     poll(NULL, 0, 300);
     clock_gettime(CLOCK_PROCESS_CPUTIME_ID, &after);

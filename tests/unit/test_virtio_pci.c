@@ -275,7 +275,7 @@ START_TEST(writes_of_wrong_width_change_nothing)
     ck_assert(driver_negotiate(&driver, VIRTIO_FEATURE_VERSION_1));
     driver_write(&driver, 0x18, 1, 8);          // half of queue_size
     driver_write(&driver, 0x19, 1, 8);          // its other half
-    driver_write(&driver, 0x16, 4, 0x00080000); // select and size at once
+    driver_write(&driver, 0x16, 4, 0x00080000); // select and size together
     driver_write(&driver, 0x17, 2, 0x0808);     // across both
     driver_write(&driver, 0x21, 4, UINT32_MAX); // a misaligned half of an address
     driver_write(&driver, 0x24, 8, UINT64_MAX); // across two addresses
@@ -523,7 +523,7 @@ START_TEST(one_queue_is_reset_alone)
     disk.hold = false;
     ck_assert_int_ge(driver_wait_used(&blk_driver, 0, NULL), 0); // wasn't lost
     begin_read(&blk_driver, 0);
-    ck_assert_int_ge(driver_wait_used(&blk_driver, 0, NULL), 0); // and goes on
+    ck_assert_int_ge(driver_wait_used(&blk_driver, 0, NULL), 0); // and continues
     driver_queue_setup(&blk_driver, 1, 8);
     begin_read(&blk_driver, 1);
     ck_assert_int_ge(driver_wait_used(&blk_driver, 1, NULL), 0);

@@ -677,7 +677,7 @@ START_TEST(hostile_state_is_refused)
 }
 END_TEST
 
-// The schedule of both sides at once: neither a kick nor an interrupt may be lost. A driver thread
+// The schedule of both sides together: neither a kick nor an interrupt may be lost. A driver thread
 // and a device thread play ping-pong, each sleeping on a condition that only the other's
 // notification sets. A lost one shows as a timeout.
 struct bell {

@@ -173,7 +173,7 @@ START_TEST(many_addresses_keep_none_out)
     struct limits_address *other = admit(limits, "10.0.1.1", 9000 * SECOND);
     ck_assert_uint_eq(other->unknown, 1);
     ck_assert_uint_eq(limits->unknown, LIMITS_UNKNOWN);
-    // It keeps its place while the others go on.
+    // It keeps its place while the others continue.
     for (unsigned i = 0; i < LIMITS_UNKNOWN; i++)
         admit(limits, "10.0.0.1", (9001 + i) * SECOND);
     ck_assert_uint_eq(other->unknown, 1);

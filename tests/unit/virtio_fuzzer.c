@@ -410,7 +410,7 @@ static void use_other_side(void)
     }
 }
 
-// Pause, save, perhaps damage, load, go on.
+// Pause, save, perhaps damage, load, continue.
 static void move_state(void)
 {
     struct byte_writer w;

@@ -38,7 +38,7 @@ enum {
     ISO_VOLUME = 16,         // sector of the first descriptor
     ISO_VOLUME_SECTORS = 80, // how long the volume is
     ISO_BOOT_RECORD = 17,    // sector
-    ISO_CATALOGUE = 71,      // offset of the catalogue's sector in the boot record
+    ISO_CATALOGUE = 71,      // offset of the catalog's sector in the boot record
     CATALOGUE_ENTRY = 32,
     CATALOGUE_HEADER = 0x90,      // a section header; more follow
     CATALOGUE_LAST_HEADER = 0x91, // the last section header
@@ -89,7 +89,7 @@ static void partitions_note_size(struct partitions *found, uint32_t number, uint
     found->largest_sectors = sectors;
 }
 
-// Whether a partition that begins here, in bytes, is a CD's own. A disk's first one begins later,
+// Whether a partition that starts here, in bytes, is a CD's own. A disk's first one starts later,
 // or at the old place of DOS, in sector 63.
 static bool boot_disk_is_volume(uint64_t start)
 {
@@ -215,7 +215,7 @@ static void note_platform(struct boot_disk *result, uint8_t platform, const uint
     result->bios |= platform == PLATFORM_X86;
 }
 
-// The catalogue begins with a validation entry and the initial entry. Sections follow: a header and
+// The catalog starts with a validation entry and the initial entry. Sections follow: a header and
 // its entries.
 static void read_catalogue(const uint8_t *catalogue, struct boot_disk *result)
 {

@@ -1,4 +1,4 @@
-// Loads kernel images. Recognises the format of a file by its content, checks the file, loads it
+// Loads kernel images. Recognizes the format of a file by its content, checks the file, loads it
 // into guest RAM, and returns the state in which the first vCPU must start.
 //
 // Formats: Linux bzImage with the 64-bit entry (boot protocol 2.12 and later) or the 32-bit entry
@@ -69,7 +69,7 @@ struct boot_entry {
     const char *protocol_name; // a static string
 };
 
-// Recognises the format and checks the header. Returns 0, or -ENOEXEC with a message that begins
+// Recognizes the format and checks the header. Returns 0, or -ENOEXEC with a message that starts
 // with "kernel 'NAME':".
 int boot_image_probe(const struct boot_images *images, struct boot_image_info *info,
                      struct error *err);

@@ -38,7 +38,7 @@ struct boot_piece boot_piece_at(const char *what, uint64_t gpa, const void *byte
 void boot_plan_init(struct boot_plan *plan, const struct boot_images *images,
                     struct guest_memory *memory);
 // Adds a piece. Ignores an empty one. Returns 0, -ENOMEM if the range is not all usable RAM, or
-// -ENOEXEC if it overlaps another piece. The message does not begin with "kernel 'x': " yet.
+// -ENOEXEC if it overlaps another piece. The message does not start with "kernel 'x': " yet.
 int boot_plan_add(struct boot_plan *plan, const struct boot_piece *piece, struct error *err);
 // Adds a piece at the highest free page-aligned address between `floor` and `ceiling` (the last
 // allowed byte). Sets piece->gpa. Otherwise like boot_plan_add().

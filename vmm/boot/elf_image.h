@@ -32,7 +32,7 @@ struct elf_image {
     bool lives_at_cpl3;
 };
 
-// Whether the bytes begin like an ELF file.
+// Whether the bytes start like an ELF file.
 bool elf_image_is(const uint8_t *bytes, size_t size);
 // Parses headers, segments and notes. Returns 0, or -ENOEXEC with a message. `bytes` must outlive
 // `elf`.

@@ -30,7 +30,7 @@ static int firmware_files_open_disk(const struct disk_config *disk)
 {
     if (!disk || disk_config_is_served(disk))
         return -1;
-    // An image that begins as another one has only changes, or doesn't exist yet.
+    // An image that starts as another one has only changes, or doesn't exist yet.
     const char *path = disk->base ? disk->base : disk->path;
     // Non-blocking, so that opening a FIFO cannot block.
     return path_open(path, O_RDONLY | O_CLOEXEC | O_NONBLOCK, 0);

@@ -10,15 +10,16 @@
 // machine without a bootable disk, get UEFI. Does nothing for other machines.
 void firmware_choose(struct machine_config *config);
 
-// Returns -ENOENT with a message if this host lacks this firmware. FIRMWARE_NONE stands for any.
+// Returns -ENOENT with a message if this host doesn't have this firmware. FIRMWARE_NONE stands for
+// any.
 int firmware_check_installed(enum firmware firmware, struct error *err);
 // Opens the firmware's code. For UEFI, *vars_fd returns the file with the variables: the
-// machine's own, which begins as a copy of the package's and is locked if `lock` is set, or else
+// machine's own, which starts as a copy of the package's and is locked if `lock` is set, or else
 // the package's, for reading. Both belong to the caller. Nothing stays open on failure.
 int firmware_files_open(const struct machine_config *config, bool lock, int *code_fd, int *vars_fd,
                         struct error *err);
 // The part of that for UEFI, after the caller has opened the machine's own variables as *vars_fd,
-// which is -1 if there are none. The caller closes both descriptors, also after a failure.
+// which is -1 if there are none. The caller closes both descriptors, even after a failure.
 int firmware_uefi_open(const struct machine_config *config, int *code_fd, int *vars_fd,
                        struct error *err);
 // A BIOS needs a VGA BIOS for a screen. That migrates in the place of an initrd.

@@ -36,7 +36,7 @@ struct tables {
     struct byte_writer w;
     unsigned count;
     unsigned largest;
-    size_t start; // of the present structure
+    size_t start; // of the current structure
 };
 
 static void smbios_tables_begin(struct tables *t, uint8_t type)

@@ -184,7 +184,7 @@ static bool find_in(const struct directory *d, const char *directory, char path[
     return false;
 }
 
-// `d` has room for two directories.
+// `d` has space for two directories.
 static bool find_loader(const struct fat *fat, struct directory d[2], char path[UEFI_PATH_SIZE])
 {
     uint32_t at = 0, cluster;

@@ -11,11 +11,11 @@
 
 enum { DISK_HISTORY_LIMIT = 16 };
 
-// A copy gets a new state, which is a random number, whenever it begins to change independently of
-// the file that it was copied from. Every disk begins in state 0, which isn't listed.
+// A copy gets a new state, which is a random number, whenever it starts to change independently of
+// the file that it was copied from. Every disk starts in state 0, which isn't listed.
 struct disk_identity {
     struct uuid uuid;                    // all zero: the disk has no identity yet
-    uint32_t states[DISK_HISTORY_LIMIT]; // the history: the oldest first, the present state last
+    uint32_t states[DISK_HISTORY_LIMIT]; // the history: the oldest first, the current state last
     unsigned state_count;
     // The user counts on this disk as on a file of their own: it began as such a file, has taken
     // the place of one, or the user has moved it. Even a copy that ferry has made is then only
@@ -28,7 +28,7 @@ enum disk_relation { DISK_UNRELATED, DISK_SAME, DISK_OLDER, DISK_NEWER, DISK_DIV
 bool disk_identity_is_set(const struct disk_identity *identity);
 // Whether both have a UUID, and the same one.
 bool disk_identity_same_disk(const struct disk_identity *a, const struct disk_identity *b);
-// Returns the present state.
+// Returns the current state.
 uint32_t disk_identity_state(const struct disk_identity *identity);
 // Returns what `copy` is, compared with `other`. Copies whose common state has left the history
 // count as diverged.

@@ -4,8 +4,8 @@
 // It has what the host gives to the machine, so it comes only from the host's records and from its
 // user. What all others say is a struct guest_hardware (guest_hardware.h).
 //
-// Only the files of this folder know the members of its JSON. All other code uses the struct, and
-// passes the JSON on as a whole. tests/repo/layers.py checks that.
+// Only the files of this directory know the members of its JSON. All other code uses the struct,
+// and passes the JSON on as a whole. tests/repo/layers.py checks that.
 #pragma once
 
 #include <jansson.h>
@@ -49,10 +49,10 @@ struct disk_config {
     unsigned slot;   // PCI slot; 0: none yet
     struct disk_identity identity;
     char *path;
-    char *base;    // a raw image that the disk begins as; NULL for none. The image at `path` then
+    char *base;    // a raw image that the disk starts as; NULL for none. The image at `path` then
                    // has only the changes (devices/block/block_overlay.h).
     uint64_t size; // at the start, an image that is missing or smaller gets this size; 0: as it is
-    // It is a raw image, whatever it begins with. Guests write what they like to their disks, so
+    // It is a raw image, whatever it starts with. Guests write what they like to their disks, so
     // this holds for all disks of a configuration that aren't qcow2. Never saved.
     bool is_raw;
     // The user has said that it is a qcow2 file, which a helper serves (vmm/qcow2/qcow2_helper.h).
@@ -65,7 +65,7 @@ struct disk_config {
     // cluster says so with each start; never saved.
     bool is_local;
     bool read_only;
-    bool no_backup; // backups leave it out
+    bool no_backup; // backups omit it
     enum block_cache cache;
     uint32_t sector_size;          // sector size for the guest: 512 or 4096; 0 = that of the image
     char serial[DISK_SERIAL_SIZE]; // the guest sees its first 20 characters; "": the disk's ID
@@ -113,7 +113,7 @@ enum on_reboot { ON_REBOOT_RESTART, ON_REBOOT_EXIT };
 // What happens after the guest's kernel has reported a panic.
 enum on_panic { ON_PANIC_CRASH, ON_PANIC_RESET, ON_PANIC_PAUSE, ON_PANIC_IGNORE };
 enum on_triple_fault { ON_TRIPLE_FAULT_CRASH, ON_TRIPLE_FAULT_RESET };
-// When ferry starts the machine again after its end. The values mean what they mean for docker.
+// When ferry starts the machine again after it stops. The values mean what they mean for docker.
 // RESTART_ON_BOOT only starts the machine with its host, like libvirt's autostart.
 enum restart_policy {
     RESTART_NO,
@@ -184,7 +184,7 @@ struct machine_config {
     enum on_panic on_panic;
     enum restart_policy restart;
     unsigned restart_limit; // of RESTART_ON_FAILURE: how often in a row; 0: always
-    bool temporary;         // removed with its files at its end
+    bool temporary;         // removed with its files when it stops
     bool debug_exit;
     // What the cluster's path access policy says about the paths (path_rules.h), or NULL. Only
     // requests between this host's programs have it.
@@ -272,7 +272,7 @@ void machine_config_remove_share(struct machine_config *config, unsigned index);
 // Returns a folder's object in a configuration, to which its machine may add "connected" and
 // "reason".
 json_t *machine_config_share_in(const json_t *config_json, unsigned index);
-// Returns 0, or -ENOTSUP with a message that names a shared folder and begins with `what`, the
+// Returns 0, or -ENOTSUP with a message that names a shared folder and starts with `what`, the
 // thing that is impossible with it.
 int machine_config_check_no_shares(const struct machine_config *config, const char *what,
                                    struct error *err);
@@ -358,7 +358,8 @@ int machine_config_add_disk_json(struct machine_config *config, const json_t *ob
                                  enum config_origin origin, struct error *err);
 int machine_config_add_net_json(struct machine_config *config, const json_t *object,
                                 enum config_origin origin, struct error *err);
-// Return a disk or network as such an element: a new object, or NULL if it would lack a member.
+// Return a disk or network as such an element: a new object, or NULL if it would be missing a
+// member.
 json_t *disk_config_to_json(const struct disk_config *disk);
 json_t *net_config_to_json(const struct net_config *net);
 

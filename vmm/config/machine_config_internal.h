@@ -46,8 +46,8 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
 // Appends what the guest may reach (base/net/net_reach.h).
 int config_add_allow(struct net_config *net, const char *entry, struct error *err);
 
-// Returns `value`, or frees it and returns NULL if `failures` isn't 0. A configuration that lacks a
-// member would have another meaning.
+// Returns `value`, or frees it and returns NULL if `failures` isn't 0. A configuration that is
+// missing a member would have another meaning.
 json_t *config_whole_or_null(json_t *value, int failures);
 
 // machine_slots.c: the key "slot" of a device, and the member "slots".

@@ -319,7 +319,7 @@ static json_t *write_restart(const struct machine_config *config)
 #define AT(m)   offsetof(struct machine_config, m)
 #define SIZE(m) sizeof(((struct machine_config *)0)->m)
 #define ONE(m)  AT(m), SIZE(m)
-// `first` and `last` are neighbours in the struct.
+// `first` and `last` are neighbors in the struct.
 #define TWO(first, last)    AT(first), AT(last) + SIZE(last) - AT(first)
 #define OWN(reader, writer) .kind = FIELD_OWN, .read = (reader), .write = (writer)
 #define BUILTIN_FIELD(name, position, id, create, key, is_on, when)                                \

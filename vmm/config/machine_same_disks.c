@@ -81,7 +81,7 @@ static int machine_same_disks_read_range(struct machine *m, unsigned index, uint
     if (disk_config_is_served(&m->config.disks[index]))
         return block_nbd_read(m->disks[index], buffer, range->length, range->offset);
     int fd = m->lock_fds[index];
-    // Drop this host's page cache, which lacks the other side's writes.
+    // Drop this host's page cache, which is missing the other side's writes.
     if (!m->config.disks[index].read_only)
         posix_fadvise(fd, (off_t)range->offset, range->length, POSIX_FADV_DONTNEED);
     return file_range_read_all(fd, buffer, range->length, range->offset);

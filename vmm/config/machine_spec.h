@@ -7,7 +7,7 @@
 
 #include "vmm/config/machine_config.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct machine_spec {
     struct machine_config config; // its name is a placeholder
     json_t *image;                // owned; NULL for none

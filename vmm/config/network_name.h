@@ -3,7 +3,7 @@
 
 #include <stdbool.h>
 
-// The names of interfaces have at most 15 bytes, and begin or end with the network's name.
+// The names of interfaces have at most 15 bytes, and start or end with the network's name.
 enum { NETWORK_NAME_LIMIT = 10 };
 
 // Whether a network can have this name: [a-z0-9][a-z0-9-]{0,9}, and no word that --net knows.

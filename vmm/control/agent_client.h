@@ -21,14 +21,14 @@ struct agent_client;
 int agent_client_create(struct agent_client **client, int fd, struct error *err);
 // Connects through the control socket of a machine of this host. Waits up to `timeout_ms` while
 // other clients use the agent. With `thaw`, the machine thaws the guest's file systems after this
-// connection, also if this process is killed.
+// connection, even if this process is killed.
 int agent_client_connect(struct control_client *control, bool thaw, int timeout_ms,
                          struct agent_client **client, struct error *err);
 void agent_client_close(struct agent_client *client);
 
 // Calls a command and waits for its answer. Takes ownership of `arguments` (NULL for none). *result
 // returns a new reference; `result` may be NULL. Returns -EREMOTEIO with the agent's message if it
-// refuses, -ETIMEDOUT, -ECONNRESET if the connection has ended, or -EPROTO if the answer is wrong.
+// refuses, -ETIMEDOUT, -ECONNRESET if the connection has closed, or -EPROTO if the answer is wrong.
 // After an error other than -EREMOTEIO, the connection can only be closed.
 int agent_client_call(struct agent_client *client, const char *command, json_t *arguments,
                       int timeout_ms, json_t **result, struct error *err);

@@ -20,9 +20,9 @@ enum {
     CLIENT_INPUT_SIZE = 1024,
     PUMP_LIMIT = 4 * CONSOLE_RING_SIZE, // forwarded in one iteration of the loop
     DRAIN_CLIENTS_MS = 1000,
-    // A guest writes single bytes. The first one is forwarded at once, and later ones are collected
-    // for this time. Otherwise each byte would wake the loop, the foreground's writer and every
-    // client.
+    // A guest writes single bytes. The first one is forwarded immediately, and later ones are
+    // collected for this time. Otherwise each byte would wake the loop, the foreground's writer and
+    // every client.
     COLLECT_MS = 2,
 };
 _Static_assert((CONSOLE_RING_SIZE & (CONSOLE_RING_SIZE - 1)) == 0, "positions wrap by a mask");

@@ -60,8 +60,8 @@ void console_hub_set_earlier(struct console_hub *hub, int fd);
 // Writes this output, while the guest writes none.
 void console_hub_save(struct console_hub *hub, struct byte_writer *writer);
 void console_hub_load(struct console_hub *hub, struct byte_reader *reader);
-// Closes everything. The loop must run once more before the hub's handles are gone. The guest must
-// not write any more. NULL is allowed.
+// Closes everything. The loop must run once more before the hub's handles are closed. The guest
+// must no longer write. NULL is allowed.
 void console_hub_destroy(struct console_hub *hub);
 
 // Serves a client that connected in another way: like one of console.sock, but it first gets up to

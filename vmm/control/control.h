@@ -51,6 +51,6 @@ int control_read_lease(const json_t *params, struct machine_lease_name *name, ui
 void control_check_disks(struct control *control);
 // Whether a client killed the machine.
 bool control_was_killed(const struct control *control);
-// Returns a new object that describes why and how a machine ended, for the event "stopped" and
+// Returns a new object that describes why and how a machine stopped, for the event "stopped" and
 // exit.json.
 json_t *control_exit_status(struct machine *machine);

@@ -21,8 +21,8 @@ static int take_run_queue(struct control_request *request, const json_t *params,
     return 0;
 }
 
-// Refuses changes during a migration or snapshot. The description was already sent to the target or
-// saved, so a later change would be confirmed and then lost.
+// Refuses changes during a migration or snapshot. The configuration was already sent to the target
+// or saved, so a later change would be confirmed and then lost.
 static int may_change(const struct machine *machine, struct error *err)
 {
     if (machine_is_held(machine))

@@ -1,4 +1,4 @@
-// The control method "cpu" changes how a machine shares CPU time, also while the machine runs.
+// The control method "cpu" changes how a machine shares CPU time, even while the machine runs.
 #pragma once
 
 #include <jansson.h>

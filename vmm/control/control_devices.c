@@ -90,7 +90,7 @@ static void free_connecting(uv_handle_t *handle)
     free(c);
 }
 
-// Frees everything after the thread has ended, except what the machine has taken over.
+// Frees everything after the thread has exited, except what the machine has taken over.
 static void end_connecting(struct connecting *c, bool taken)
 {
     for (unsigned i = 0; i < CONNECTING_LIMIT; i++)

@@ -134,7 +134,7 @@ static void control_screen_end_typing(struct control_screen *s, bool taken)
     control_request_reply(request, json_pack("{s:s, s:b}", "rest", s->rest, "taken", taken));
 }
 
-// A key is pressed and released at once. So a slow guest can't think that it is held down.
+// A key is pressed and released in one step. So a slow guest can't think that it is held down.
 static void control_screen_on_timer(uv_timer_t *timer)
 {
     struct control_screen *s = timer->data;

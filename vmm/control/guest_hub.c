@@ -24,7 +24,7 @@ enum {
 // What goes to the forwarder with each socket. The link comes first.
 struct hub_socket {
     uint8_t has_tls;
-    uint8_t ends_machine; // a client: when it goes. The link: at once
+    uint8_t ends_machine; // a client: when it goes. The link: immediately
     uint8_t key[USER_STREAM_KEY_SIZE];
 };
 
@@ -123,7 +123,7 @@ static void hub_peer_flush(struct guest_hub *hub, struct hub_peer *peer)
     peer->events = events;
 }
 
-// A TLS session can't change its process. The other end's new process begins the next one.
+// A TLS session can't change its process. The other end's new process starts the next one.
 static void hub_reopen_link(struct guest_hub *hub)
 {
     struct hub_peer *old = hub->link;
@@ -145,7 +145,7 @@ static void hub_flush(struct guest_hub *hub)
         hub_reopen_link(hub);
 }
 
-// ---- towards the clients ----
+// ---- toward the clients ----
 
 static void hub_broadcast(struct guest_hub *hub, const struct guest_frame *frame)
 {
@@ -183,7 +183,7 @@ static void hub_send_to_client(struct guest_hub *hub, const struct guest_frame *
         guest_hub_put(&route->client->stream, frame);
 }
 
-// The guest can't send the machine's frames, so it can't fake counters or the machine's end.
+// The guest can't send the machine's frames, so it can't fake counters or the machine's exit.
 static void hub_read_port(struct guest_hub *hub)
 {
     uint8_t bytes[READ_SIZE];
@@ -221,7 +221,7 @@ static void hub_read_link(struct guest_hub *hub)
     }
 }
 
-// ---- towards the guest ----
+// ---- toward the guest ----
 
 static void hub_send_to_guest(struct guest_hub *hub, const struct guest_frame *frame)
 {

@@ -41,7 +41,7 @@ void guest_hub_announce(struct guest_hub *hub, uint8_t type);
 // Reports a panic message from the console to current and future clients, until the guest responds
 // to one of them or is reset. The hub copies `reason`.
 void guest_hub_suspect_panic(struct guest_hub *hub, const char *reason);
-// Sends the counters with the request number 0, for clients that ask after the machine's end.
+// Sends the counters with the request number 0, for clients that ask after the machine stops.
 void guest_hub_send_last_stats(struct guest_hub *hub);
 void guest_hub_set_guest_clock(struct guest_hub *hub);
 
@@ -56,7 +56,7 @@ void guest_hub_prepare_forwarding(struct guest_hub *hub, int forwarder, int link
 void guest_hub_detach(struct guest_hub *hub, const char *reason);
 // Afterwards, passes the clients to the prepared forwarder, if any. Waits a few seconds at most.
 void guest_hub_pass_clients(struct guest_hub *hub);
-// Reports the machine's end to the remaining clients, and frees the hub. NULL is allowed.
+// Reports the machine's exit to the remaining clients, and frees the hub. NULL is allowed.
 void guest_hub_finish(struct guest_hub *hub);
 // Receives a link and clients from guest_hub_pass_clients(), and forwards them until they have
 // gone.

@@ -27,7 +27,7 @@ connector_start migration_connector_start_process;
 // Adds a connector to `fds` and, as "connector", to `params`, for a migration to `to` (a numeric
 // address, or the path or "@NAME" of a Unix socket that leads there). `fallback` is NULL, or such a
 // socket for connections that `to` doesn't take. `start` starts it. `fds` needs a capacity of
-// MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request, also after a failure.
+// MIGRATION_FDS_LIMIT. The caller closes the descriptors after the request, even after a failure.
 // Returns 0 or -errno with a message.
 int migration_sockets_add(json_t *params, const char *to, const char *fallback,
                           connector_start *start, int *fds, unsigned *count, struct error *err);

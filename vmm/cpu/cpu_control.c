@@ -199,7 +199,7 @@ static int apply_settings(struct cpu_control *c, struct cpu_prepared *prepared, 
 }
 
 // Restores the former settings after a failure, as far as the host allows it. The machine must run
-// with the settings in its description.
+// with the settings in its configuration.
 static void restore_settings(struct cpu_control *c, const struct cpu_settings *former,
                              enum cpu_backend former_backend)
 {

@@ -47,7 +47,7 @@ int cpu_control_prepare(const struct cpu_settings *settings, unsigned vcpus,
 void cpu_control_unprepare(struct cpu_prepared *prepared);
 
 void cpu_control_init(struct cpu_control *control, struct vcpus *vcpus);
-void cpu_control_destroy(struct cpu_control *control); // call it after the vCPU threads have ended
+void cpu_control_destroy(struct cpu_control *control); // call it after the vCPU threads have exited
 // Applies settings, before or after the start of the vCPUs. Takes ownership of `prepared`, also on
 // failure. A backend that is already in use is kept. On failure, restores the former settings as
 // far as the host allows it.

@@ -24,7 +24,7 @@ static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct erro
     return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "cannot create a test vCPU") : 0;
 }
 
-// The caller closes *fd, also after a failure.
+// The caller closes *fd, even after a failure.
 static int cpu_host_open(int *fd, struct kvm *kvm, struct cpuid_table *supported, struct error *err)
 {
     *fd = kvm_device_open(err);
@@ -57,7 +57,7 @@ int cpu_host_examine(struct cpu_host *host, struct error *err)
 int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
                      const struct cpuid_table *supported, bool tsc_deadline, struct error *err)
 {
-    enum { SHOWN_LIMIT = 280 }; // the message must have room for the model
+    enum { SHOWN_LIMIT = 280 }; // the message must have space for the model
     struct error why = {0};
     if (cpuid_check(wanted, supported, tsc_deadline, &why) == 0)
         return 0;

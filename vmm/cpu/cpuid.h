@@ -45,7 +45,7 @@ int cpuid_check_ram(const struct cpuid_table *table, uint64_t ram_end, struct er
 // CPUID.
 int cpuid_set(int vcpu_fd, const struct cpuid_table *table);
 // Builds the table that all vCPUs share, without the APIC ID. Returns -ENOTSUP with a message that
-// names the feature if the model has a feature that the host lacks.
+// names the feature if the model has a feature that the host doesn't support.
 int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *model, unsigned cpus,
                 bool tsc_deadline, struct cpuid_table *table, struct error *err);
 // Sets the APIC ID in all leaves that contain it.

@@ -121,7 +121,7 @@ void interrupts_line(struct interrupts *irqs, uint32_t gsi, bool level)
         log_error("cannot set interrupt line %u: %s", gsi, strerror(-r));
 }
 
-// Returns the index of a free vector, or -errno. Enlarges the list if it is full. The caller holds
+// Returns the index of a free vector, or -errno. Grows the list if it is full. The caller holds
 // the lock.
 static int take_vector(struct interrupts *irqs)
 {

@@ -8,7 +8,7 @@
 
 #include "base/error.h"
 
-// Optional capabilities of KVM on which ferry's behaviour depends.
+// Optional capabilities of KVM on which ferry's behavior depends.
 struct kvm_abilities {
     bool tsc_deadline;   // the LAPIC timer's TSC-deadline mode
     bool binary_stats;   // KVM_GET_STATS_FD

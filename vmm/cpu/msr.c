@@ -87,7 +87,7 @@ static const struct msr_range {
 
 int msr_check_refused(int vcpu_fd, uint32_t index, uint64_t value, struct error *err)
 {
-    // An MSR that this host lacks counts as 0, which is the value of a feature that is off.
+    // An MSR that this host doesn't have counts as 0, which is the value of a feature that is off.
     uint64_t present;
     msr_read(vcpu_fd, index, &present);
     if (present == value)

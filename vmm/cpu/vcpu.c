@@ -194,7 +194,7 @@ static enum exit_result serve_exit(struct vcpu *v)
 // ---- the run loop and parking ----
 
 // Waits for vcpus_unpark(), or until the vCPU may complete its pending exit and park
-// again. Returns false if the thread must end.
+// again. Returns false if the thread must exit.
 static bool vcpu_stay_parked(struct vcpu *v, bool *finish)
 {
     struct vcpus *all = v->all;
@@ -230,7 +230,7 @@ static bool vcpu_wait_for_grant(struct vcpu *v, struct slicer *slicer)
     return go;
 }
 
-// Called when KVM_RUN has returned EINTR, and when the thread begins.
+// Called when KVM_RUN has returned EINTR, and when the thread starts.
 static bool vcpu_park_if_asked(struct vcpu *v)
 {
     for (;;) {
@@ -485,7 +485,8 @@ void vcpus_set_slicer(struct vcpus *vcpus, struct slicer *slicer)
 static void vcpu_set_initial_msrs(const struct vcpu *v, const struct cpuid_table *cpuid)
 {
     enum { WRITE_BACK = 6, TYPES_ENABLED = 1 << 11, FAST_STRINGS = 1 };
-    // If memory types are disabled, Linux does not use them at all and lacks write-combining.
+    // If memory types are disabled, Linux does not use them at all and doesn't support
+    // write-combining.
     if (msr_write(v->fd, MSR_MTRR_DEFAULT_TYPE, TYPES_ENABLED | WRITE_BACK) && v->index == 0)
         log_info("KVM on this host doesn't support MTRRs");
     // Without this bit, Linux turns ERMS off. Linux 6.1 keeps FSRM, and its memmove() then runs
@@ -494,8 +495,8 @@ static void vcpu_set_initial_msrs(const struct vcpu *v, const struct cpuid_table
     msr_read(v->fd, MSR_IA32_MISC_ENABLE, &misc);
     if (msr_write(v->fd, MSR_IA32_MISC_ENABLE, misc | FAST_STRINGS) && v->index == 0)
         log_warning("cannot enable fast string operations in KVM");
-    // KVM may refuse this MSR if the guest's CPUID lacks it. Otherwise a refusal leaves the host's
-    // value, which is true here, and which the next host checks.
+    // KVM may refuse this MSR if the guest's CPUID doesn't have it. Otherwise a refusal leaves the
+    // host's value, which is true here, and which the next host checks.
     if (cpuid->knows_arch_capabilities)
         msr_write(v->fd, MSR_IA32_ARCH_CAPABILITIES, cpuid->arch_capabilities);
 }

@@ -100,9 +100,9 @@ struct vcpus {
     struct vcpu *list;
     unsigned count;
     atomic_bool must_park;
-    atomic_bool ending;   // threads end instead of waiting
+    atomic_bool ending;   // threads exit instead of waiting
     pthread_mutex_t lock; // guards parked, unfinished, and the lease timers against each other
-    // Signalled when `must_park`, `ending` or `parked` changes, or the lease is reinstated.
+    // Signaled when `must_park`, `ending` or `parked` changes, or the lease is reinstated.
     pthread_cond_t changed;
     unsigned parked, unfinished;
     uint64_t timers_deadline_ns; // of the last vcpus_set_deadline(), or 0
@@ -118,7 +118,7 @@ int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
                  const struct vcpus_listener *listener, struct error *err);
 // Starts the threads, which then park.
 int vcpus_start(struct vcpus *vcpus, struct error *err);
-// Asks all vCPUs to park, and returns at once. Any thread may call it.
+// Asks all vCPUs to park, and returns immediately. Any thread may call it.
 void vcpus_request_park(struct vcpus *vcpus);
 // Asks all vCPUs to park, and waits until each is parked.
 void vcpus_park(struct vcpus *vcpus);
@@ -140,7 +140,7 @@ void vcpus_interrupt(struct vcpus *vcpus);
 // are 0 before the thread has started. Main thread only.
 uint64_t vcpu_cpu_time_ns(const struct vcpu *v);
 uint64_t vcpu_run_delay_ns(const struct vcpu *v);
-// Parks the vCPUs, ends their threads and closes all descriptors.
+// Parks the vCPUs, stops their threads and closes all descriptors.
 void vcpus_destroy(struct vcpus *vcpus);
 // Resets all vCPUs to their power-on state. They must be parked.
 int vcpus_reset(struct vcpus *vcpus, struct error *err);

@@ -129,8 +129,8 @@ static int load_xsave(struct vcpu_state *state, size_t xsave_size, struct byte_r
     const uint8_t *bytes = byte_reader_blob(reader, XSAVE_LIMIT, &length);
     if (!bytes)
         return error_set(err, EPROTO, "the XSAVE area is truncated");
-    // Zeroes at the end of a larger area belong to components that this host lacks but the guest
-    // never used.
+    // Zeroes at the end of a larger area belong to components that this host doesn't support but
+    // the guest never used.
     for (size_t i = xsave_size; i < length; i++)
         if (bytes[i])
             return error_set(err, ENOTSUP,

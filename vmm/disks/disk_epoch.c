@@ -419,7 +419,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
                       uint64_t most, bool create, struct error *err)
 {
     struct record record = {0};
-    unsigned slot = 1; // so that an empty file begins with slot 0
+    unsigned slot = 1; // so that an empty file starts with slot 0
     int r = disk_epoch_read_record(fd, &record, &slot);
     const int refusal = disk_epoch_check_record(r, &record, path, uuid, err);
     if (refusal)

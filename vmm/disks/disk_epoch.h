@@ -12,8 +12,8 @@
 // size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
-// flags (1: ferry has made the image) and CRC-32C. An old file lacks the label and what follows a
-// mark.
+// flags (1: ferry has made the image) and CRC-32C. An old file doesn't have the label and what
+// follows a mark.
 //
 // At offset 8704, "ferryFU1" and a u64 epoch say that a machine without a lease has had the image
 // since the slot with that epoch was written.
@@ -71,7 +71,7 @@ enum disk_copy disk_epoch_find_copy(const char *path, const struct uuid *uuid);
 struct disk_label {
     struct uuid uuid; // of the disk; all zero: there is no valid label
     // Copies on one branch are states of one history, which their epochs put in order. A start from
-    // a copy that isn't known to be the newest one begins a branch with a random number.
+    // a copy that isn't known to be the newest one starts a branch with a random number.
     uint32_t branch;
     bool made_by_ferry;
 };
@@ -109,9 +109,9 @@ static inline uint64_t disk_epoch_most(uint64_t epoch, uint64_t most, uint64_t o
 {
     return own > most && own <= epoch ? own : most;
 }
-// Gives the disk up. All I/O has ended, and what was written is durable. Does nothing for an epoch
-// file, because there the lock on the image keeps others away. Does not wait for a lock helper: the
-// next owner does.
+// Gives the disk up. All I/O has finished, and what was written is durable. Does nothing for an
+// epoch file, because there the lock on the image keeps others away. Does not wait for a lock
+// helper: the next owner does.
 void disk_epoch_release(int fd, const char *path);
 
 // ---- what a machine and a disk lock helper send each other ----

@@ -2,7 +2,7 @@
 // a volume of libvirt. Such a file may be in use, or may be only a part of a disk.
 //
 // The files that a qcow2 header names are claims. vmm/qcow2/qcow2_chain.h only opens those that a
-// description allows, and an import refuses them.
+// configuration allows, and an import refuses them.
 #pragma once
 
 #include <stdbool.h>

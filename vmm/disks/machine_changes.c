@@ -191,7 +191,7 @@ void machine_changes_save(struct machine *m)
     for (unsigned i = 0; i < m->config.disk_count; i++)
         machine_changes_check_stamp(m, i);
     // A write that is still held has no mark, but may be done in part. After a failed flush, blocks
-    // may return to their earlier contents. The server of a qcow2 disk may write when it ends.
+    // may return to their earlier contents. The server of a qcow2 disk may write when it exits.
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (m->disks[i]->holding || m->disks[i]->lacking || m->disks[i]->unsaved ||
             virtio_blk_errors(machine_changes_device(m, i)) ||
@@ -216,7 +216,7 @@ bool machine_changes_send(struct machine *m, unsigned index, uint32_t *next, str
     machine_changes_check_stamp(m, index);
     const struct change_map *map = m->changes.disks[index].map;
     const uint32_t since = *next;
-    // A copy lacks the bytes of a file that lie behind the guest's last sector.
+    // A copy is missing the bytes of a file that lie behind the guest's last sector.
     if (!map || change_map_size(map) != m->disks[index]->size)
         return false;
     *next = machine_changes_advance(m, index, false);

@@ -1,5 +1,5 @@
 // The maps of changes of a running machine's disks (docs/internals/snapshots.md). A disk has none
-// until a snapshot or a backup asks for one. `index` is a disk's position in the description.
+// until a snapshot or a backup asks for one. `index` is a disk's position in the configuration.
 //
 // Threads: the main thread.
 #pragma once
@@ -7,7 +7,7 @@
 #include "vmm/disks/change_file.h"
 #include "vmm/machine.h"
 
-// A member of struct machine. Initialise with {0}.
+// A member of struct machine. Initialize with {0}.
 struct machine_changes {
     struct machine_disk_changes {
         struct change_map *map;
@@ -17,7 +17,7 @@ struct machine_changes {
         struct change_stamp paused;   // the image when the machine was paused
         uint64_t backing;             // machine_changes_set_backing()
     } disks[MACHINE_DISKS_LIMIT];
-    int fd; // the file for the machine's end; 0: none
+    int fd; // the file for the machine's exit; 0: none
     bool is_unlocked, is_paused;
     uint64_t limit; // machine_changes_limit()
 };
@@ -35,7 +35,7 @@ void machine_changes_save(struct machine *machine);
 
 // ---- snapshots and backups ----
 
-// Returns the disk's map, which is new if the disk has had none of its present size. The map is
+// Returns the disk's map, which is new if the disk has had none of its current size. The map is
 // valid until the loop continues. Returns NULL with a message.
 const struct change_map *machine_changes_get(struct machine *machine, unsigned index,
                                              struct error *err);
@@ -71,7 +71,7 @@ void machine_changes_locked(struct machine *machine);
 // a machine to work on its disk, so a file that changes meanwhile loses its map.
 void machine_changes_paused(struct machine *machine);
 void machine_changes_resuming(struct machine *machine);
-// Frees the map of a disk whose device is gone. The later disks move up by one.
+// Frees the map of a disk whose device was removed. The later disks move up by one.
 void machine_changes_remove(struct machine *machine, unsigned index);
 // Frees everything, after the devices.
 void machine_changes_destroy(struct machine *machine);

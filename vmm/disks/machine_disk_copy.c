@@ -13,7 +13,7 @@ enum { PAGE = 4096 };
 
 bool machine_disk_can_be_copied(struct machine *m, unsigned index)
 {
-    // The copy is a file, which has sectors of 512 bytes unless the description names others.
+    // The copy is a file, which has sectors of 512 bytes unless the configuration names others.
     const struct block_backend *disk = m->disks[index];
     return (disk->ops->find || m->config.disks[index].is_qcow2) &&
            (disk->logical_block_size == 512 || m->config.disks[index].sector_size);

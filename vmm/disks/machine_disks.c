@@ -49,7 +49,7 @@ int machine_disk_open_server(struct machine *m, unsigned index, bool open, struc
                : 0;
 }
 
-// A disk that is being copied stays on this host, so its server needn't end during the pause.
+// A disk that is being copied stays on this host, so its server needn't exit during the pause.
 static int machine_disk_release_server(struct machine *m, unsigned index, struct error *err)
 {
     return m->disks[index]->changes ? 0 : machine_disk_open_server(m, index, false, err);
@@ -74,7 +74,7 @@ static int machine_disks_lock(struct machine *m, unsigned index, struct error *e
     int r = block_image_lock(m->lock_fds[index], disk->path, disk->read_only, err);
     if (r < 0 || m->map_fds[index] < 0)
         return r;
-    // On NFS, the map's own lock makes sure that its present contents are read.
+    // On NFS, the map's own lock makes sure that its current contents are read.
     r = block_image_lock(m->map_fds[index], disk->path, disk->read_only, err);
     if (r < 0)
         machine_disk_unlock(m, index);
@@ -150,7 +150,7 @@ void machine_disk_close(struct machine *m, unsigned index)
         if (*fds[i] < 0)
             continue;
         // The kernel keeps a ring's registered file open for some time after the ring was closed.
-        // The explicit unlock releases the disk at once.
+        // The explicit unlock releases the disk immediately.
         block_image_unlock(*fds[i]);
         descriptor_close(fds[i]);
     }
@@ -198,7 +198,7 @@ int machine_disk_sync(struct machine *m, unsigned index, struct error *err)
     return r ? error_set_errno(err, -r, "cannot flush disk '%s'", m->config.disks[index].path) : 0;
 }
 
-// Makes everything durable that the guest has written. Its I/O has ended.
+// Makes everything durable that the guest has written. Its I/O has finished.
 static int machine_disks_flush(struct machine *m, unsigned index, struct error *err)
 {
     if (!is_to_be_flushed(&m->config.disks[index]))
@@ -373,7 +373,7 @@ void machine_disks_disown(struct machine *m, unsigned disks)
 {
     struct error err = {0};
     m->disowned_disks = disks;
-    // A server may write to its file when it ends, so it must end before the file is stamped.
+    // A server may write to its file when it exits, so it must exit before the file is stamped.
     for (unsigned i = 0; i < m->config.disk_count; i++)
         if (disks & 1u << i && (machine_disk_open_server(m, i, false, &err) < 0 ||
                                 machine_disks_mark_copy(m, i, DISK_COPY_OLD, &err) < 0))

@@ -17,9 +17,9 @@ void machine_space_serve(struct machine *machine);
 // Returns -ENOSPC with a message if a disk of a halted machine waits for space.
 int machine_space_check(const struct machine *machine, struct error *err);
 // Tries the writes of a paused machine again. Returns -ENOSPC with a message if they still wait:
-// then the machine continues by itself when there is space.
+// then the machine continues automatically when there is space.
 int machine_space_settle(struct machine *machine, struct error *err);
 // Why the machine waits; NULL if it doesn't.
 const char *machine_space_reason(const struct machine *machine);
-// The machine no longer continues by itself.
+// The machine no longer continues automatically.
 void machine_space_forget(struct machine *machine);

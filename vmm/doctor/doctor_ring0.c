@@ -47,7 +47,7 @@ static void probe_close(struct probe *probe)
         munmap(probe->memory, MEMORY_SIZE);
 }
 
-// KVM refuses 64-bit mode if the vCPU's CPUID lacks it.
+// KVM refuses 64-bit mode if the vCPU's CPUID doesn't have it.
 static int set_cpuid(const struct probe *probe, int kvm_fd, struct error *err)
 {
     struct cpuid_table cpuid;
@@ -75,7 +75,8 @@ static int probe_open(struct probe *probe, int kvm_fd, struct error *err)
     ioctl(probe->vm_fd, KVM_SET_TSS_ADDR, 0xfffbd000UL);
     if (ioctl(probe->vm_fd, KVM_SET_USER_MEMORY_REGION, &region) != 0)
         return error_set_errno(err, errno, "cannot register memory (KVM_SET_USER_MEMORY_REGION)");
-    // With a local APIC, KVM enters a guest in another way (APICv, AVIC), which can fail by itself.
+    // With a local APIC, KVM enters a guest in another way (APICv, AVIC), which can fail on its
+    // own.
     if (ioctl(probe->vm_fd, KVM_CREATE_IRQCHIP, 0) != 0)
         return error_set_errno(err, errno, "cannot create a local APIC (KVM_CREATE_IRQCHIP)");
     probe->vcpu_fd = ioctl(probe->vm_fd, KVM_CREATE_VCPU, 0);

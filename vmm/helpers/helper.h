@@ -1,6 +1,6 @@
 // A machine's helpers (base/sandbox/helper_process.h) do what a sandboxed machine can no longer do:
 // open sockets and start programs by name. They are started before the machine enters its sandbox,
-// and end when the machine's end of their socket closes.
+// and exit when the machine's end of their socket closes.
 #pragma once
 
 #include <stdbool.h>
@@ -13,8 +13,8 @@ int helper_await_connection(int socket, int limit_ms, struct error *err);
 
 // For the processes of those helpers. `control` is the socket to the machine.
 enum { HELPER_PAUSE_MS = 500 }; // between attempts, so that failures do not use a whole CPU
-// Waits for an event on `fd` (-1 for none). Returns false if the machine has ended, and true on an
-// event or a timeout.
+// Waits for an event on `fd` (-1 for none). Returns false if the machine has stopped, and true on
+// an event or a timeout.
 bool helper_wait(int control, int fd, short events, int timeout_ms);
 // Reports why there is no connection, unless the reason is the same as before.
 void helper_report(int control, const char *text);
@@ -26,7 +26,7 @@ int helper_provide(int control, int fd);
 int helper_vsock_start(const char *path, int *socket, struct error *err);
 
 // The helpers below serve networks over a stream (devices/net/net_stream.h). Each provides a
-// connection and, when that has ended, the next one. So does helper_user_net.h.
+// connection and, when that has closed, the next one. So does helper_user_net.h.
 //
 // Uses a Unix socket. Connects to it and tries again until there is a listener, or listens itself.
 int helper_stream_start(const char *path, bool listens, int *socket, struct error *err);
@@ -38,8 +38,8 @@ int helper_nbd_start(const char *address, int *socket, struct error *err);
 bool helper_nbd_is_silent(int socket, const char *address, int limit_ms);
 // Serves an image of a Ceph cluster to the machine, as an NBD server does
 // (vmm/helpers/helper_rbd.c), and waits until it is open. With `lock`, a writable image is locked
-// at once, or this fails. Without it, the image is locked before the first write, or by its lock
-// helper.
+// immediately, or this fails. Without it, the image is locked before the first write, or by its
+// lock helper.
 int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err);
 // Makes the process behind `socket` the disk's lock helper. Returns the socket for
 // disk_epoch_claim().
@@ -51,6 +51,6 @@ enum { HELPER_SHARE_USER = 1000 };
 // Returns -ENOENT with a message if virtiofsd is not installed.
 int helper_share_check(struct error *err);
 // Starts virtiofsd for the folder at `path`. Returns the vhost-user connection to it, and the
-// helper's socket, which reports why virtiofsd has ended (devices/virtio/fs_server.h).
+// helper's socket, which reports why virtiofsd exited (devices/virtio/fs_server.h).
 int helper_share_start(const char *path, bool read_only, int *connection, int *socket,
                        struct error *err);

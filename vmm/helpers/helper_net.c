@@ -30,7 +30,7 @@ enum {
 struct net_helper {
     const char *path; // socket's path; or
     const struct block_nbd_endpoint *nbd;
-    struct nbd_tls *tls; // of the present connection to an NBD server; NULL for none
+    struct nbd_tls *tls; // of the current connection to an NBD server; NULL for none
     int listen_fd;       // -1 if it connects
 };
 
@@ -61,7 +61,7 @@ static int connect_peer(const char *path, int control)
 
 // ---- NBD ----
 
-// Connects, but stops waiting when the machine ends. Returns the descriptor or -errno.
+// Connects, but stops waiting when the machine stops. Returns the descriptor or -errno.
 static int connect_address(int control, const struct resolved_address *at)
 {
     int fd = socket(at->any.sa_family, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0);
@@ -122,7 +122,7 @@ static int connect_nbd(struct net_helper *h, int control)
     return r;
 }
 
-// Waits until the connection or the machine ends.
+// Waits until the connection closes or the machine stops.
 static void helper_net_await_end(struct net_helper *h, int control, int *fd)
 {
     if (!h->tls) {
@@ -155,7 +155,8 @@ static int helper_net_serve(struct net_helper h)
         if (fd >= 0 && helper_provide(control, fd) == 0)
             helper_net_await_end(&h, control, &fd);
         cleanup_close(&fd);
-        // Pause before the next attempt, so that attempts that fail at once do not use a whole CPU.
+        // Pause before the next attempt, so that attempts that fail immediately do not use a whole
+        // CPU.
         if (!helper_wait(control, -1, 0, HELPER_PAUSE_MS))
             return 0;
     }

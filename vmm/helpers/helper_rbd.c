@@ -29,15 +29,15 @@
 enum {
     OPEN_MS = 30000,      // for connecting to the cluster and opening the image
     ANSWER_MS = 10000,    // for Ceph to end the requests in flight
-    LAST_REQUESTS_S = 60, // the same, after the machine's end
-    FIRST_LOCK_S = 30,    // for the source of a migration to end
+    LAST_REQUESTS_S = 60, // the same, after the machine stops
+    FIRST_LOCK_S = 30,    // for the source of a migration to exit
     PAUSE_MS = 100,
 };
 
 struct rbd_helper {
     struct rbd_image image;
     struct rbd_server server;
-    bool lock; // at once
+    bool lock; // immediately
     atomic_bool is_refused;
     int control, lock_socket; // sockets to the machine; the second may be -1
     uint64_t claimed;         // the machine's last epoch for this image
@@ -64,7 +64,7 @@ static void *serve_connections(void *opaque)
     while (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) == 0) {
         int r = helper_send(h->control, "c", 1, ends[1]);
         close(ends[1]);
-        if (r < 0) { // the machine has ended
+        if (r < 0) { // the machine has stopped
             close(ends[0]);
             break;
         }
@@ -75,7 +75,7 @@ static void *serve_connections(void *opaque)
 }
 
 // Locks the image for a machine that has come from another host, where its process may not have
-// ended yet.
+// exited yet.
 static void lock_for_write(void *opaque)
 {
     struct rbd_helper *h = opaque;
@@ -133,7 +133,8 @@ static void serve_lock_socket(struct rbd_helper *h)
         helper_rbd_release(h);
 }
 
-// Takes the lock helper's socket. Returns false when the machine has ended or has removed the disk.
+// Takes the lock helper's socket. Returns false when the machine has stopped or has removed the
+// disk.
 static bool receive_lock_socket(struct rbd_helper *h)
 {
     char text[1];
@@ -211,7 +212,7 @@ static int helper_rbd_serve(void *arguments, struct error *err)
     if (pthread_create(&thread, NULL, serve_connections, &h) != 0)
         return error_set(err, EAGAIN, "cannot start the disk I/O thread");
     serve_machine(&h);
-    // The machine has closed its connection, and the thread ends with the last request. If Ceph
+    // The machine has closed its connection, and the thread exits with the last request. If Ceph
     // doesn't answer in time, the lock stays with this client, and the next owner takes it.
     clock_gettime(CLOCK_MONOTONIC, &limit);
     limit.tv_sec += LAST_REQUESTS_S;

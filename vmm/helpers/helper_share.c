@@ -1,5 +1,5 @@
 // The helper of a shared folder: it prepares the folder, starts virtiofsd there, and reports why
-// virtiofsd has ended.
+// virtiofsd exited.
 //
 // virtiofsd gets a mount namespace in which the folder has a fixed place, and is read-only if the
 // guest must not write. virtiofsd then makes the folder its root directory, so symbolic links
@@ -106,8 +106,8 @@ static int keep_capabilities(void)
     return 0;
 }
 
-// virtiofsd gives up its supplementary groups and ends if it can't. A user namespace of an ordinary
-// user doesn't allow that, so the call does nothing here. The groups are the user's own.
+// virtiofsd gives up its supplementary groups and exits if it can't. A user namespace of an
+// ordinary user doesn't allow that, so the call does nothing here. The groups are the user's own.
 static int ignore_setgroups(void)
 {
     static const struct sock_filter code[] = {
@@ -214,7 +214,7 @@ static pid_t helper_share_spawn(const struct server *server, int listener, int e
                                                  .memory_limit = MEMORY_LIMIT_USUAL});
 }
 
-// Keeps the last line that virtiofsd writes, until it ends. Returns false if the machine ends
+// Keeps the last line that virtiofsd writes, until it exits. Returns false if the machine stops
 // first.
 static bool read_last_line(int control, int errors, char *line, size_t size)
 {

@@ -50,7 +50,7 @@ enum {
     FLOW_DESCRIPTORS = 2048, // of those, for UDP flows, DNS queries and links
 };
 
-// How long the links of former hosts stay open after the machine's process has ended.
+// How long the links of former hosts stay open after the machine's process has exited.
 #define RESTART_LIMIT (30 * NSEC_PER_SEC)
 
 struct user_net_arguments {
@@ -77,9 +77,9 @@ struct user_net_helper {
 
     struct user_request migration; // the last TO_TARGET, or FROM_SOURCE if that came later
     bool is_forwarding;            // the machine has migrated away
-    bool is_waiting;               // the machine has ended here, and may start again
+    bool is_waiting;               // the machine has stopped here, and may start again
     bool is_dismissed;             // a user has stopped the machine: don't wait
-    const char *end_reason;        // for the log; NULL if the relay has ended by itself
+    const char *end_reason;        // for the log; NULL if the relay has exited on its own
     int listener; // in the runtime directory, from the start of a migration on; else -1
     char path[LOCAL_SOCKET_PATH_LIMIT + 16];
     uint64_t limit_ns, limited_at; // of FORWARDING_LIMIT, or of the wait
@@ -104,8 +104,9 @@ static int helper_user_net_open(const struct user_net_arguments *a, const char *
 
 enum { RELAY_MACHINE = HELPER_FIRST_FD };
 
-// The guest sends what this process reads, so it gives up all rights that it doesn't need. It must
-// find the resolver's configuration, which may be a link to any place, and GnuTLS for a migration.
+// The guest sends what this process reads, so it gives up all privileges that it doesn't need. It
+// must find the resolver's configuration, which may be a link to any place, and GnuTLS for a
+// migration.
 static int relay_prepare(void *options, struct error *err)
 {
     enum { READ = LANDLOCK_ACCESS_FS_READ_FILE | LANDLOCK_ACCESS_FS_READ_DIR };
@@ -121,7 +122,7 @@ static int relay_prepare(void *options, struct error *err)
     struct sandbox_access sandbox = {
         .readable = places, .keeps_network = true, .binds_ports = true, .file_user = NOBODY};
     struct error why = {0};
-    int lock; // held until the process ends
+    int lock; // held until the process exits
     if (geteuid() == 0 && sandbox_user_take("relay", &sandbox.user, &lock, &why) < 0) {
         sandbox.user = 0;
         sandbox.readable = few; // root could read all others
@@ -301,13 +302,13 @@ static int helper_user_net_start_engine(struct user_net_helper *h, struct error 
     recv(h->engine.socket, &(char){0}, 1, 0);
     helper_user_net_tell_relay(h, USER_REQUEST_ENGINE, frames);
     helper_user_net_tell_relay(h, USER_REQUEST_ENGINE_CALLS, h->engine.socket);
-    // This process may have root's rights, so it reads nothing from an engine that has seen a
+    // This process may have root privileges, so it reads nothing from an engine that has seen a
     // frame.
     descriptor_close(&h->engine.socket);
     return 0;
 }
 
-// An engine without a relay ends by itself, once its peers have taken their data.
+// An engine without a relay exits on its own, once its peers have taken their data.
 static void helper_user_net_retire_engine(struct user_net_helper *h)
 {
     if (!h->engine.pid)
@@ -332,12 +333,12 @@ static void helper_user_net_await_last_engine(struct user_net_helper *h)
         program_wait_within(h->last_engine.pid, USER_ENGINE_DELIVERY_MS + EXIT_LIMIT_MS, &status);
 }
 
-// Retires the engine, and reports a signal that has ended it before.
+// Retires the engine, and reports a signal that has killed it before.
 static void helper_user_net_end_engine(struct user_net_helper *h)
 {
     char text[NET_STREAM_TEXT];
     siginfo_t end = {0};
-    // The relay's end makes the engine exit. A dying engine closes its sockets before it can be
+    // The relay's exit makes the engine exit. A dying engine closes its sockets before it can be
     // reaped, so the wait is needed in both cases.
     struct retry retry = retry_begin(1000, 1);
     while (h->engine.pid && h->control >= 0 &&
@@ -426,7 +427,7 @@ static bool helper_user_net_connect(struct user_net_helper *h, int control)
         helper_report(control, err.message);
         return false;
     }
-    // A relay that has failed reports its reason by itself.
+    // A relay that has failed reports its own reason.
     helper_user_net_await_relay(h, START_LIMIT_MS * NSEC_PER_MSEC, &counts);
     return true;
 }
@@ -458,7 +459,7 @@ static bool helper_user_net_receive(int socket, struct user_request *request, in
     return n > 0 || n == -EAGAIN || n == -ECONNRESET;
 }
 
-// Nothing is forwarded that the user couldn't see and end.
+// Nothing is forwarded that the user couldn't see and stop.
 static bool helper_user_net_listen(struct user_net_helper *h)
 {
     const char *machine = h->arguments->machine_path;
@@ -501,12 +502,12 @@ static struct user_counts helper_user_net_count(struct user_net_helper *h, uint6
     return counts;
 }
 
-// Ends the engine, and frees the published ports. Returns whether former hosts still need the
+// Stops the engine, and frees the published ports. Returns whether former hosts still need the
 // relay.
 static bool helper_user_net_close_ports(struct user_net_helper *h)
 {
     helper_user_net_tell_relay(h, USER_REQUEST_ENGINE, -1);
-    // The relay would end with an engine that it still uses, so its answer comes first.
+    // The relay would exit with an engine that it still uses, so its answer comes first.
     const struct user_counts counts = helper_user_net_count(h, 3 * NSEC_PER_SEC);
     helper_user_net_retire_engine(h);
     return counts.former_hosts > 0;
@@ -575,7 +576,7 @@ static void helper_user_net_open_port(struct user_net_helper *h)
     }
 }
 
-// Returns false if the relay has ended.
+// Returns false if the relay has exited.
 static bool helper_user_net_serve_relay(struct user_net_helper *h)
 {
     struct user_request request;
@@ -644,7 +645,7 @@ static bool helper_user_net_open_ports(struct user_net_helper *h, int control)
     return false;
 }
 
-// If the machine returns, the relay goes on forwarding until the migration is complete, and also if
+// If the machine returns, the relay keeps forwarding until the migration is complete, and also if
 // the migration fails.
 static bool helper_user_net_take_machine(struct user_net_helper *h, int control)
 {
@@ -662,7 +663,7 @@ static bool helper_user_net_take_machine(struct user_net_helper *h, int control)
     return true;
 }
 
-// The machine's process has ended, so the helper writes to the machine's log by itself. That
+// The machine's process has exited, so the helper itself writes to the machine's log. That
 // process may have replaced the file.
 static void helper_user_net_log_end(const struct user_net_helper *h)
 {
@@ -722,7 +723,7 @@ static void helper_user_net_replace_guard(struct user_net_helper *h)
     wait_ready(h->control, POLLIN, clock_monotonic_ns() + HELPER_PAUSE_MS * NSEC_PER_MSEC);
 }
 
-// Serves requests until the relay ends, or isn't wanted any more.
+// Serves requests until the relay exits, or is no longer wanted.
 static void helper_user_net_serve(struct user_net_helper *h)
 {
     while (h->control >= 0 || h->is_forwarding || h->is_waiting) {
@@ -790,7 +791,7 @@ static int helper_user_net_run_for(struct user_net_arguments *arguments, int con
     while (h.control >= 0) {
         if (helper_user_net_start_both(&h))
             helper_user_net_serve(&h);
-        const bool is_returning = h.is_forwarding; // the relay ended just as the machine came back
+        const bool is_returning = h.is_forwarding; // the relay exited just as the machine came back
         helper_user_net_end_both(&h);
         if (!is_returning)
             helper_user_net_pause(&h);

@@ -1,5 +1,5 @@
 // The helper of a `user` network. It runs the relay and the engine (devices/net/user/), binds the
-// published ports, and starts both again if one ends. After a migration it outlives the machine's
+// published ports, and starts both again if one exits. After a migration it outlives the machine's
 // process for as long as the relay forwards, and answers at a socket in the runtime directory. On
 // the machine's new host, it keeps the links of former hosts while the machine restarts.
 #pragma once
@@ -38,7 +38,7 @@ enum forwarding_request_kind {
     FORWARDING_END,       // the connection closes when the ports are free
     FORWARDING_LIMIT,     // end `limit_ns` after the first such request; 0 removes the limit
     FORWARDING_TAKE_BACK, // with the helper's end of the socket of the machine's next process
-    FORWARDING_RELEASE,   // like END, but the frames of former hosts go on passing through
+    FORWARDING_RELEASE,   // like END, but the frames of former hosts keep passing through
 };
 struct forwarding_request {
     uint64_t kind, limit_ns;

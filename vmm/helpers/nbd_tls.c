@@ -34,7 +34,7 @@ static const uint8_t first_magic[] = "NBDMAGIC", option_magic[] = "IHAVEOPT";
 enum { MAGIC_LENGTH = sizeof(first_magic) - 1 };
 
 struct nbd_tls {
-    struct tls_stream server; // plain until the session begins
+    struct tls_stream server; // plain until the session starts
     int machine;              // socket
     gnutls_certificate_credentials_t certificates;
     gnutls_psk_client_credentials_t key;

@@ -72,7 +72,7 @@ static int port_forward_bind(const char *host, const char *interface, uint16_t p
         setsockopt(fd, IPPROTO_IPV6, IPV6_V6ONLY, &on, sizeof(on));
     else
         inet_pton(AF_INET, host, &v4.sin_addr);
-    if (tcp) // connections that have ended do not block the port
+    if (tcp) // connections that have closed do not block the port
         setsockopt(fd, SOL_SOCKET, SO_REUSEADDR, &on, sizeof(on));
     else // answers must come from the address that was asked
         setsockopt(fd, is_v6 ? IPPROTO_IPV6 : IPPROTO_IP, is_v6 ? IPV6_RECVPKTINFO : IP_PKTINFO,
@@ -223,7 +223,7 @@ bool port_forwards_cover(const char *given, const char *wanted)
 // ---- the mark of open ports ----
 
 // The mark is a lock on one byte of the runtime directory, because `--rm` removes the machine's own
-// directory at once. The byte's offset is a hash (FNV-1a) of the machine's name.
+// directory immediately. The byte's offset is a hash (FNV-1a) of the machine's name.
 static struct flock port_forwards_describe_mark(const char *name, short type)
 {
     uint64_t hash = 0xcbf29ce484222325;

@@ -1,6 +1,6 @@
 // Port forwards: [ADDRESS[%INTERFACE]/]PORT[-PORT][:PORT[-PORT]], with the host's ports first.
-// Descriptions of 0.3.0 may also have ~PORT[-PORT], "all", "auto" and "none". These are parsed, so
-// that such a machine can be changed, but only "none" can be opened.
+// Configurations of 0.3.0 may also have ~PORT[-PORT], "all", "auto" and "none". These are parsed,
+// so that such a machine can be changed, but only "none" can be opened.
 #pragma once
 
 #include <stdbool.h>
@@ -48,7 +48,7 @@ typedef int port_forward_taker(void *opaque, int fd, bool tcp, uint16_t guest_po
 // Returns 0, or -errno with a message for the first port that fails.
 int port_forwards_open(const char *forwards, port_forward_taker *take, void *opaque,
                        struct error *err);
-// Checks that the host has the address and the interface, and that this user may listen at the
+// Checks that the host has the address and the interface, and that this user may listen on the
 // ports. Returns 0 or -errno with a message.
 int port_forward_check_allowed(const struct port_forward *forward, bool tcp, struct error *err);
 // Returns the first port of 127.0.0.1 that such a list forwards to the guest's SSH server, or 0.
@@ -56,9 +56,9 @@ uint16_t port_forwards_find_ssh(const char *forwards);
 // Whether the list `given` has each entry of `wanted`. Commas separate the entries, and NULL is an
 // empty list. The port for `ferry ssh` doesn't count, because each host chooses its own.
 bool port_forwards_cover(const char *given, const char *wanted);
-// A helper closes the published ports only after its machine's process has ended. It sets this mark
-// while they are open for that process, so that commands can wait for them. *mark is a descriptor,
-// or -1. `machine_path` is the machine's directory in the runtime directory.
+// A helper closes the published ports only after its machine's process has exited. It sets this
+// mark while they are open for that process, so that commands can wait for them. *mark is a
+// descriptor, or -1. `machine_path` is the machine's directory in the runtime directory.
 void port_forwards_mark(int *mark, const char *machine_path, bool are_open);
 bool port_forwards_are_marked(int runtime_dir, const char *name);
 // Whether a socket at the address `outer` also occupies `inner`. "" means all addresses.

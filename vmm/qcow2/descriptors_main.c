@@ -20,9 +20,9 @@ int open64(const char *path, int flags, unsigned mode)
     return (int)syscall(SYS_fcntl, atoi(path + strlen(prefix)), F_DUPFD_CLOEXEC, 0);
 }
 
-// The server's listener has one connection, and is shut down. qemu-nbd doesn't end after a client
+// The server's listener has one connection, and is shut down. qemu-nbd doesn't exit after a client
 // that has left before the handshake. It would try to accept another one for ever, and keep the
-// disk's locks. Its handler of SIGTERM ends it in order, but the signal is blocked until now.
+// disk's locks. Its handler of SIGTERM stops it in order, but the signal is blocked until now.
 int accept4(int listener, void *address, void *length, int flags);
 
 int accept4(int listener, void *address, void *length, int flags)

@@ -117,7 +117,7 @@ static int qcow2_chain_check_header(const char *path, const struct qcow2_header 
 
 // ---- the chain ----
 
-// Returns the description's name for the backing file that the header of `path` names, or NULL.
+// Returns the configuration's name for the backing file that the header of `path` names, or NULL.
 static const char *qcow2_chain_find_allowed(const struct disk_config *disk, const char *path,
                                             const char *backing, struct error *err)
 {

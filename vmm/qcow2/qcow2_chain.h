@@ -1,5 +1,5 @@
 // Opens and locks a qcow2 disk with its backing files (docs/internals/disks.md). A header only
-// chooses among the files that the disk's description allows.
+// chooses among the files that the disk's configuration allows.
 //
 // Functions return 0, or -errno with a message, unless they say otherwise.
 #pragma once
@@ -11,7 +11,7 @@
 
 enum { QCOW2_CHAIN_LIMIT = 1 + DISK_BACKING_LIMIT };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct qcow2_chain {
     unsigned count;
     struct qcow2_layer {
@@ -36,7 +36,7 @@ int qcow2_chain_peek(const char *path, struct qcow2_header *header, char backing
 // The same for the file `fd`, which was opened at `path`.
 int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *header,
                             char backing[PATH_MAX], struct error *err);
-// Decides about a backing file that a header names. Writes the path that the description gets.
+// Decides about a backing file that a header names. Writes the path that the configuration gets.
 typedef bool qcow2_backing_rule(const void *opaque, const char *named, char path[PATH_MAX]);
 // Follows the headers of a disk that has no backing files yet, and adds each file that `allows`
 // accepts. Fails with -EPERM at the first other file.

@@ -15,7 +15,7 @@ struct qcow2_header {
     char backing_format[16]; // "" if the header doesn't say
 };
 
-// Parses the first bytes of a file. Returns 0, or a message and -ENODATA if they lack the
+// Parses the first bytes of a file. Returns 0, or a message and -ENODATA if they don't have the
 // signature, or -EINVAL if the header is damaged.
 int qcow2_header_parse(const uint8_t *bytes, size_t length, struct qcow2_header *header,
                        struct error *err);

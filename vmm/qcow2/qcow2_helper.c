@@ -46,7 +46,7 @@ static const uint8_t descriptors_library[] = {
 struct qcow2_task {
     enum { QCOW2_SERVE, QCOW2_CONVERT, QCOW2_RESIZE, QCOW2_GROW, QCOW2_REPAIR } action;
     bool read_only, is_direct;
-    // A guest survives a killed helper, because its server only ends with its connection.
+    // A guest survives a killed helper, because its server only exits with its connection.
     bool has_guest;
     bool is_closed;   // the disk's own file isn't locked yet
     bool is_shared;   // a read-only server that doesn't lock the disk's own file
@@ -166,7 +166,7 @@ static int qcow2_server_stop(struct qcow2_server *server, struct error *err)
 {
     if (server->connection < 0)
         return 0;
-    shutdown(server->connection, SHUT_RDWR); // qemu-nbd then writes its caches, and ends
+    shutdown(server->connection, SHUT_RDWR); // qemu-nbd then writes its caches, and exits
     descriptor_close(&server->connection);
     kill(server->process.pid, SIGCONT);
     // Without a time limit: a second server must never write beside the first one.
@@ -277,8 +277,8 @@ static void qcow2_server_answer(const struct qcow2_server *server, uint32_t seri
     helper_send(HELPER_SOCKET, &answer, sizeof(answer), -1);
 }
 
-// Waits for one event, and handles it. Returns false if the machine has ended. *pause_ms is the
-// time until a server that has ended gets a successor.
+// Waits for one event, and handles it. Returns false if the machine has stopped. *pause_ms is the
+// time until a server that has exited gets a successor.
 static bool qcow2_server_step(struct qcow2_server *server, int *pause_ms)
 {
     struct pollfd fds[] = {{.fd = HELPER_SOCKET, .events = POLLIN},

@@ -9,7 +9,7 @@
 #include "vmm/config/machine_config.h"
 
 // Serves the disk, and waits until the server answers. `files` returns the control socket for
-// block_nbd_create(), and a read-only descriptor of the file. The server ends when that socket is
+// block_nbd_create(), and a read-only descriptor of the file. The server exits when that socket is
 // closed, and else is started again. Without `lock`, a writable disk gets its lock and its server
 // only with BLOCK_NBD_OPEN, because a server caches tables that the lock's holder may still change.
 int qcow2_helper_serve(const struct disk_config *disk, bool lock, struct block_files *files,

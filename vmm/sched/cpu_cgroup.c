@@ -131,7 +131,7 @@ static bool cpu_cgroup_runs_ferry(pid_t pid)
 {
     char line[PATH_MAX];
     if (bounded_read_file(line, sizeof(line), "/proc/%d/cmdline", (int)pid) <= 0)
-        return true; // it is just starting or ending
+        return true; // it is just starting or exiting
     const char *name = basename(line);
     return strcmp(name, "ferry") == 0 || strncmp(name, "ferry-", strlen("ferry-")) == 0;
 }
@@ -248,7 +248,7 @@ static void remove_group(int parent_fd, const char *name, unsigned limit_ms)
     remove_dir(parent_fd, name, limit_ms);
 }
 
-// Whether the process has ended. It may still be a zombie, for example in a container whose init
+// Whether the process has exited. It may still be a zombie, for example in a container whose init
 // does not reap processes.
 static bool has_exited(int pid)
 {
@@ -300,7 +300,7 @@ static int inherit_cpuset(int parent_fd, int fd)
 
 // Opens a directory by a copy of its mount, of which it is the root. So a machine that was taken
 // over can't climb from it to the host's root. Only root can do that, but only root's machines keep
-// the rights of the user who owns the host's directories.
+// the privileges of the user who owns the host's directories.
 static int open_cgroup_directory(const char *directory)
 {
     int tree =
@@ -379,7 +379,7 @@ static int make_hierarchy(struct cpu_cgroup *g, struct hierarchy *h, const char 
         else if (cpuset)
             r = inherit_cpuset(h->machine_fd, h->vcpu_fds[i]);
     }
-    // systemd 252 can't list threaded groups, and then stops a unit with SIGKILL at once. So a
+    // systemd 252 can't list threaded groups, and then stops a unit with SIGKILL immediately. So a
     // machine with a unit of its own gets them only when single vCPUs need them.
     if (r == 0 && g->version == 2 && g->outer_weight_fd < 0)
         r = cpu_cgroup_make_threaded(g);

@@ -19,7 +19,7 @@ struct cpu_cgroup;
 // Whether groups of that version (1 or 2) can be created here: 0, or -ENOTSUP with the reason.
 int cpu_cgroup_usable(int version, struct error *err);
 int cpu_cgroup_create(struct cpu_cgroup **cgroup, int version, unsigned vcpus, struct error *err);
-// Removes the groups. The vCPU threads must have ended. NULL is allowed.
+// Removes the groups. The vCPU threads must have exited. NULL is allowed.
 void cpu_cgroup_destroy(struct cpu_cgroup *cgroup);
 // For the sandbox: the directories of the machine's groups, and those that contain them. The
 // descriptors stay owned by `cgroup`. Returns how many of each there are.

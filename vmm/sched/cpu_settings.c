@@ -202,7 +202,7 @@ int cpu_settings_parse(struct cpu_settings *settings, const char *key, const cha
 {
     const struct kind *kind = find_kind(key);
     const char *equals = strchr(text, '='), *value = equals ? equals + 1 : text;
-    // Who writes "50" means 50%, and not 50 CPUs. Saved descriptions may have such numbers.
+    // Who writes "50" means 50%, and not 50 CPUs. Saved configurations may have such numbers.
     if (kind->parse == parse_cap && *value && !value[strspn(value, "0123456789")])
         return error_set(err, EINVAL, "invalid value '%s': expected %s", value, kind->wanted);
     if (!equals)
@@ -380,7 +380,8 @@ void cpu_settings_note_removed_backend(const struct cpu_settings *settings)
 static int backend_from_json(struct cpu_settings *settings, const json_t *value, struct error *err)
 {
     const char *text = json_string_value(value);
-    // The note comes later: commands also read the descriptions of other machines and of snapshots.
+    // The note comes later: commands also read the configurations of other machines and of
+    // snapshots.
     settings->names_removed_backend = text && strcmp(text, "sched") == 0;
     if (settings->names_removed_backend)
         text = cpu_backend_names[CPU_BACKEND_AUTO];

@@ -1,4 +1,4 @@
-// The CPU time settings in a machine's description: weight, cap, slice and affinity, for the
+// The CPU time settings in a machine's configuration: weight, cap, slice and affinity, for the
 // machine and for single vCPUs, and the backend that enforces them.
 #pragma once
 
@@ -51,7 +51,7 @@ int cpu_settings_parse(struct cpu_settings *settings, const char *key, const cha
                        struct error *err);
 // Parses the value of --cpu-group. Only "own" exists.
 int cpu_settings_parse_group(struct cpu_settings *settings, const char *text, struct error *err);
-// The object "cpu_time" of a machine's description. cpu_settings_from_json() changes only the
+// The object "cpu_time" of a machine's configuration. cpu_settings_from_json() changes only the
 // settings that the object has. cpu_settings_to_json() returns NULL when memory is exhausted.
 json_t *cpu_settings_to_json(const struct cpu_settings *settings);
 int cpu_settings_from_json(struct cpu_settings *settings, const json_t *object, struct error *err);

@@ -34,7 +34,7 @@ enum { JOINING = RUN_QUEUE_MEMBERS, JOIN_MS = 3000 };
 #define STUCK_NS          (2 * NSEC_PER_SEC)    // all areas are locked: corruption
 #define AUDIT_NS          NSEC_PER_SEC
 #define WAITERS           0x80000000u
-// Generations in a file stay below this number. A run queue that became private begins here.
+// Generations in a file stay below this number. A run queue that became private starts here.
 #define PRIVATE_GENERATION (UINT64_C(1) << 40)
 
 // The futex on which a vCPU waits. Each has its own cache line, so that wake-ups of different vCPUs
@@ -432,7 +432,8 @@ static void queue_wake(struct run_queue *q, uint32_t id)
         futex_wake(word, INT32_MAX);
 }
 
-// The value rises at once, since a grant that expires too early costs fairness, and falls slowly.
+// The value rises immediately, since a grant that expires too early costs fairness, and falls
+// slowly.
 void run_queue_record_run(struct run_queue *q, uint32_t cpu, uint64_t used, uint64_t passed)
 {
     enum { LEAST_NS = 500000, SLOWDOWN_LIMIT = 256 };
@@ -447,7 +448,7 @@ void run_queue_record_run(struct run_queue *q, uint32_t cpu, uint64_t used, uint
         sample > *slowdown ? (uint32_t)sample : *slowdown - (*slowdown - (uint32_t)sample + 7) / 8;
 }
 
-// When a grant of `budget` ns of CPU time expires that begins now.
+// When a grant of `budget` ns of CPU time expires that starts now.
 static uint64_t expiry_of(const struct area *area, uint32_t cpu, uint64_t budget, uint64_t now)
 {
     // Twice the delay that was measured, which is in 1/16 of the CPU time.
@@ -555,7 +556,7 @@ uint64_t run_queue_check_grants(struct run_queue *q, uint32_t id, bool begins, u
     struct area *area = q->held;
     struct sched_policy *p = policy_of(area);
     uint64_t again = now + CHECK_INTERVAL_NS;
-    // A waiting vCPU has time for the audit, and it is the one that suffers when corruption stays
+    // A waiting vCPU has time for the audit, and it is the one that is harmed when corruption stays
     // unnoticed.
     if (now - q->audited >= AUDIT_NS) {
         q->audited = now;
@@ -636,7 +637,7 @@ static bool has_members(const struct run_queue *q)
     return fcntl(q->fd, F_OFD_GETLK, &lock) != 0 || lock.l_type != F_UNLCK;
 }
 
-// Initialises a file that no living member uses, whatever it contains, and checks the version of
+// Initializes a file that no living member uses, whatever it contains, and checks the version of
 // one that is in use. Makes the file long enough.
 static int prepare_file(const struct run_queue *q, struct error *err)
 {

@@ -1,22 +1,22 @@
 // The shared run queue: one schedule for all machines of a runtime directory, in a file that each
 // of them maps.
 //
-// No process is in charge. A vCPU thread that wants to run, or whose run has ended, takes the lock,
-// updates the policy (sched_policy.h), and wakes the vCPU that is next. That takes a few
+// No process is in charge. A vCPU thread that wants to run, or whose run has finished, takes the
+// lock, updates the policy (sched_policy.h), and wakes the vCPU that is next. That takes a few
 // microseconds.
 //
 // A machine that is killed or stopped must not delay the others:
 // - Each machine is a member and holds a lock on one byte of the file. It is an OFD lock, which the
 //   kernel releases when the process dies. Members whose byte is free are dead; whoever notices
 //   that removes their entities.
-// - A CPU grant expires. A vCPU that has not ended its run by then was killed or stopped, so it
+// - A CPU grant expires. A vCPU that has not finished its run by then was killed or stopped, so it
 //   loses the CPU, and the other vCPUs of its machine are not considered until they ask again. A
 //   waiting vCPU checks the grants of the CPUs that it may use. On a host that is busy with other
 //   programs a run takes longer than the CPU time that it uses. Grants last longer there, since a
 //   grant that expires too early lets another vCPU run out of turn.
 // - A member that dies or is stopped while it holds the lock leaves the data half changed. The file
 //   therefore has several areas, each large enough for a complete run queue. The others switch to
-//   the next area and begin there with an empty queue. A stopped member that continues finishes its
+//   the next area and start there with an empty queue. A stopped member that continues finishes its
 //   change in the old area, which has no other users by then, and follows. Lags are lost by a
 //   switch. That is acceptable, since the lock is held for microseconds only.
 //
@@ -44,12 +44,12 @@ struct run_queue;
 
 // Joins the run queue in a file that is open for reading and writing. The descriptor belongs to the
 // run queue from then on, also on failure; -1 makes a private run queue. A file without a living
-// member is initialised. Errors: -EPERM when it is not a regular file, -ENOTSUP when machines of
+// member is initialized. Errors: -EPERM when it is not a regular file, -ENOTSUP when machines of
 // another version use it, -ENOSPC when it has too many members, -EBUSY when a machine was stopped
 // while it joined.
 int run_queue_open(struct run_queue **run_queue, int fd, const struct sched_cpus *cpus,
                    struct error *err);
-// Removes the entities of this member. No other thread uses the run queue any more.
+// Removes the entities of this member. No other thread is still using the run queue.
 void run_queue_close(struct run_queue *run_queue);
 
 // Takes the lock and returns the policy. A changed `generation` means that the run queue is a new,
@@ -78,7 +78,7 @@ void run_queue_extend_grant(struct run_queue *run_queue, uint32_t cpu, uint64_t 
 uint64_t run_queue_check_grants(struct run_queue *run_queue, uint32_t id, bool begins,
                                 uint64_t now);
 // A counter that changes whenever the entity is woken. Read it before the policy: a wake-up that
-// comes afterwards then ends run_queue_wait() at once.
+// comes afterwards then ends run_queue_wait() immediately.
 uint32_t run_queue_wake_count(struct run_queue *run_queue, uint32_t id);
 
 // The last two are called without the lock.

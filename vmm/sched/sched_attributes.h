@@ -7,7 +7,7 @@
 #include "vmm/sched/cpu_settings.h"
 
 // Called by each thread whose attributes other threads may change. They interrupt the thread, which
-// then changes its own attributes. The thread must not end in the meantime.
+// then changes its own attributes. The thread must not exit in the meantime.
 void sched_attributes_accept(void);
 
 // `tid` is a thread of this process, 0 for the caller. They return 0 or -errno. Kernels before 6.12

@@ -21,7 +21,7 @@ struct sched_cap {
     int64_t left;     // ns; negative: a debt
 };
 
-// Sets the limits and begins a period with one quota. If the limits are the same as before, nothing
+// Sets the limits and starts a period with one quota. If the limits are the same as before, nothing
 // changes.
 void sched_cap_set(struct sched_cap *cap, const struct sched_cap_limits *limits, uint64_t now);
 // The CPU time that may be used now: 0 when it is too short for a run, UINT64_MAX without a cap.

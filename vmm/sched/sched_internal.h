@@ -1,6 +1,6 @@
 // Internals of the scheduling policy, shared by its source files. Other processes may write
 // anything to this memory (sched_policy.h). So there is no `bool`, since some byte values would be
-// undefined behaviour. Each number that is used as an index is masked, and arithmetic wraps
+// undefined behavior. Each number that is used as an index is masked, and arithmetic wraps
 // (-fwrapv in vmm/module.mk).
 #pragma once
 
@@ -157,7 +157,7 @@ uint64_t sched_queue_time(const struct sched_queue *q, uint64_t now);
 void sched_queue_enter(struct sched_policy *p, uint32_t id, uint64_t now);
 // Removes the entity from its queue, and stores its lag in it.
 void sched_queue_leave(struct sched_policy *p, uint32_t id, uint64_t now);
-// The first call begins the run of a waiting entity, the second ends it after `ran` ns of CPU time.
+// The first call starts the run of a waiting entity, the second ends it after `ran` ns of CPU time.
 // Afterwards the entity waits, or the caller removes it from the queue.
 void sched_queue_run(struct sched_policy *p, uint32_t id, uint64_t now);
 void sched_queue_ran(struct sched_policy *p, uint32_t id, int64_t ran, enum sched_state after);

@@ -148,7 +148,7 @@ void sched_policy_init(struct sched_policy *p, unsigned entities, unsigned group
         p->queue_of[cpu] = SCHED_NONE;
         sched_queue_init(&p->queues[cpu]);
     }
-    // Begins with one queue for all CPUs, since most entities may run everywhere.
+    // Starts with one queue for all CPUs, since most entities may run everywhere.
     uint32_t first = first_cpu(cpus);
     for (uint32_t cpu = 0; cpu < SCHED_CPUS_LIMIT; cpu++) {
         if (!sched_cpus_has(cpus, cpu))

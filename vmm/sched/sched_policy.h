@@ -123,8 +123,8 @@ void sched_policy_set(struct sched_policy *p, uint32_t id, const struct sched_pa
 uint32_t sched_policy_wake(struct sched_policy *p, uint32_t id, uint64_t now);
 // The entity no longer wants to run. It must not be running.
 void sched_policy_sleep(struct sched_policy *p, uint32_t id, uint64_t now);
-// A run has ended after `ran` ns of CPU time. Its CPU is idle now, so call sched_policy_pick() for
-// it.
+// A run has finished after `ran` ns of CPU time. Its CPU is idle now, so call sched_policy_pick()
+// for it.
 void sched_policy_stop(struct sched_policy *p, uint32_t id, uint64_t ran, bool wants_more,
                        uint64_t now);
 // Revokes the grant of an entity that did not end its run in time, and charges the whole budget. A

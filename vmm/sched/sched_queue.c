@@ -244,7 +244,7 @@ void sched_queue_enter(struct sched_policy *p, uint32_t id, uint64_t now)
     struct sched_queue *q = sched_queue(p, e->queue);
     int64_t lag = bounded(p, e->lag);
     e->effective = e->weight;
-    // A new entity moves the average towards itself. Its lag is enlarged so that it is correct
+    // A new entity moves the average toward itself. Its lag is increased so that it is correct
     // afterwards. In an empty queue there is no average to be behind.
     if (q->total)
         lag = (int64_t)((__int128)lag * (int64_t)(q->total + e->effective) /

@@ -1,6 +1,6 @@
 #include "vmm/sched/sched_tree.h"
 
-// A hash in which each bit depends on all bits of the number (the finaliser of MurmurHash3).
+// A hash in which each bit depends on all bits of the number (the finalizer of MurmurHash3).
 static uint32_t priority_of(uint32_t id)
 {
     uint32_t h = id + 0x9e3779b9u;

@@ -15,7 +15,7 @@
 #include "base/log.h"
 #include "vmm/sched/sched_attributes.h"
 
-#define ROUNDING_NS           UINT64_C(50000) // a run that is this near to its budget has ended
+#define ROUNDING_NS           UINT64_C(50000) // a run that is this near to its budget has finished
 #define AWAKE_MIN_NS          UINT64_C(100000)
 #define CHECK_INTERVAL_MIN_NS UINT64_C(250000)
 #define STARVED_NS            UINT64_C(10000000)
@@ -64,7 +64,7 @@ struct slicer {
     struct sched_cpus allowed; // CPUs that this process may use
     unsigned count;
     bool dedicated; // there is a CPU for each vCPU
-    // Serialises calls to the run queue, and guards what follows. It is taken before the run
+    // Serializes calls to the run queue, and guards what follows. It is taken before the run
     // queue's own lock.
     pthread_mutex_t lock;
     struct cpu_settings settings;
@@ -457,8 +457,8 @@ bool slicer_enter(struct slicer *s, unsigned index, uint64_t *steal_ns, int *fai
             return true; // the timer is still armed
         slot->began_cpu += used;
         p = lock(s);
-        // Within its share it may continue at once. It would only wait for CPU time that is due to
-        // it.
+        // Within its share it may continue immediately. It would only wait for CPU time that is due
+        // to it.
         if (slot->id != SCHED_NONE &&
             !sched_policy_charge_since(p, slot->id, used, slot->began, clock_monotonic_ns())) {
             unlock_in_place(s, p, slot);

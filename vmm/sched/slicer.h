@@ -7,8 +7,8 @@
 //
 // A vCPU that halts does so inside KVM, where the slicer cannot see it. Checks in the middle of a
 // slice find out that it sleeps. Its CPU is then granted to another vCPU, and the thread stays
-// inside KVM, so that an interrupt wakes it at once. A timer on its CPU clock reports what it uses
-// after that, which is charged.
+// inside KVM, so that an interrupt wakes it immediately. A timer on its CPU clock reports what it
+// uses after that, which is charged.
 //
 // Threads: calls that name a vCPU are made by that vCPU's thread, except slicer_wake() and
 // slicer_numbers(), which any thread may call at any time. Other calls are made by one thread at a
@@ -41,7 +41,7 @@ struct slicer_ops {
 int slicer_create(struct slicer **slicer, unsigned count, void *const *vcpus,
                   const struct slicer_ops *ops, struct run_queue *run_queue,
                   const struct cpu_settings *settings, bool dedicated, struct error *err);
-// Call it after all vCPU threads have ended.
+// Call it after all vCPU threads have exited.
 void slicer_destroy(struct slicer *slicer);
 
 void slicer_configure(struct slicer *slicer, const struct cpu_settings *settings);
@@ -55,7 +55,7 @@ void slicer_throttle(struct slicer *slicer, uint64_t vcpus, unsigned thousandths
 bool slicer_enter(struct slicer *slicer, unsigned index, uint64_t *steal_ns, int *failed);
 // Returns the grant, because the vCPU will not run for a while. Called on its thread.
 void slicer_leave(struct slicer *slicer, unsigned index);
-// Called on the vCPU's thread before it ends.
+// Called on the vCPU's thread before it exits.
 void slicer_thread_end(struct slicer *slicer, unsigned index);
 // Call it after must_leave() has become true, from any thread: ends the wait for a CPU.
 void slicer_wake(struct slicer *slicer, unsigned index);

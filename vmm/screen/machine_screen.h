@@ -4,7 +4,7 @@
 // framebuffer, or the text mode of a BIOS, until the guest's driver uses the graphics card. Keys go
 // to the PS/2 keyboard until a driver uses the virtio keyboard.
 //
-// All functions need a machine whose description has a screen.
+// All functions need a machine whose configuration has a screen.
 #pragma once
 
 #include "devices/screen/keys.h"
@@ -45,6 +45,6 @@ int machine_screen_send_pointer(struct machine *machine, uint16_t x, uint16_t y,
 bool machine_screen_release(struct machine *machine, const struct key_set *keep, bool keep_buttons);
 // Whether the guest has read all keys from the keyboard that it uses.
 bool machine_screen_keys_are_taken(struct machine *machine);
-// A BIOS takes keys at once, and keeps only 15 for programs. Returns a mark that changes when it
-// stores one, and 0 if none waits there.
+// A BIOS takes keys immediately, and keeps only 15 for programs. Returns a mark that changes when
+// it stores one, and 0 if none waits there.
 unsigned machine_screen_bios_keys(struct machine *machine);

@@ -9,7 +9,7 @@
 #include "devices/screen/vdagent.h"
 #include "vmm/machine.h"
 
-// The owner sets the first four members, and the others to zero. It initialises and closes `pause`.
+// The owner sets the first four members, and the others to zero. It initializes and closes `pause`.
 struct screen_clipboard {
     struct machine *machine;
     void (*copied)(void *opaque); // the guest has copied a text

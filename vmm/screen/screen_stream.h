@@ -1,5 +1,5 @@
 // What a machine and a viewer of its screen send each other over a stream socket. The methods
-// "screen.watch" and "screenshot" begin it (docs/reference/control.md).
+// "screen.watch" and "screenshot" start it (docs/reference/control.md).
 //
 //   machine: SIZE, ROW ... END, ROW ... END, SIZE, ROW ... END    after a SIZE all rows follow,
 //   viewer:  KEY, POINTER, SIZE, in any order                     later only those that changed
@@ -25,7 +25,7 @@ struct screen_message {
     uint16_t kind, values[3];
 };
 
-// A viewer's copy of the screen. It begins as zeros.
+// A viewer's copy of the screen. It starts as zeros.
 struct screen_copy {
     struct picture_size size;
     uint32_t *pixels; // the caller frees them

@@ -13,7 +13,7 @@
 struct screen_viewer;
 
 // Takes ownership of the socket, also on failure. With `once`, the viewer gets one picture, and its
-// input is ignored. When the connection has ended, the viewer frees itself and sets *viewer to
+// input is ignored. When the connection has closed, the viewer frees itself and sets *viewer to
 // NULL. `clipboard` names the machine. Returns 0, or -errno with a message.
 int screen_viewer_create(struct screen_viewer **viewer, uv_loop_t *loop,
                          struct screen_clipboard *clipboard, int fd, bool once, struct error *err);

@@ -12,7 +12,7 @@ struct vnc_keyboard {
     struct key_set characters; // the held keys that were pressed for a character
 };
 
-// Ignores a keysym that the US layout lacks.
+// Ignores a keysym that the US layout doesn't have.
 void vnc_keyboard_take_symbol(struct vnc_keyboard *keyboard, uint32_t symbol, bool down);
 // Passes on a key, below KEYS_LIMIT, of a viewer that sends scancodes.
 void vnc_keyboard_take_key(struct vnc_keyboard *keyboard, unsigned key, bool down);

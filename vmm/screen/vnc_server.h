@@ -3,7 +3,7 @@
 //
 // The process has only two sockets: the viewer's, and the machine's stream (screen_stream.h). It
 // can open no file and no socket, and a watchdog kills it when one of the two closes. There is no
-// password: whoever passes the viewer's bytes on has checked its rights.
+// password: whoever passes the viewer's bytes on has checked its permissions.
 #pragma once
 
 #include "base/error.h"

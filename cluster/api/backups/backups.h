@@ -37,7 +37,7 @@ bool backup_secrets_follow(struct api_call *call, const struct record_list *repo
 // ---- jobs.c ----
 
 // Starts a job's worker on this host, and sets call->result. Takes ownership of `request`
-// (cluster_backups_run_job()), whose "time_ms" is when the job begins. `input` becomes the worker's
+// (cluster_backups_run_job()), whose "time_ms" is when the job starts. `input` becomes the worker's
 // BACKUP_JOB_INPUT, and may be -1.
 int backup_job_start(struct api_call *call, const char *subject, const struct record *repository,
                      json_t *request, int input);
@@ -45,7 +45,7 @@ int backup_job_start(struct api_call *call, const char *subject, const struct re
 // host. Sets call->result to the answer of backup.job, or to NULL.
 int backup_job_check(struct api_call *call, const char *subject,
                      const struct backup_record *backup);
-// Records that a scheduled job couldn't begin, unless the record has changed since `before`.
+// Records that a scheduled job couldn't start, unless the record has changed since `before`.
 void backup_job_record_refusal(struct api_call *call, const char *subject,
                                const struct backup_record *before, const char *repository_id,
                                const char *reason);

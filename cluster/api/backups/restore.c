@@ -121,7 +121,7 @@ struct restoring {
     const json_t *settings; // that configuration, or else the one that each backup has
     const json_t *image;
     const struct machine_config *asked; // the NICs that the caller has given
-    // Of the present attempt:
+    // Of the current attempt:
     enum restore_kind kind;
     const struct machine_entry *original; // NULL: the cluster has no records of it
     struct record proof;                  // the original's RECORD_BACKUP
@@ -187,7 +187,7 @@ static int restore_decide_known(struct restoring *restoring)
                         name);
 }
 
-// Missing records don't prove that the original is gone: it may be in another cluster.
+// Missing records don't prove that the original no longer exists: it may be in another cluster.
 static int restore_decide(struct restoring *restoring)
 {
     struct api_call *call = restoring->call;
@@ -344,7 +344,7 @@ static int restore_describe(const struct restoring *restoring, struct machine_co
     return 0;
 }
 
-// Returns {"file"}, or NULL if the backup lacks the file.
+// Returns {"file"}, or NULL if the backup is missing the file.
 static json_t *restore_source(const struct restoring *restoring, const char *file)
 {
     return json_object_get(restoring->files, file) ? json_pack("{s:s}", "file", file) : NULL;
@@ -673,7 +673,8 @@ static int restore_plan(const struct restoring *restoring, struct copy_plan *pla
 
 // ---- its records ----
 
-// Tells the user about the disks that have survived their machine's host, or that the backup lacks.
+// Tells the user about the disks that have survived their machine's host, or that the backup is
+// missing.
 static void restore_note_former_disks(const struct restoring *restoring)
 {
     auto_config struct machine_config config = {0};
@@ -693,7 +694,8 @@ static void restore_note_former_disks(const struct restoring *restoring)
     }
 }
 
-// The new epoch, without a `kept_epoch`, ends a paused process that the old host may still have.
+// The new epoch, without a `kept_epoch`, terminates a paused process that the old host may still
+// have.
 static int restore_fill_replacement(struct restoring *restoring, struct change *change)
 {
     struct api_call *call = restoring->call;

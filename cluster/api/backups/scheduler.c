@@ -26,7 +26,7 @@ struct backup_round {
     struct backup_records all;
     uint64_t now_ms;
     bool is_hurried; // a restored machine is about to get a host
-    // Of the present repository:
+    // Of the current repository:
     json_t *jobs; // numbers of running jobs, by host
     unsigned running;
     struct backup_history retention;

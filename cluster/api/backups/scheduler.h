@@ -1,8 +1,8 @@
-// The thread that begins scheduled backups. It exists on each member, where it keeps the secrets of
-// repositories up to date. Only on the manager's host does it begin jobs. Without repositories, it
+// The thread that starts scheduled backups. It exists on each member, where it keeps the secrets of
+// repositories up to date. Only on the manager's host does it start jobs. Without repositories, it
 // sleeps until one is added.
 //
-// Two schedulers at a time do no harm, because a job begins with a compare-and-set of its record.
+// Two schedulers at a time do no harm, because a job starts with a compare-and-set of its record.
 #pragma once
 
 #include "base/sleeper.h"

@@ -35,8 +35,8 @@ static struct balancer_view balancer_read_view(const struct api *api)
     return view;
 }
 
-// Returns 0 if guests don't suffer or have only just begun to, 1 once other hosts should begin to
-// measure, and 2 when machines may migrate.
+// Returns 0 if the host isn't overloaded or has only just become so, 1 once other hosts should
+// start to measure, and 2 when machines may migrate.
 static int balancer_stage(const struct load_host *load, uint64_t patience_ms)
 {
     return (load->suffered_ms >= patience_ms / 2) + (load->suffered_ms >= patience_ms);

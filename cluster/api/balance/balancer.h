@@ -1,6 +1,6 @@
-// The thread of balancing, on each host. It measures the host's load, and reports it while guests
-// suffer anywhere (cluster/records/loads.h). On the manager's host, it also carries out the plan if
-// the cluster balances by itself.
+// The thread of balancing, on each host. It measures the host's load, and reports it while any
+// host is overloaded (cluster/records/loads.h). On the manager's host, it also carries out the plan
+// if the cluster balances automatically.
 #pragma once
 
 #include "base/sleeper.h"
@@ -14,7 +14,7 @@ struct balancer {
     // Used only by the thread itself. Times are on CLOCK_BOOTTIME.
     struct load_meter meter;
     uint64_t reported_at;
-    int reported_stage; // how far guests had suffered in the last report
+    int reported_stage; // how far the host was overloaded in the last report
     unsigned reported_machines;
     uint64_t plan_after; // the earliest time of the next plan
 };

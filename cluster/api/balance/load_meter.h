@@ -14,7 +14,7 @@ struct load_counters {
     uint64_t stalled_ns;       // tasks waited for memory; 0 if the kernel doesn't count that
 };
 
-// Begins as all zero, except for `dir`.
+// Starts as all zero, except for `dir`.
 struct load_meter {
     const struct runtime_dir *dir;
     struct load_counters counters;

@@ -1,4 +1,4 @@
-// cluster.balance_plan, cluster.balance, and what cluster.status says about room and load
+// cluster.balance_plan, cluster.balance, and what cluster.status says about capacity and load
 #include "cluster/api/balance/survey.h"
 
 #include <stdio.h>
@@ -62,11 +62,11 @@ static int survey_begin(struct survey *survey, struct api_call *call,
                : survey_no_memory(call);
 }
 
-// ---- room ----
+// ---- capacity ----
 
 struct survey_capacity {
     json_t *hosts;
-    unsigned named[2]; // machines that lack room, and bound ones
+    unsigned named[2]; // machines without capacity, and bound ones
 };
 
 static void survey_add_loss(void *opaque, const struct capacity_loss *loss)

@@ -228,7 +228,7 @@ static int learn_one(void *opaque, const struct store_key_value *kv, struct erro
     return r;
 }
 
-// Begins with the oldest revision that the store has.
+// Starts with the oldest revision that the store has.
 static int event_feed_begin(struct event_feed *feed)
 {
     struct record_client *records = &feed->records;

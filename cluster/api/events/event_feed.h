@@ -1,6 +1,6 @@
 // Fills the event log from a single watch of the store, however many clients follow the events.
 //
-// The event log begins with the oldest revision that the store has. So a client can continue on any
+// The event log starts with the oldest revision that the store has. So a client can continue on any
 // host, even if ferryd there has just started.
 #pragma once
 

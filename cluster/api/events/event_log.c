@@ -217,7 +217,7 @@ static size_t read_events(struct event_log *log, const struct event_filter *filt
         text.skip = cursor->sent;
         put_revision(&text, log->revisions[i], filter);
         if (text.full && before)
-            return before; // the next call begins with this revision
+            return before; // the next call starts with this revision
         if (text.full) {
             cursor->sent += text.length;
             return text.length;

@@ -48,7 +48,7 @@ void event_log_free(struct event_log *log);
 // Drops all events. The next ones will be those after `revision`.
 void event_log_reset(struct event_log *log, uint64_t revision);
 // Adds all events of a revision, and takes ownership of their texts. Returns 0, or -ENOMEM: then
-// the log lacks events and must be reset.
+// the log is missing events and must be reset.
 int event_log_add(struct event_log *log, uint64_t revision, const struct logged_event *events,
                   size_t count);
 // Records that the log is complete up to `revision`, even if that revision has no events.

@@ -135,7 +135,7 @@ static void front_log_line(struct front *front, const char *line)
 }
 
 // Copies a line of the process to ferryd's log, or waits for one. The process has no descriptor of
-// the log, with which it could forge or overwrite lines. Returns false if the process has ended.
+// the log, with which it could forge or overwrite lines. Returns false if the process has exited.
 static bool front_follow_log(struct front *front, int control, uint64_t until_ns)
 {
     char line[1000] = "";
@@ -149,7 +149,7 @@ static bool front_follow_log(struct front *front, int control, uint64_t until_ns
     return true;
 }
 
-// Returns when the process has ended, or its stop timeout has passed.
+// Returns when the process has exited, or its stop timeout has passed.
 static void front_follow_process(struct front *front, int control)
 {
     while (!front->supervisor.stop) {
@@ -167,7 +167,7 @@ static void front_follow_process(struct front *front, int control)
         continue;
 }
 
-// Runs one process until its end. Returns 0, or -errno with a message if it can't start.
+// Runs one process until it exits. Returns 0, or -errno with a message if it can't start.
 static int front_run_process(struct front *front, struct error *err)
 {
     const bool only_metrics = front->options.only_metrics;

@@ -27,6 +27,6 @@ int front_check(const struct front_options *options, struct error *err);
 // Opens the port. The strings of `options` must outlive *front. Returns 0, or -errno with a
 // message.
 int front_start(struct front **front, const struct front_options *options, struct error *err);
-// Ends the process, waits for its requests, and frees everything. The requests need ferryd's loop,
-// so another thread has to call this. NULL is allowed.
+// Terminates the process, waits for its requests, and frees everything. The requests need ferryd's
+// loop, so another thread has to call this. NULL is allowed.
 void front_stop(struct front *front);

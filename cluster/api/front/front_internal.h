@@ -1,4 +1,5 @@
-// Declarations shared by the files of this folder. No thread holds two of these locks at once.
+// Declarations shared by the files of this directory. No thread holds two of these locks at the
+// same time.
 #pragma once
 
 #include <bsd/sys/queue.h>
@@ -31,7 +32,7 @@ struct front {
     struct file_watch key_files;
 
     pthread_mutex_t lock;   // guards the rest
-    pthread_cond_t changed; // a channel has ended, or the event log has grown
+    pthread_cond_t changed; // a channel has closed, or the event log has grown
     bool is_started;        // the supervisor can be woken
     LIST_HEAD(, front_channel) channels;
     unsigned socket_count;

@@ -97,7 +97,7 @@ static int front_connect_machine(struct api_call *call)
         return r;
     }
     int fd = control_client_release(client);
-    // The output begins when the control proxy gets this byte.
+    // The output starts when the control proxy gets this byte.
     if (send(fd, "", 1, MSG_NOSIGNAL) == 1)
         return fd;
     r = error_set_errno(&call->err, errno, "cannot attach to the console");

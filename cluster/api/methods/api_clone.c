@@ -103,7 +103,7 @@ struct cloning {
     unsigned number; // in the last name that was tried
 };
 
-// Returns {"path"} for a file of the template, or NULL if the template lacks the file.
+// Returns {"path"} for a file of the template, or NULL if the template is missing the file.
 static json_t *api_clone_source(const struct cloning *cloning, const char *file)
 {
     const char *disk = machine_config_first_disk(&cloning->spec.config);

@@ -510,7 +510,7 @@ static int fill_release(struct api_call *call, struct change *change)
 }
 
 // An operator confirms that no host of the old cluster runs any machine. The old cluster's last
-// leases must be over as well. This ferryd was started after the old cluster had ended, so they
+// leases must be over as well. This ferryd was started after the old cluster had stopped, so they
 // have expired once its uptime exceeds the lease time.
 int api_cluster_release(struct api_call *call)
 {
@@ -586,7 +586,7 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
                             name);
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
-    // A host that shuts down after `ferry cluster stop` doesn't begin to migrate its machines.
+    // A host that shuts down after `ferry cluster stop` doesn't start to migrate its machines.
     const bool stays_stopped = until_boot && host->host.stops_with_cluster &&
                                host->host.stop_incarnation == host->status.incarnation;
     uint64_t stopping = stops || stays_stopped ? host->status.incarnation : 0;
@@ -783,7 +783,7 @@ static bool host_existed(const struct api_call *call, const char *name)
     return host && (host->host.mod || host->status.mod);
 }
 
-// Removes the host's member of the store too, so that it doesn't count for a majority any more.
+// Removes the host's member of the store too, so that it no longer counts toward a majority.
 static int api_cluster_remove_member(struct api_call *call, const char *name)
 {
     uint64_t ids[REMOVED_AT_ONCE];

@@ -22,7 +22,7 @@ static int check_host(struct api_call *call, const char *name)
     return api_refuse_host(call, name);
 }
 
-// Reads the parameters of vm.create. The caller frees the record's strings, also after an error.
+// Reads the parameters of vm.create. The caller frees the record's strings, even after an error.
 static int api_create_read_request(struct api_call *call, const struct machine_spec *spec,
                                    struct machine_record *machine)
 {
@@ -57,7 +57,7 @@ static int api_create_read_request(struct api_call *call, const struct machine_s
                : error_set(&call->err, ENOMEM, "out of memory");
 }
 
-// A tenant's machines begin from an image in a pool. Any other disk could belong to another tenant.
+// A tenant's machines start from an image in a pool. Any other disk could belong to another tenant.
 static int check_tenant_request(struct api_call *call)
 {
     const json_t *placement = json_object_get(call->params, "placement");

@@ -1,6 +1,6 @@
 // vm.device.add, remove, set and resize. A device is added or removed in three steps, so that no
 // step can be lost: first in the configuration of the next start, then in the running machine, then
-// in its present configuration, which the target of a migration uses.
+// in its current configuration, which the target of a migration uses.
 #include <stdio.h>
 #include <string.h>
 #include <sys/param.h>

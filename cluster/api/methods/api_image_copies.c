@@ -368,7 +368,7 @@ static int api_image_check_name(struct api_call *call, const char *name, const c
     return r;
 }
 
-// An image of the catalogue changes from time to time. Accepts only the version that the cluster
+// An image of the catalog changes from time to time. Accepts only the version that the cluster
 // has, or the publisher's current version.
 static int api_image_check_published(struct api_call *call, const char *name, const char *id)
 {

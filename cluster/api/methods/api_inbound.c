@@ -369,7 +369,7 @@ int api_inbound_commit(struct api_call *call)
     return api_change(call, inbound_fill_decision);
 }
 
-// A withdrawal needs no agreement, so that offers can be cleaned up after an agreement has ended.
+// A withdrawal needs no agreement, so that offers can be cleaned up after an agreement ended.
 int api_inbound_withdraw(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_find_machine(call);

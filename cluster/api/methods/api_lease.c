@@ -20,7 +20,7 @@ static int api_lease_set_times(struct api_call *call, struct settings_record *se
     return r ? r : lease_upkeep_begin_times(&call->view, &wanted, settings, &call->err);
 }
 
-// Returns whether a setting of room or balancing changes.
+// Returns whether a setting of capacity or balancing changes.
 static bool api_lease_set_placement(const struct api_call *call, struct settings_record *settings)
 {
     const struct settings_record before = *settings;

@@ -68,7 +68,7 @@ int api_cluster_start(struct api_call *call, struct change *change)
 
 // ---- drained voters ----
 
-// Whether a host that isn't drained would suffer from an outage of the store.
+// Whether a host that isn't drained would be affected by an outage of the store.
 static bool api_maintenance_others_work(const struct record_view *view)
 {
     for (size_t i = 0; i < view->host_count; i++)

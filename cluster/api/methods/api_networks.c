@@ -222,7 +222,7 @@ static const char *api_network_find_overlap(const struct record_view *view,
 }
 
 // Chooses a free /24 from 10.80.0.0 up to 10.87.0.0, where the subnets of host-local networks
-// begin.
+// start.
 static int api_network_choose_subnet(struct api_call *call, struct subnet *subnet)
 {
     const uint32_t first = 10u << 24 | 80u << 16, end = 10u << 24 | 87u << 16;

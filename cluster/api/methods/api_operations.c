@@ -211,7 +211,7 @@ static json_t *operation_json(const struct api_call *call, const struct record *
     return object;
 }
 
-// Computes an operation's status. If the operation has ended, the result is stored, so that no
+// Computes an operation's status. If the operation has finished, the result is stored, so that no
 // later answer contradicts it. Returns 1 if the record has changed meanwhile.
 static int api_operations_check(struct api_call *call, struct record *record,
                                 struct operation_status *status)
@@ -328,7 +328,7 @@ int api_operation_list(struct api_call *call)
     return r;
 }
 
-// ---- cancelling ----
+// ---- canceling ----
 
 // Returns the method that cancels this method, or NULL.
 static const char *opposite_of(const char *method)
@@ -345,7 +345,7 @@ static const char *opposite_of(const char *method)
     return NULL;
 }
 
-// Calls the cancelling method through api_run(), so that its usual checks apply.
+// Calls the canceling method through api_run(), so that its usual checks apply.
 static int call_opposite(struct api_call *call, const struct operation_record *operation)
 {
     json_auto_t *result = NULL;

@@ -65,7 +65,7 @@ int api_vm_start(struct api_call *call, struct change *change)
     return 0;
 }
 
-// Sets the grace period in `end` to that of the parameter "timeout_ns". If the guest is ending
+// Sets the grace period in `end` to that of the parameter "timeout_ns". If the guest is stopping
 // already, the request can only shorten its grace period.
 static void api_power_set_grace(struct api_call *call, const struct machine_entry *entry,
                                 struct end_request *end)
@@ -244,7 +244,7 @@ static const struct machine_entry *api_power_find_tried(struct api_call *call)
     restarted.machine.restore_mode = plan->mode;
     plan->is_outdated =
         entry->machine.mod != plan->mod || strcmp(entry->owner.host, plan->host) != 0;
-    // Other machines may have taken the room during the trial.
+    // Other machines may have taken the capacity during the trial.
     if (!plan->is_outdated && plan->trial.host[0])
         plan->is_outdated = !api_restart_still_fits(call, &restarted, plan->trial.host);
     if (!plan->is_outdated)
@@ -283,7 +283,7 @@ static int api_power_fill_restart(struct api_call *call, struct change *change)
     if (restores || !machine->end.is_requested)
         machine_record_set_desired(machine, DESIRED_RUNNING);
     machine->restore_mode = plan->mode;
-    // The machine must not begin to migrate meanwhile.
+    // The machine must not start to migrate meanwhile.
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     if (entry->owner.stage == OWNER_NONE) {
         api_power_force_start(call, entry, false, change);

@@ -177,7 +177,7 @@ static void restart_check_open_disks(struct api_call *call, const struct machine
     *obstacle = own.obstacle;
 }
 
-// Whether the machine has a guest that a failed restart would cost. Its host may be silent.
+// Whether the machine has a guest that a failed restart would cost. Its host may be unresponsive.
 static bool restart_has_guest(const struct record_view *view, const struct machine_entry *entry)
 {
     const char *state = entry->state.state;

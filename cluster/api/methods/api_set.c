@@ -62,7 +62,7 @@ static bool may_become(const struct machine_config *before, const struct machine
     return may;
 }
 
-// Reads the present configuration and that of the next start. Their invalid members can be
+// Reads the current configuration and that of the next start. Their invalid members can be
 // replaced.
 static int api_set_read(const struct machine_record *machine, struct machine_spec *now,
                         struct machine_spec *next, struct error *err)
@@ -136,7 +136,7 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
 
 // Refuses a configuration that can't start, unless the one that it replaces couldn't either: that
 // one may be mended step by step. For tenants, record_rules.c does that after checking their
-// rights.
+// permissions.
 static int api_set_check_next(struct api_call *call, const struct machine_entry *entry,
                               const struct machine_config *next)
 {

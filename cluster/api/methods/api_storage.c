@@ -82,7 +82,7 @@ static bool api_storage_completes(const struct whereabouts *where, const json_t 
     return uses_pool;
 }
 
-// Lists the proofs for a key that only dead hosts have. No host can see their locks any more.
+// Lists the proofs for a key that only dead hosts have. No host can still see their locks.
 // After a host's removal or the cluster's restore, only the machines' records have such proofs.
 static json_t *api_storage_list_lost(const struct record_view *view, const char *host,
                                      const json_t *own, const char *key)

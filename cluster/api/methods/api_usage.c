@@ -100,7 +100,7 @@ static int read_machines(struct page *page)
                                                   &call->view, page->last, &page->more, &call->err);
 }
 
-// Adds the intervals that haven't ended.
+// Adds the intervals that haven't finished.
 static int add_present(struct page *page, uint64_t now)
 {
     const struct record_view *view = &page->call->view;

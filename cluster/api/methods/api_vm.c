@@ -595,7 +595,7 @@ static struct machine_record *api_vm_edit_migration(const struct api_call *call,
     return machine;
 }
 
-// Records the request. The manager begins the migration, and tries it once.
+// Records the request. The manager starts the migration, and tries it once.
 int api_vm_migrate(struct api_call *call, struct change *change)
 {
     char chosen[NAME_LIMIT + 1];

@@ -23,7 +23,7 @@ int history_add(const char *directory, const char *name, const struct series_col
 // of memory.
 json_t *history_read(const char *directory, const char *name, const struct series_column *columns,
                      const char *period, uint64_t now_ms);
-// Adds those samples of `other` to `history` whose times it lacks. Both are results of
+// Adds those samples of `other` to `history` whose times it is missing. Both are results of
 // history_read(), but `other` comes from another host, and isn't trusted to be well-formed.
 void history_merge(json_t *history, const json_t *other);
 // Removes the files that have no samples from the last week.

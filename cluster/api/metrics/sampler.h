@@ -18,7 +18,7 @@ struct sampler;
 // `dir` must outlive the sampler. `data` is ferryd's data directory.
 int sampler_create(struct sampler **sampler, const struct runtime_dir *dir, const char *data,
                    struct error *err);
-// Ends the thread, and waits for it. Queries still work, and return the existing samples. NULL is
+// Stops the thread, and waits for it. Queries still work, and return the existing samples. NULL is
 // allowed.
 void sampler_stop(struct sampler *sampler);
 // Frees the stopped sampler. NULL is allowed.

@@ -29,7 +29,7 @@ struct control_proxy {
     const char *name;
     struct control_client *machine;
     struct control_proxy_caller caller;
-    bool over; // the connection doesn't speak the control protocol any more
+    bool over; // the connection no longer speaks the control protocol
     char *input;
     size_t length;
     int fd; // the descriptor that a local caller sent with its request, or -1
@@ -173,7 +173,7 @@ static const struct special_method {
     const char *name;
     int (*call)(struct control_proxy *proxy, json_t *params, json_t **result, struct error *err);
     int (*take_over)(struct control_proxy *proxy, json_t *request,
-                     struct error *err); // answers by itself
+                     struct error *err); // answers on its own
 } special_methods[] = {
     {.name = "cpu", .call = change_cpu},
     {.name = "device.add", .call = add_device},
@@ -308,7 +308,7 @@ static void serve_line(struct control_proxy *proxy, const char *line, size_t len
 
 // ---- the connection ----
 
-// Returns false when the machine has ended.
+// Returns false when the machine has stopped.
 static bool pass_events(struct control_proxy *proxy)
 {
     struct error err;

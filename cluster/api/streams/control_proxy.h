@@ -21,7 +21,7 @@ struct control_proxy_caller {
         *peer_address; // for the audit log; NULL if the whole stream is already audited
 };
 
-// Serves the caller until it leaves, or the machine ends. Returns 0, or -errno with a message,
+// Serves the caller until it leaves, or the machine stops. Returns 0, or -errno with a message,
 // which is also sent to the remote caller.
 int control_proxy_serve_machine(const struct runtime_dir *dir, const char *name,
                                 const struct control_proxy_caller *caller, struct error *err);

@@ -49,7 +49,7 @@ struct streams {
     // `protocol` there. Returns NULL if the cluster has no certificates.
     struct connection *(*dial)(void *context, const char *address, const char *protocol,
                                const struct connection_callbacks *callbacks, void *owner);
-    // Returns why a certificate isn't valid any more, or NULL if it is.
+    // Returns why a certificate is no longer valid, or NULL if it is.
     const char *(*fault)(void *context, const struct tls_subject *subject);
     struct image_server *images; // NULL: this host serves no images
     void *context;
@@ -66,7 +66,7 @@ void streams_accept(struct streams *streams, struct connection *connection,
                     const struct tls_subject *subject);
 // The method "vm.stream" of the local socket (docs/reference/cluster.md); `opaque` is the streams.
 void streams_call(void *opaque, struct control_request *request, json_t *params);
-// Ends streams that take too long to begin, or whose certificates aren't valid any more.
+// Ends streams that take too long to start, or whose certificates are no longer valid.
 void streams_check(struct streams *streams);
 // Ends all streams. The loop must keep running until their handles are closed.
 void streams_stop(struct streams *streams);

@@ -25,7 +25,7 @@ struct stream_process {
     char *request;
     int pidfd; // a pidfd, or -1; the thread sets it before `stage`
     enum stage stage;
-    pthread_mutex_t lock; // guards `stage`, and is held until `changed` has been signalled
+    pthread_mutex_t lock; // guards `stage`, and is held until `changed` has been signaled
     bool reported, stopped;
 };
 

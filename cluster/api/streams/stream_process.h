@@ -1,6 +1,6 @@
-// Starts and ends the processes that serve streams (stream_program.h).
+// Starts and stops the processes that serve streams (stream_program.h).
 //
-// Each process has a thread that starts it and waits for its end. The loop's thread is needed to
+// Each process has a thread that starts it and waits for it to exit. The loop's thread is needed to
 // renew leases in time, so it must neither copy ferryd's memory for a new process nor wait until
 // the program is read from the disk.
 //
@@ -33,5 +33,5 @@ struct stream_process *stream_process_start(const struct streams *streams, const
                                             const struct stream_caller *caller, int fd,
                                             const struct stream_process_callbacks *callbacks,
                                             void *context);
-// Asks the process to end. NULL is allowed.
+// Asks the process to exit. NULL is allowed.
 void stream_process_stop(struct stream_process *process);

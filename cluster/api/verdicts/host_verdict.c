@@ -204,7 +204,7 @@ struct verdict verdict_of_host(const struct record_view *view, const struct host
     struct verdict verdict = host_verdict_of_member(
         json_list_find(json_object_get(store, "members"), "name", host->name));
     struct verdict state = host_verdict_of_return(view, host);
-    // Without a store that takes renewals, all hosts look silent.
+    // Without a store that takes renewals, all hosts look unresponsive.
     if (store && !json_is_true(json_object_get(store, "refuses_writes")))
         verdict_add(&state,
                     host_verdict_of_failsafe(view, host, json_object_get(store, "etcd") != NULL));

@@ -74,7 +74,7 @@ static void verdict_round_visit(void *opaque, const struct judged *judged)
 }
 
 // A record says "fine" for one round, which makes the event. Then it is removed, for which its
-// verdict in `next` is "". The record of a deleted machine is removed at once.
+// verdict in `next` is "". The record of a deleted machine is removed immediately.
 static void verdict_round_plan_ends(struct verdict_round *round)
 {
     for (size_t i = 0; i < round->old.count; i++) {
@@ -130,7 +130,7 @@ static void verdict_log_play_round(struct verdict_log *log)
                              &call->err) &&
         !verdicts_visit(call, store, verdict_round_visit, &round))
         verdict_round_plan_ends(&round);
-    api_call_close(call); // the shared view must go on while the records are written
+    api_call_close(call); // the shared view must continue while the records are written
     verdict_log_commit(log, &round.next);
     record_list_free(&round.old);
     record_list_free(&round.next);

@@ -21,7 +21,7 @@ struct backend_call {
 // Receives `count` channels from ferryd. Returns 0, or -errno with a message.
 int backend_open(struct backend *backend, int socket, unsigned count, struct error *err);
 
-// Begins a request, to which the caller adds its fields. `token` and `peer_address` may be "".
+// Starts a request, to which the caller adds its fields. `token` and `peer_address` may be "".
 struct backend_call backend_call_begin(enum front_request_kind kind, const char *token,
                                        const char *peer_address);
 // Waits for the answer. Returns 0, or ferryd's error.

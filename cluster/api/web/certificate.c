@@ -16,7 +16,7 @@ struct web_certificate {
     unsigned count;
 };
 
-// Returns the present certificate, or NULL.
+// Returns the current certificate, or NULL.
 static struct web_certificate *web_certificate_fetch(struct web *web)
 {
     auto_backend_call call = backend_call_begin(FRONT_CERTIFICATE, "", "");

@@ -143,7 +143,7 @@ static void wait_for_both(struct console *console)
     struct pollfd polled[] = {
         {.fd = console->client,
          .events = (short)((space_for_input(console) ? POLLIN : 0) | (sending ? POLLOUT : 0))},
-        // Don't poll the machine while only the client is awaited. If the machine has ended,
+        // Don't poll the machine while only the client is awaited. If the machine has stopped,
         // POLLHUP would make this a busy loop.
         {.fd = sending && !console->input_length ? -1 : console->machine,
          .events = (short)((sending ? 0 : POLLIN) | (console->input_length ? POLLOUT : 0))},
@@ -169,7 +169,7 @@ static void *console_run(void *opaque)
            (wslay_event_want_read(console->frames) || wslay_event_want_write(console->frames))) {
         wait_for_both(console);
         if (wslay_event_recv(console->frames))
-            break; // the client is gone
+            break; // the client has disconnected
         write_machine(console);
         console_read_machine(console);
         if (wslay_event_send(console->frames))

@@ -65,8 +65,9 @@ static int events_write_piece(struct events *events, struct follower *follower)
     return length ? web_stream_write(follower->stream, piece, length) : 0;
 }
 
-// Writes what is new for the client. Returns false if the client is gone, or if events that it
-// still needed were dropped. In the second case the client gets an error when it reconnects.
+// Writes what is new for the client. Returns false if the client has disconnected, or if events
+// that it still needed were dropped. In the second case the client gets an error when it
+// reconnects.
 static bool write_events(struct events *events, struct follower *follower)
 {
     ssize_t queued;

@@ -7,7 +7,7 @@
 
 struct events;
 
-// *events stays until the process ends. Returns 0, or -errno with a message.
+// *events stays until the process exits. Returns 0, or -errno with a message.
 int events_start(struct events **events, struct backend *backend, struct error *err);
 // Wakes the thread, because ferryd has new events.
 void events_notify(struct events *events);

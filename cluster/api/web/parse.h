@@ -30,5 +30,5 @@ bool web_parse_revision(const char *header, uint64_t *revision);
 // Whether "Accept-Encoding" allows gzip.
 bool web_accepts_gzip(const char *header);
 // Whether the path of a URL may name a file of the page: parts of letters, digits, ".", "_" and
-// "-", none of which begins with a dot. So it can't leave the directory.
+// "-", none of which starts with a dot. So it can't leave the directory.
 bool web_path_is_file(const char *path);

@@ -43,6 +43,6 @@ void front_message_begin(struct byte_writer *message, uint8_t kind);
 int front_message_send(int channel, struct byte_writer *message, int fd);
 // Receives a message of at most `limit` bytes into `buffer`, and sets `fields` to its beginning.
 // *fd returns its descriptor or -1; if `fd` is NULL, the kernel discards descriptors. Returns the
-// message's kind, or -errno: then the channel can't be used any more.
+// message's kind, or -errno: then the channel can no longer be used.
 int front_message_receive(int channel, size_t limit, struct byte_writer *buffer,
                           struct byte_reader *fields, int *fd);

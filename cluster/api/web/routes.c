@@ -77,7 +77,7 @@ static int add_header(const struct web_request *request, struct query *query, co
     return api_add_text(query->method, name, text, query->params, query->err);
 }
 
-// Programs on Windows begin a file with a byte order mark, which parsers may ignore (RFC
+// Programs on Windows start a file with a byte order mark, which parsers may ignore (RFC
 // 8259, 8.1).
 static json_t *routes_parse_body(const struct web_request *request, json_error_t *fault)
 {

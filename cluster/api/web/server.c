@@ -299,7 +299,7 @@ static void server_stop(struct web *web)
 
 struct server_arguments {
     bool only_metrics;
-    struct web *web; // server_prepare() makes it, and it stays until the process ends
+    struct web *web; // server_prepare() makes it, and it stays until the process exits
 };
 
 static int server_prepare(void *opaque, struct error *err)

@@ -61,7 +61,7 @@ void web_socket_accept(struct web_request *request, int fd, const char *accept)
         .first_length = (size_t)length,
     };
     const int yes = 1;
-    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof(yes)); // send each keystroke at once
+    setsockopt(client, IPPROTO_TCP, TCP_NODELAY, &yes, sizeof(yes)); // don't delay keystrokes
     request->socket = socket;
 }
 

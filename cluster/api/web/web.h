@@ -1,9 +1,10 @@
 // The web server: the cluster's API over HTTPS, and the files of the web page.
 // docs/reference/cluster-api.md has the rules for clients.
 //
-// This folder's code runs in the front process, which has no rights, files or keys. It passes each
-// request to ferryd (cluster/api/front/), which trusts none of the checks here: they only share the
-// server among its clients, and give early answers. docs/internals/front.md has the design.
+// This directory's code runs in the front process, which has no privileges, files or keys. It
+// passes each request to ferryd (cluster/api/front/), which trusts none of the checks here: they
+// only share the server among its clients, and give early answers. docs/internals/front.md has the
+// design.
 //
 // Threads: one thread of libmicrohttpd transfers all data, so that thousands of clients can stay
 // connected. A few workers wait for ferryd's answers. A watchdog enforces the timeouts. Anyone can

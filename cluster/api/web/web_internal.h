@@ -172,7 +172,7 @@ struct web {
 bool web_reserve(struct web *web, struct web_share *share, size_t bytes);
 void web_release(struct web *web, struct web_share *share, size_t bytes);
 
-// Begins a request to ferryd in the name of this request's client.
+// Starts a request to ferryd in the name of this request's client.
 struct backend_call web_request_call(const struct web_request *request,
                                      enum front_request_kind kind);
 
@@ -192,7 +192,7 @@ bool web_peer_know(struct web_request *request);
 // ---- workers.c ----
 
 int web_workers_start(struct web *web, struct error *err);
-// Waits until the workers have answered all requests, and ends them and the watchdog.
+// Waits until the workers have answered all requests, and stops them and the watchdog.
 void web_workers_stop(struct web *web);
 // Suspends the connection until a worker has served the request. Returns false if the server stops.
 bool web_submit(struct web_request *request);
@@ -238,7 +238,7 @@ void web_answer(struct web_request *request, unsigned status, struct MHD_Respons
 
 // ---- files.c ----
 
-// Reads the files of the page, which stay until the process ends. Returns NULL if there are none.
+// Reads the files of the page, which stay until the process exits. Returns NULL if there are none.
 struct web_file *web_page_load(void);
 // Answers with a file of the page.
 void web_answer_file(struct web_request *request);
@@ -253,7 +253,7 @@ void web_path_join_name(char *path);
 // Whether this is a login, the only API request that needs no prior authentication.
 bool web_is_login(const struct web_request *request);
 // Authenticates a request whose body is still to come, on a worker. If authentication fails, it
-// answers at once, so that the body is never buffered.
+// answers immediately, so that the body is never buffered.
 void web_serve_head(struct web_request *request);
 // Authenticates and serves a request, on a worker.
 void web_serve(struct web_request *request);
@@ -285,7 +285,7 @@ void web_socket_start(struct web_socket *socket);
 void web_stream_open(struct web_request *request, const struct web_stream_route *route);
 // Disconnects all clients with streams, because the server stops.
 void web_streams_cut(struct web *web);
-// Tells the stream that its connection has ended.
+// Tells the stream that its connection has closed.
 void web_stream_disconnected(struct web_stream *stream);
 // Ends the stream from the server's side. The caller has a reference.
 void web_stream_cut(struct web_stream *stream);

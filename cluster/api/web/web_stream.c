@@ -25,7 +25,7 @@ struct web_stream {
     pthread_mutex_t lock; // guards the rest
     bool cut;             // the client is disconnected
     bool closed;          // the route has called web_stream_close()
-    bool disconnected;    // the connection has ended; the server may have stopped, too
+    bool disconnected;    // the connection has closed; the server may have stopped, too
     bool waiting;         // the connection is suspended until there are bytes
     char *bytes;          // the queue of bytes for the client
     size_t begin, end, capacity;

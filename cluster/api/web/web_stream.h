@@ -15,8 +15,8 @@
 // write at least a comment (":\n\n") every 20 seconds, which also keeps proxies from closing it.
 //
 // WebSockets: web_stream_socket() is a socket that carries the frames (RFC 6455, 5), without
-// encryption. open() may already use it. It reads as closed when the client is gone or has lost its
-// access. web_stream_close() closes it and disconnects the client.
+// encryption. open() may already use it. It reads as closed when the client has disconnected or has
+// lost its access. web_stream_close() closes it and disconnects the client.
 //
 // When ferryd stops, streams end in the same ways.
 #pragma once

@@ -32,7 +32,7 @@ enum {
     DESCRIBE_SECONDS = 5,  // between two checks of etcd's members
     CHECKS_PER_QUOTA = 60, // the metrics are large, and the quota only changes when etcd restarts
     // Limit of concurrent writes to etcd, each of which needs a connection. With the writes of
-    // 1,000 hosts at once, a busy etcd wouldn't answer any in time.
+    // 1,000 hosts at the same time, a busy etcd wouldn't answer any in time.
     WRITES_AT_ONCE = 32,
 };
 #define ASK_NS   (2 * NSEC_PER_SEC)
@@ -163,7 +163,7 @@ static void etcd_backend_ask(struct member *member);
 
 // Whether etcd's answer is older than the copy was when the request was sent, or conflicts with a
 // change in the copy. One of etcd's members may answer with an old state after a pause. If this
-// goes on, etcd may have been restored while this host ran. Then the keys are read again, and
+// continues, etcd may have been restored while this host ran. Then the keys are read again, and
 // check_copy() decides.
 static bool is_old(struct member *member, struct etcd_change change)
 {
@@ -450,7 +450,7 @@ static enum store_status etcd_backend_write(struct member *member, const struct 
     if (writing->rights.takes && !may_take(member, writing->rights)) {
         json_decref(writing->unsent);
         free(writing);
-        return STORE_UNKNOWN; // a plain refusal would make clients retry at once
+        return STORE_UNKNOWN; // a plain refusal would make clients retry immediately
     }
     LIST_INSERT_HEAD(&store->writings, writing, link);
     TAILQ_INSERT_TAIL(&store->unsent, writing, waiting);
@@ -675,7 +675,7 @@ static json_t *etcd_backend_describe_member(struct member *member,
     return json_pack("{s:s, s:n, s:b}", "role", "member", "match", "alive", true);
 }
 
-// Hashes only the current keys. The members' copies have no log, and their histories begin at
+// Hashes only the current keys. The members' copies have no log, and their histories start at
 // different revisions.
 static enum store_status answer_hash(struct member *member, const struct request *request,
                                      struct byte_reader *body)

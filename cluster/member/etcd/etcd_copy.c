@@ -133,7 +133,7 @@ static void etcd_copy_follow(struct etcd_copy *copy)
         finish_loading(copy);
 }
 
-// The next page begins with the smallest key that follows `last`.
+// The next page starts with the smallest key that follows `last`.
 static void set_next(struct etcd_copy *copy, struct store_bytes last)
 {
     if (last.length)
@@ -195,7 +195,7 @@ static void read_page(struct etcd_copy *copy)
         drop_filled(copy);
 }
 
-// Begins a new copy, whose keys are read as of `newest` or earlier.
+// Starts a new copy, whose keys are read as of `newest` or earlier.
 static int begin_filling(struct etcd_copy *copy, uint64_t newest)
 {
     copy->complete = false;
@@ -242,7 +242,7 @@ struct batch {
     uint32_t sub;    // number of events applied so far in the current revision
 };
 
-// Whether the watch continues what the copy has. The watch begins with the copy's last change. If
+// Whether the watch continues what the copy has. The watch starts with the copy's last change. If
 // etcd has a different change at that revision, it was restored from a backup, and other hosts have
 // written since. The owner checks that when all keys are read again.
 static bool etcd_copy_is_continued(struct etcd_copy *copy, const struct store_key_value *kv)
@@ -327,7 +327,7 @@ static void etcd_copy_take_events(void *context, const struct etcd_result *resul
     size_t i;
     int r = 0;
     if (result->outcome != ETCD_DONE) {
-        copy->watch = NULL; // the watch has ended, and resumes later
+        copy->watch = NULL; // the watch has closed, and resumes later
         stop_watch(copy);
         return;
     }

@@ -31,7 +31,7 @@ struct etcd_copy {
     struct etcd_change target;
     uint64_t through;                // etcd's revision up to which the copy is complete
     unsigned page;                   // keys per page; reduced if they are large
-    uint8_t next[STORE_KEY_MAX + 1]; // where the next page begins
+    uint8_t next[STORE_KEY_MAX + 1]; // where the next page starts
     size_t next_length;
     struct etcd_call *watch;
     uint64_t watches;          // number of watches started

@@ -127,7 +127,8 @@ void store_route_set(struct store_route *route, const char *address, uint64_t ns
     pthread_mutex_unlock(&route->lock);
 }
 
-// A leader that was killed may be back at once. As a follower, it would make handshakes in vain.
+// A leader that was killed may be back immediately. As a follower, it would make handshakes in
+// vain.
 void store_route_doubt(struct store_route *route, const char *address)
 {
     if (!route)

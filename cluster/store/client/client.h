@@ -6,7 +6,7 @@
 //
 // A TLS handshake costs a member as much as 30 requests, so a busy one must not get more of them.
 // Until some member answers, the client keeps its connections to those that were slow or have
-// refused. When it comes back to one, it goes on with the handshake, or drops the late answer.
+// refused. When it comes back to one, it continues with the handshake, or drops the late answer.
 #pragma once
 
 #include <pthread.h>
@@ -18,8 +18,8 @@
 struct store_client;
 
 // The member that one client of a host has just used, for the host's other clients. Without it,
-// each of them would search the leader by itself, with a handshake for each member that it asks.
-// It begins with zeros.
+// each of them would search the leader separately, with a handshake for each member that it asks.
+// It starts with zeros.
 struct store_route {
     pthread_mutex_t lock; // guards the rest
     char address[MEMBER_ADDRESS_SIZE];
@@ -62,7 +62,7 @@ const char *store_client_member(const struct store_client *client);
 void store_route_set(struct store_route *route, const char *address, uint64_t ns);
 // While the route is valid, the client connects only to its member, or to a leader which that
 // names. If that member is lost, it waits up to 5 s for the next route. Without a route, it waits
-// up to 30 s for a handshake, before it begins one with another member. This is for work that can
+// up to 30 s for a handshake, before it starts one with another member. This is for work that can
 // wait. The route must outlive the client.
 void store_client_follow_route(struct store_client *client, struct store_route *route);
 // Closes the connection. The next request uses another member.

@@ -81,7 +81,7 @@ bool store_link_repeats_data(const struct store_link *link);
 // follow. After an error, the link is closed.
 int store_link_open(struct store_client *client, struct store_link *link, const char *where,
                     uint64_t deadline);
-// Goes on with the handshake, if that isn't complete. Errors but -ETIMEDOUT close the link.
+// Continues with the handshake, if that isn't complete. Errors but -ETIMEDOUT close the link.
 int store_link_await(struct store_link *link, uint64_t deadline);
 // Sends a request with the id `link->request`.
 int store_link_send(struct store_link *link, enum protocol_request kind, const void *body,

@@ -10,7 +10,7 @@
 
 enum {
     PATIENCE_MAX = 3,
-    // Between probes of a spare link. Linux forgets a neighbour's hardware address after 60 s
+    // Between probes of a spare link. Linux forgets a neighbor's hardware address after 60 s
     // without use, and asking for it again is a broadcast to all hosts. A use doesn't count for up
     // to 50 s after the last one that did.
     SPARE_PROBE_SECONDS = 55,
@@ -21,7 +21,7 @@ enum {
 // ---- members that can't be reached ----
 
 #define DETOUR_NS (20 * NSEC_PER_SEC) // for how long other members are asked to pass on instead
-#define SKIP_NS   (2 * NSEC_PER_SEC)  // for how long the search for a member leaves it out
+#define SKIP_NS   (2 * NSEC_PER_SEC)  // for how long the search for a member skips it
 
 static void client_note_unreached(struct store_client *client, const char *where)
 {
@@ -116,7 +116,7 @@ void store_client_set_aside(struct store_client *client, struct store_link *link
     store_link_init(link);
 }
 
-// Goes on with the kept link to this address. Returns false if there is none.
+// Continues with the kept link to this address. Returns false if there is none.
 static bool client_take_kept(struct store_client *client, struct store_link *link,
                              const char *where)
 {
@@ -135,7 +135,7 @@ static void client_give_up_answer(struct store_client *client, struct store_link
 }
 
 // A local socket may be a client host's proxy, and doesn't show whether the member behind it is
-// alive. So its first late answer is given up at once.
+// alive. So its first late answer is given up immediately.
 void store_client_note_late_answer(struct store_client *client)
 {
     uint64_t now = clock_monotonic_ns();
@@ -231,7 +231,7 @@ static bool client_has_enough_links(const struct store_client *client)
     return ready >= 2 && ready + 1 >= members;
 }
 
-// Whether to go on with a kept link, instead of a new handshake with the next member.
+// Whether to continue with a kept link, instead of a new handshake with the next member.
 static bool client_prefers(const struct store_client *client, const struct store_link *link)
 {
     uint64_t now = clock_monotonic_ns();
@@ -306,8 +306,8 @@ void store_client_take_hint(struct store_client *client, struct byte_reader answ
 
 // ---- spare links ----
 
-// After an outage, all clients lack the same links. They open them when the members have calmed
-// down, and at different times.
+// After an outage, all clients are missing the same links. They open them when the members have
+// calmed down, and at different times.
 static void client_put_off_spares(struct store_client *client)
 {
     uint64_t random = 0;
@@ -350,7 +350,7 @@ void store_client_keep_spares(struct store_client *client)
         // One of the spare links leads to the leader, without the proxy.
         store_link_close(&client->link);
     }
-    // A slow handshake goes on at the next call.
+    // A slow handshake continues at the next call.
     if (r && !(where && client_find_kept(client, where)))
         client_put_off_spares(client);
 }

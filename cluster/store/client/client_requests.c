@@ -247,7 +247,7 @@ void store_client_await_access(struct store_client *client, uint32_t sum)
 
 // ---- transactions ----
 
-// The caller frees the body, also if it has failed.
+// The caller frees the body, even if it has failed.
 static void client_encode_txn(struct byte_writer *body, const struct store_txn *txn, bool stale)
 {
     byte_writer_init(body);

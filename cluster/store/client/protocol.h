@@ -88,7 +88,7 @@ enum {
     PROTOCOL_WATCH_LAZY = 4,
     // Only one host's part of the records (cluster/member/watch_filter.h), from now on. The host's
     // name
-    // follows, and then UUIDs of machines. The answer has the present state, in the form of a
+    // follows, and then UUIDs of machines. The answer has the current state, in the form of a
     // frame.
     PROTOCOL_WATCH_FILTERED = 8,
 };
@@ -96,14 +96,14 @@ enum {
 // machine, and don't add it to the part.
 enum protocol_event {
     PROTOCOL_EVENT_MIGRATES = 16, // it sends its memory
-    PROTOCOL_EVENT_MIGRATED = 17, // that has ended
+    PROTOCOL_EVENT_MIGRATED = 17, // that has finished
 };
 
 // A frame PROTOCOL_EVENTS while it is read. It has all changes of some revisions, or none.
 struct watch_frame {
     enum store_status status; // another one than STORE_OK ends the watch
     uint64_t through;         // with this frame, the watch is complete up to that revision
-    uint64_t oldest;          // with STORE_COMPACTED: where the store's history begins
+    uint64_t oldest;          // with STORE_COMPACTED: where the store's history starts
     uint32_t left;            // changes that haven't been read
     uint8_t kind; // of the change read last: STORE_PUT, STORE_DELETE or an enum protocol_event
     struct byte_reader bytes; // `failed` if the frame is damaged

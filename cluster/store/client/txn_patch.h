@@ -27,5 +27,5 @@ void txn_base_keep(struct txn_base *base, uint64_t id, const void *body, size_t 
 long txn_patch_make(const struct txn_base *base, uint64_t id, const uint8_t *body, size_t length,
                     uint8_t patch[TXN_BASE_MAX]);
 // Changes the base to the body of the request `id`. Returns false if the patch doesn't fit. Then
-// there is no base any more.
+// there is no longer a base.
 bool txn_patch_apply(struct txn_base *base, uint64_t id, const uint8_t *patch, size_t length);

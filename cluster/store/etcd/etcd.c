@@ -138,8 +138,8 @@ static bool take_lines(struct etcd_call *call)
     return understood;
 }
 
-// libcurl takes the body from here. It sends a request again by itself if its connection was an old
-// one and ends without an answer. etcd may have carried out the first one. A body that libcurl
+// libcurl takes the body from here. It sends a request again automatically if its connection was an
+// old one and ends without an answer. etcd may have carried out the first one. A body that libcurl
 // can't have twice prevents that.
 static size_t give(char *bytes, size_t one, size_t count, void *opaque)
 {
@@ -434,7 +434,7 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
     if (!text)
         text = json_string_value(error);
     code = etcd_code_of(code, text);
-    // A token expires, and is outdated when the rights of any user change.
+    // A token expires, and is outdated when the permissions of any user change.
     bool outdated = code == ETCD_UNAUTHENTICATED;
     if (outdated) {
         free(etcd->token);

@@ -292,7 +292,7 @@ static void connection_flush(struct connection *c)
     struct byte_writer *from = c->tls ? &c->wire : &c->out;
     if (from->length == 0)
         return;
-    // Usually the socket takes everything at once, and the loop has nothing more to do.
+    // Usually the socket takes everything in one call, and the loop has nothing more to do.
     uv_buf_t all = uv_buf_init((char *)from->data, (unsigned)from->length);
     int sent = uv_try_write(&c->uv.stream, &all, 1);
     if (sent < 0 && sent != UV_EAGAIN) {

@@ -62,7 +62,7 @@ struct connection_set {
     TAILQ_HEAD(, connection) waiting;
     uv_idle_t turns; // is active while some wait
     unsigned unauthenticated;
-    unsigned expected;     // extra unauthenticated peers allowed, as they may come at once
+    unsigned expected;     // extra unauthenticated peers allowed, as they may come at the same time
     uint16_t crowds[1024]; // of them those of each network address, by its checksum
     // The required name in the certificate of a member that this side connects to. NULL: any
     // certificate of the CA is accepted.
@@ -93,8 +93,8 @@ void connection_identified(struct connection *connection);
 struct connection *connection_dial(struct connection_set *set, const char *address,
                                    const struct tls_credentials *tls,
                                    const struct connection_callbacks *callbacks, void *owner);
-// Closes the connection when the other side is silent for this long (base/net/tcp.h). It can be
-// called at any time after connection_dial() or connection_accept().
+// Closes the connection when the other side is unresponsive for this long (base/net/tcp.h). It can
+// be called at any time after connection_dial() or connection_accept().
 void connection_limit_silence(struct connection *connection, uint64_t limit_ns, bool may_pause);
 // Does tcp_delay_probes() for a connection that is established.
 void connection_delay_probes(struct connection *connection, int seconds);
@@ -108,7 +108,7 @@ void connection_limit_frames(struct connection *connection, uint32_t max);
 void connection_admit_unauthenticated(struct connection *connection);
 // Returns whether the peer has shown no certificate. Valid after the handshake.
 bool connection_is_unauthenticated(const struct connection *connection);
-// Whether TLS has ended the connection, for example because a certificate was refused.
+// Whether TLS has closed the connection, for example because a certificate was refused.
 bool connection_tls_has_failed(const struct connection *connection);
 // Also accepts certificates that are valid only for clients. Call it directly after
 // connection_accept().
@@ -127,7 +127,7 @@ bool connection_is_remote(const struct connection *connection);
 enum { CONNECTION_ADDRESS_TEXT = 64 };
 // Formats an IP address with its port: "192.0.2.1:80" or "[2001:db8::1]:80".
 void connection_format_address(const struct sockaddr *address, char text[CONNECTION_ADDRESS_TEXT]);
-// Writes the part of an IP address that identifies a client: all of IPv4, also if it is mapped into
+// Writes the part of an IP address that identifies a client: all of IPv4, even if it is mapped into
 // IPv6, and the first 64 bits of IPv6, because one client can have all addresses behind them.
 void connection_network_of(const struct sockaddr *address,
                            uint8_t network[CONNECTION_NETWORK_SIZE]);

@@ -146,7 +146,7 @@ static int session_failed(struct tls_session *session, int code)
 
 int tls_session_handshake(struct tls_session *session)
 {
-    // A plain frame can begin like a header of SSL 2. GnuTLS would wait for the rest of that
+    // A plain frame can start like a header of SSL 2. GnuTLS would wait for the rest of that
     // record, and the client would never learn that it needs TLS.
     if (!session->has_read && session->cipher.length && session->cipher.data[0] & 0x80) {
         gnutls_alert_send_appropriate(session->session, GNUTLS_E_UNEXPECTED_PACKET);

@@ -61,7 +61,7 @@ void raft_configuration_refresh(struct raft *raft)
     const struct raft_configuration_record *record = raft_log_configuration(&raft->log);
 
     raft->configuration_index = record->index;
-    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): the rest can be repeated
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): the rest is repeatable
     if (memcmp(&raft->configuration, &record->configuration, sizeof(raft->configuration)) == 0)
         return;
     raft->configuration = record->configuration;
@@ -89,7 +89,7 @@ static int configuration_append(struct raft *raft, const struct raft_configurati
     return 0;
 }
 
-// CONF6. A new voter that lacks much of the log would count in the majority, and could block
+// CONF6. A new voter that is missing much of the log would count in the majority, and could block
 // commits until it has caught up.
 static bool may_become_voter(struct raft *raft, uint64_t id)
 {
@@ -167,8 +167,8 @@ void raft_configuration_follow_up(struct raft *raft)
         leave_joint(raft);
         return;
     }
-    // CONF5. The leader asks a voter to campaign at once, so that the cluster need not wait for an
-    // election timeout.
+    // CONF5. The leader asks a voter to campaign immediately, so that the cluster need not wait for
+    // an election timeout.
     if (!(own & RAFT_VOTER)) {
         uint64_t best = raft_transfer_best(raft);
 

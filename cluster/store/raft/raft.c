@@ -183,7 +183,7 @@ void raft_send_after(struct raft *raft, uint64_t number, const struct raft_messa
             *slot = *message;
         return;
     }
-    // A later acknowledgement to the same leader includes all earlier ones.
+    // A later acknowledgment to the same leader includes all earlier ones.
     if (message->type == RAFT_MESSAGE_APPEND_REPLY && message->append_reply.success &&
         raft->held_count > 0) {
         struct raft_held *held = &raft->held[raft->held_count - 1];

@@ -6,7 +6,7 @@
 //     raft_step() for each message that arrives, raft_tick() at a steady pace, raft_propose() ...
 //     while (raft_ready(raft, &ready)) {
 //         start to make ready.write durable, if it is set     (copy it: raft_advance() frees it)
-//         send ready.messages                                 (all of them can go at once)
+//         send ready.messages                                 (all of them can go together)
 //         apply ready.committed to the state machine, in order
 //         answer ready.reads
 //         raft_advance(raft);
@@ -14,7 +14,7 @@
 //     raft_written(raft, number) when that write is durable
 //
 // Some messages depend on state that must be durable first. The core holds them back until
-// raft_written(), so an owner cannot send a vote or an acknowledgement too early. At most one write
+// raft_written(), so an owner cannot send a vote or an acknowledgment too early. At most one write
 // is in flight. Changes that arrive in the meantime go into the next write. Heartbeats and a
 // leader's append requests do not wait.
 //
@@ -34,7 +34,7 @@
 //         Exceptions: pre-vote requests, granted pre-votes, and votes that LEASE1 ignores.
 //   ALL3  A message with a lower term changes nothing. The server answers a leader's request or a
 //         pre-vote with its own term, so that a server that is behind learns the current term.
-//   ALL4  A vote, pre-vote or acknowledgement is sent only when the state that it depends on is
+//   ALL4  A vote, pre-vote or acknowledgment is sent only when the state that it depends on is
 //         durable: the term and the vote, the entries up to `match`, the whole snapshot. This also
 //         holds for a candidate's vote for itself and for a leader's own match index.
 //
@@ -80,14 +80,14 @@
 //   APP6  A heartbeat does not check the log, so it carries min(commit, match).
 //   APP7  A heartbeat whose commit index is beyond the end of this log refers to entries that this
 //         server acknowledged and then lost (an older copy of its disk, or damage). The server
-//         stops for good, because its votes and acknowledgements could help to lose committed
+//         stops for good, because its votes and acknowledgments could help to lose committed
 //         entries.
 //
 // Leaders (5.3, 5.4.2, 8)
-//   LEAD1 A new leader appends a no-op. It sends heartbeats at once and for as long as it leads.
+//   LEAD1 A new leader appends a no-op. It sends heartbeats immediately and while it leads.
 //   LEAD2 A leader appends a proposal to its own log. The proposal is known to be committed when it
 //         is applied. Other servers refuse proposals; raft_inspect() names the leader.
-//   LEAD3 A leader sends each follower the entries that it lacks, pipelined within a window of
+//   LEAD3 A leader sends each follower the entries that it is missing, pipelined within a window of
 //         messages and bytes.
 //   LEAD4 A success raises the match and next index. A refusal lowers the next index as the hint
 //         says. Replies from old terms or to old requests lower nothing.
@@ -109,7 +109,7 @@
 //   CONF2 A change of voters uses a joint configuration, which needs both majorities to decide.
 //   CONF3 A change needs a committed entry of the current term, and only one change runs at a time.
 //   CONF4 The server that leads when a joint configuration is committed leaves that configuration
-//         by itself.
+//         automatically.
 //   CONF5 A leader that is not in the new configuration leads, without counting itself, until that
 //         configuration is committed. Then it steps down.
 //   CONF6 New voters start as learners, and become voters when they have caught up.
@@ -119,7 +119,7 @@
 //         and no leader has appeared since.
 //
 // Leadership transfer (dissertation 3.10)
-//   TRANS1 The leader brings the target up to date, then asks it to campaign at once, without PRE1
+//   TRANS1 The leader brings the target up to date, then has it campaign immediately, without PRE1
 //         and LEASE1.
 //   TRANS2 The leader accepts no proposals during a transfer.
 //   TRANS3 The leader cancels a transfer after an election timeout.

@@ -25,7 +25,7 @@
 // entries cannot bypass them.
 #define RAFT_ENTRY_COST 64
 
-// Memory for one ready. Allocations are small; raft_advance() frees them all at once.
+// Memory for one ready. Allocations are small; raft_advance() frees them all together.
 struct raft_arena_block {
     struct raft_arena_block *next;
     size_t size;
@@ -59,7 +59,7 @@ struct raft_configuration_record {
 //     before < ... <= durable <= submitted <= last
 //     commit <= last, applied <= min(commit, durable)
 //
-// A truncation lowers `durable` and `submitted` at once. The storage may still hold the removed
+// A truncation lowers `durable` and `submitted` immediately. The storage may still hold the removed
 // entries, or may be writing them. The next write starts at durable + 1 and removes them there.
 struct raft_log {
     const struct raft_storage *storage;
@@ -254,7 +254,7 @@ void *raft_allocate(const struct raft_allocator *allocator, void *pointer, size_
 // Adds a message to the outbox and sets its type, to, from and term; the rest is zero. Returns NULL
 // if the outbox is full: the message is dropped.
 struct raft_message *raft_send(struct raft *raft, enum raft_message_type type, uint64_t to);
-// Sends the message when write `number` is durable, or at once if `number` is 0.
+// Sends the message when write `number` is durable, or immediately if `number` is 0.
 void raft_send_after(struct raft *raft, uint64_t number, const struct raft_message *message);
 struct raft_message raft_message_new(const struct raft *raft, enum raft_message_type type,
                                      uint64_t to);

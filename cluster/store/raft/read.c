@@ -28,7 +28,7 @@ void raft_read_begin_round(struct raft *raft)
         return;
     if (raft->reads[raft->read_count - 1].round > raft->round)
         raft_heartbeat_all(raft);
-    // A leader without other voters has its majority at once. It may also become the only voter
+    // A leader without other voters has its majority immediately. It may also become the only voter
     // while reads wait. In both cases no reply will arrive, so this checks now.
     raft_read_confirm(raft);
 }

@@ -1,6 +1,6 @@
 // The leader's side of AppendEntries: what it sends to each follower, and what it may commit
 // (paper, sections 5.3 and 5.4). Requests are created for each ready and never stored. A slow
-// follower uses at most its window; the entries that it lacks stay in the log.
+// follower uses at most its window; the entries that it is missing stay in the log.
 #include <assert.h>
 #include <errno.h>
 
@@ -302,7 +302,7 @@ static void replicate_pipelined(struct raft *raft, struct raft_peer *peer)
     size_t bytes;
 
     // If any earlier entry was lost, the follower refuses an empty request at `next`. If only
-    // acknowledgements were lost, its answer acknowledges everything. This request does not count
+    // acknowledgments were lost, its answer acknowledges everything. This request does not count
     // in the window, because there is only one for each heartbeat.
     if (peer->ping && send_append(raft, peer, 0, &last, &bytes))
         peer->ping = false;

@@ -199,7 +199,7 @@ int raft_step_snapshot_request(struct raft *raft, const struct raft_message *mes
     if (raft->chunk_pending)
         return 0; // the disk is not fast enough; the leader sends the chunk again
     // SNAP2: parts of two snapshots cannot be combined, and two leaders may divide the same
-    // snapshot differently. A chunk at offset 0 always restarts: a leader that cancelled a transfer
+    // snapshot differently. A chunk at offset 0 always restarts: a leader that canceled a transfer
     // does not know which parts of it arrived.
     if (!snapshot_is_continued(raft, message) && request->offset != 0) {
         reply_offset(raft, message, 0);

@@ -73,7 +73,7 @@ struct mvcc_key *mvcc_find(const struct mvcc *mvcc, struct store_bytes key);
 // Returns the first key that is not less than `key`.
 struct mvcc_key *mvcc_lower_bound(const struct mvcc *mvcc, struct store_bytes key);
 struct mvcc_key *mvcc_following(const struct mvcc_key *key);
-// Returns the next existing key that begins with `prefix`. Begin with `after` = NULL. Returns NULL
+// Returns the next existing key that starts with `prefix`. Start with `after` = NULL. Returns NULL
 // after the last one.
 struct mvcc_key *mvcc_next(const struct mvcc *mvcc, struct store_bytes prefix,
                            const struct mvcc_key *after);

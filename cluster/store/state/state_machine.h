@@ -76,7 +76,7 @@ int state_machine_apply(struct state_machine *machine, uint64_t index, const voi
 // Applies a transaction as the next entry, to edit a state that no log holds yet.
 int state_machine_edit(struct state_machine *machine, const struct store_txn *txn);
 
-// Answers a read-only transaction. The status is STORE_TOO_LARGE if it asks for too much at once.
+// Answers a read-only transaction. The status is STORE_TOO_LARGE if it asks for too much at a time.
 int state_machine_read(struct state_machine *machine, const struct store_txn *txn,
                        struct byte_writer *answer);
 
@@ -91,7 +91,7 @@ struct store_lease *state_machine_lease_next(struct state_machine *machine, uint
 // Returns a hash of the whole state. Members that have applied the same entries have the same hash.
 // This walks the whole state.
 uint64_t state_machine_hash(const struct state_machine *machine);
-// Returns a hash of the present keys alone, for copies with different histories. Those with the
+// Returns a hash of the current keys alone, for copies with different histories. Those with the
 // same revision have the same hash.
 uint64_t state_machine_hash_keys(const struct state_machine *machine);
 
@@ -110,7 +110,7 @@ void store_snapshot_leave_out(struct store_snapshot *snapshot, struct store_byte
 int store_snapshot_encode(struct store_snapshot *snapshot, struct byte_writer *w, size_t bytes,
                           bool *done);
 void store_snapshot_end(struct store_snapshot *snapshot);
-// Encodes the whole state at once.
+// Encodes the whole state in one call.
 int state_machine_encode(struct state_machine *machine, struct byte_writer *w);
 
 // Creates a state machine from the bytes of a snapshot, which may come in pieces of any size.

@@ -89,7 +89,7 @@ struct store_op {
     enum store_span span;     // for STORE_RANGE and STORE_DELETE
     struct store_bytes end;   // for STORE_UNTIL
     uint64_t limit;           // STORE_RANGE: maximum number of keys; 0: no limit
-    uint64_t revision;        // STORE_RANGE: read as of this revision; 0: the current one
+    uint64_t revision;        // STORE_RANGE: read as of this revision; 0: the latest
     uint8_t flags;            // for STORE_RANGE
     struct store_bytes value; // for STORE_PUT
     uint64_t lease;           // STORE_PUT; 0: no lease
@@ -121,7 +121,7 @@ enum store_status {
     STORE_DISK_FULL = 10,
     STORE_NOT_LEADER = 11, // ask another member; the answer may have a hint
     STORE_BUSY = 12,       // try again later
-    STORE_SLOW = 13,       // the client read too slowly, so this watch has ended
+    STORE_SLOW = 13,       // the client read too slowly, so this watch has closed
     STORE_MEMBER_NOT_FOUND = 14,
     STORE_CHANGE_PENDING = 15, // another membership change is in progress
     STORE_DENIED = 16,

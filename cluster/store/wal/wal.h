@@ -4,7 +4,7 @@
 // - A write survives any crash after wal_batch_commit() reported success. If a crash interrupts a
 //   batch, a prefix of its frames survives.
 // - Only one batch exists at a time: prepare it, commit it, then finish it. If it is abandoned
-//   instead, the member must end. The struct raft_storage shows finished batches only.
+//   instead, the member must stop. The struct raft_storage shows finished batches only.
 // - A failed sync is final: every later commit fails, because it is unknown what the kernel kept of
 //   the write. A full disk is not final: commit returns -ENOSPC without damage, and the same batch
 //   can be committed again when there is space.
@@ -77,14 +77,14 @@ const struct raft_storage *wal_storage(const struct wal *wal);
 // continue the log.
 int wal_batch_prepare(struct wal *wal, const struct raft_write *write, struct wal_batch **batch);
 // Makes the batch durable. After -ENOSPC or -ENOMEM, try again later. After any other error, the
-// member must end.
+// member must stop.
 int wal_batch_commit(struct wal_batch *batch);
 // Starts to commit a batch without blocking. This works for batches of a single frame, which most
 // are, and is called from the thread that also does everything else. After an error nothing has
 // started: use wal_batch_commit() instead.
 //
 // wal_batch_commit_poll() reports the end: 0 means committed, 1 means in flight, and -EAGAIN means
-// that the batch must be committed again. After any other error, the member must end. Both need
+// that the batch must be committed again. After any other error, the member must stop. Both need
 // wal_commit_descriptor(), which becomes readable at the end.
 int wal_batch_commit_begin(struct wal_batch *batch);
 int wal_batch_commit_poll(struct wal_batch *batch, bool wait);
@@ -92,7 +92,7 @@ int wal_batch_commit_poll(struct wal_batch *batch, bool wait);
 // (wal_options_measure()).
 int wal_commit_descriptor(const struct wal *wal);
 // Makes a committed batch visible in the storage, and frees it. The memory was allocated before, so
-// an error (-EBADMSG) is a defect in this module, and the member must end.
+// an error (-EBADMSG) is a defect in this module, and the member must stop.
 int wal_batch_finish(struct wal_batch *batch);
 // Frees a batch that will not be finished. `batch` may be NULL.
 void wal_batch_abandon(struct wal_batch *batch);

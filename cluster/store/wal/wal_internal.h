@@ -170,7 +170,7 @@ void wal_pool_retire(struct wal *wal, uint64_t end); // retires the segments bef
 int wal_pool_fill(struct wal *wal, const char *temporary, const char *name);
 // Whether a file has the size of a segment, which may have been another one at the last start.
 bool wal_pool_fits(const struct wal *wal, const char *name);
-// Creates a spare segment at once, for a writer that found none.
+// Creates a spare segment immediately, for a writer that found none.
 int wal_pool_hurry(struct wal *wal, uint32_t *spare);
 // Allows the removal of snapshots that are older than `oldest`.
 void wal_pool_keep_snapshots(struct wal *wal, struct raft_position oldest);

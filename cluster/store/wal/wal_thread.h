@@ -15,7 +15,7 @@
 struct wal_thread;
 
 enum wal_event_kind {
-    WAL_EVENT_BATCH = 1,   // the batch is durable; with `error`, the member must end
+    WAL_EVENT_BATCH = 1,   // the batch is durable; with `error`, the member must stop
     WAL_EVENT_SNAPSHOT = 2 // a snapshot is complete; with `error`, only the snapshot failed
 };
 

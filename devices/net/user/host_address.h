@@ -1,4 +1,4 @@
-// Which addresses are this host's own. The kernel's routing table knows it for each address, also
+// Which addresses are this host's own. The kernel's routing table knows it for each address, even
 // after the host has got another one.
 #pragma once
 

@@ -11,7 +11,7 @@ enum {
     WAYS = 8,            // queues among which a flow can have one of its own
     QUANTUM = 2048,      // bytes that a queue may send in its turn
     LITTLE = 8 << 10,    // see `is_full`
-    LEAST_REPEATED = 64, // shorter data may be the padding of an acknowledgement
+    LEAST_REPEATED = 64, // shorter data may be the padding of an acknowledgment
 };
 
 // Where the data of a TCP segment ends. `flow` is 0 for other frames.
@@ -63,7 +63,7 @@ size_t user_backlog_bytes(const struct user_backlog *b)
     return b ? b->bytes : 0;
 }
 
-// Never 0. Acknowledgements without data are a flow of their own, because they mustn't wait behind
+// Never 0. Acknowledgments without data are a flow of their own, because they mustn't wait behind
 // their connection's data.
 static uint32_t user_backlog_hash(const struct user_frame *f)
 {

@@ -203,7 +203,7 @@ static void user_datagrams_report(struct user_relay *r, const struct user_ends *
 }
 
 // A connected socket keeps its source address when the host changes networks, or a VPN comes up. A
-// guest that goes on sending would keep such a dead flow forever.
+// guest that keeps sending would keep such a dead flow forever.
 static bool user_datagrams_is_stale(struct user_relay *r, struct user_datagram_flow *flow)
 {
     union user_address own[2] = {0};
@@ -307,7 +307,7 @@ user_datagrams_admit(struct user_relay *r, const struct user_client *client, uin
     struct user_datagram_flow **bucket =
         user_datagrams_bucket(d->by_client, client, sizeof(*client));
     struct user_datagram_flow *flow = *bucket;
-    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): each client begins as zeroes
+    // NOLINTNEXTLINE(bugprone-suspicious-memory-comparison): each client starts as zeroes
     while (flow && memcmp(&flow->client, client, sizeof(*client)) != 0)
         flow = flow->next_by_client;
     struct user_ends ends = user_ports_show_client(r, &client->address, guest_port, false);

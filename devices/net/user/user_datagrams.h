@@ -1,7 +1,7 @@
 // UDP and pings of a guest with `--net user`.
 //
-// A flow that the guest begins has a connected socket of its own. So the relay chooses its port on
-// the host, and only its peer can answer. Flows from outside begin only at published ports.
+// A flow that the guest starts has a connected socket of its own. So the relay chooses its port on
+// the host, and only its peer can answer. Flows from outside start only at published ports.
 #pragma once
 
 #include "devices/net/user/user_frame.h"

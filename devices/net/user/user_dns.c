@@ -210,7 +210,7 @@ static ssize_t user_query_find_answer(struct user_relay *r, struct user_query *q
     return is_waiting ? 0 : -1;
 }
 
-// Does all that is possible without waiting. Returns false if the query has ended.
+// Does all that is possible without waiting. Returns false if the query has finished.
 static bool user_query_advance(struct user_relay *r, struct user_query *q)
 {
     enum { IS_ANSWER = 0x80, SERVER_FAILURE = 2 };

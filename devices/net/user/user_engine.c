@@ -71,7 +71,7 @@ struct user_connection {
     bool is_orphan;      // libslirp has closed its descriptor, but the peer is still owed data
     bool has_error;      // the socket has reported one, so the end of its data is no orderly end
     bool must_reset;
-    bool is_cut_off; // the network has ended before the guest's FIN
+    bool is_cut_off; // the network side closed before the guest's FIN
     bool has_sent_fin, has_guest_fin;
     bool is_shut_down; // libslirp writes nothing more
     bool is_throttled; // libslirp last offered the guest less than a full window
@@ -161,7 +161,7 @@ static bool user_engine_has_space(struct user_engine *e, unsigned limit)
     return e->count < limit;
 }
 
-// With `resets`, closing the socket resets its connection, also if this process is killed.
+// With `resets`, closing the socket resets its connection, even if this process is killed.
 static void user_engine_set_linger(int fd, bool resets)
 {
     const struct linger linger = {.l_onoff = resets};
@@ -468,7 +468,7 @@ static void user_engine_deliver(struct user_engine *e, int fd)
 
 // Once both sides have sent their FIN, libslirp closes the socket, and drops the bytes that a slow
 // peer hasn't taken yet. So after the guest's FIN, libslirp writes them to a socket pair that takes
-// the socket's place for a moment, and the engine passes them on by itself.
+// the socket's place for a moment, and the engine passes them on automatically.
 static void user_engine_take_rest(struct user_engine *e, struct user_connection *c)
 {
     uint8_t piece[16384];
@@ -527,8 +527,8 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
     const int fd = event->data.fd;
     struct user_connection *c = &e->connections[fd];
     const uint8_t wanted = c->turn == e->turn ? c->wanted : 0;
-    // The client has given up before the guest has answered. libslirp would go on asking, and a
-    // guest that is booting would get all such connections at once.
+    // The client has given up before the guest has answered. libslirp would keep asking, and a
+    // guest that is booting would get all such connections at the same time.
     if (c->is_offered) {
         user_engine_register(e, fd, 0);
         user_engine_drop(e, c);
@@ -863,7 +863,7 @@ static Slirp *user_engine_create_library(struct user_engine *e, const char *sear
     return library.slirp_new(&config, &callbacks, e);
 }
 
-// What this allocates stays until the process ends.
+// What this allocates stays until the process exits.
 int user_engine_run(const struct user_engine_options *options, struct error *err)
 {
     struct rlimit files;

@@ -40,6 +40,6 @@ struct user_engine_options {
 // Loads libslirp. Returns 0, or -errno with a message that names the package.
 int user_engine_load(struct error *err);
 // Confines the calling process for good, sends one zero byte to `calls`, and serves the relay until
-// that has ended. Then passes on what the guest has sent. The process must have no other threads.
+// that has exited. Then passes on what the guest has sent. The process must have no other threads.
 // Returns 0, or -errno with a message.
 int user_engine_run(const struct user_engine_options *options, struct error *err);

@@ -1,7 +1,7 @@
 // The system call filter of the engine's process (user_engine.h). Unlike the filters of other
 // helpers, it refuses every call that it doesn't name.
 //
-// libslirp opens its sockets by itself, and has no callbacks for that. So the filter turns these
+// libslirp opens its sockets itself, and has no callbacks for that. So the filter turns these
 // calls into a signal, whose handler does the work with sockets from the relay. The handler is no
 // part of the confinement: a process that removes it only loses these calls.
 #pragma once

@@ -1,6 +1,6 @@
 // The guest's TCP connections and UDP exchanges, and which host carries each of them.
 //
-// The table grows rather than forget a live flow, up to 131,072 entries. A flow that has ended
+// The table grows rather than forget a live flow, up to 131,072 entries. A flow that has closed
 // stays until its entry is needed. Times are seconds of CLOCK_MONOTONIC.
 #pragma once
 

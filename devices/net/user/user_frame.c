@@ -21,12 +21,12 @@ enum {
     TCP_URG = 32,
     ECHO_REQUEST = 8,
     ECHO_REQUEST_IPV6 = 128,
-    ROUTER_SOLICITATION = 133, // the first message of neighbour discovery
+    ROUTER_SOLICITATION = 133, // the first message of neighbor discovery
     NEIGHBOUR_SOLICITATION = 135,
     NEIGHBOUR_ADVERTISEMENT = 136,
     NEIGHBOUR_SIZE = ICMP_HEADER + NET_ADDRESS_SIZE, // of both messages, without options
     QUOTED = 120,                                    // bytes of a refused packet that come back
-    HOP_LIMIT = 255,                                 // neighbour discovery requires this value
+    HOP_LIMIT = 255,                                 // neighbor discovery requires this value
 };
 
 static const uint8_t no_address[NET_ADDRESS_SIZE];
@@ -164,7 +164,7 @@ struct user_frame user_frame_read(const uint8_t *frame, size_t length, bool from
     return f;
 }
 
-// The address that a neighbour solicitation asks for. NULL for other frames.
+// The address that a neighbor solicitation asks for. NULL for other frames.
 static const uint8_t *user_frame_solicited(const uint8_t *frame, size_t length)
 {
     const uint8_t *ip = frame + ETH_HLEN;
@@ -209,7 +209,7 @@ static void user_frame_write_ethernet(uint16_t type, uint8_t *out)
     put_u16(out + 2 * ETH_ALEN, type);
 }
 
-// Writes the Ethernet and IP headers for `length` bytes of contents. Returns where those begin.
+// Writes the Ethernet and IP headers for `length` bytes of contents. Returns where those start.
 static uint8_t *user_frame_begin(const struct user_ends *ends, uint8_t protocol, size_t length,
                                  uint8_t *out)
 {
@@ -428,7 +428,7 @@ size_t user_frame_answer_neighbour(const uint8_t *frame, size_t length,
 // ---- the guest's addresses ----
 
 // A guest with containers or a VPN now and then sends a packet from an address that isn't its own.
-// So an address outside of its network replaces another one only by ARP or neighbour discovery.
+// So an address outside of its network replaces another one only by ARP or neighbor discovery.
 void user_guest_learn(struct user_guest *guest, const uint8_t *frame, size_t length)
 {
     const uint8_t *ip = frame + ETH_HLEN;

@@ -42,7 +42,7 @@ struct user_ends {
 
 enum user_frame_kind {
     USER_FRAME_OTHER,  // goes nowhere: other protocols, VLAN tags, IP options and fragments
-    USER_FRAME_LINK,   // stays in the guest's network: ARP, RARP, DHCP, neighbour discovery
+    USER_FRAME_LINK,   // stays in the guest's network: ARP, RARP, DHCP, neighbor discovery
     USER_FRAME_PACKET, // an IP packet
 };
 
@@ -55,7 +55,7 @@ struct user_frame {
     bool synchronizes, finishes, resets; // TCP's flags SYN, FIN and RST
     uint32_t sequence, acknowledged;     // of a TCP segment
     uint16_t window;                     // of a TCP segment; libslirp never scales it
-    size_t header;                       // where the header of TCP, UDP or ICMP begins
+    size_t header;                       // where the header of TCP, UDP or ICMP starts
     uint32_t data_length;                // after that header. The frame contains these bytes
 };
 
@@ -96,7 +96,7 @@ size_t user_frame_refuse(const uint8_t *frame, size_t length, uint8_t out[USER_F
 // The ICMP message that a datagram of the guest has failed with the errno `code`.
 size_t user_frame_write_unreachable(const struct user_ends *ends, int code,
                                     uint8_t out[USER_FRAME_SMALL]);
-// The answer to an ARP request or a neighbour solicitation: every address is at USER_GATEWAY_MAC.
+// The answer to an ARP request or a neighbor solicitation: every address is at USER_GATEWAY_MAC.
 // The probes with which a guest checks that its own address is unique get no answer.
 size_t user_frame_answer_neighbour(const uint8_t *frame, size_t length,
                                    uint8_t out[USER_FRAME_SMALL]);

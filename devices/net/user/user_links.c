@@ -12,7 +12,7 @@
 
 enum {
     SILENCE_MS = 120000,   // after which the other host counts as lost
-    STEP_SECONDS = 10,     // for a direct link to begin, and for a retired link to end
+    STEP_SECONDS = 10,     // for a direct link to start, and for a retired link to end
     DEPARTED_SECONDS = 60, // a source may ask for the outcome of its migration for so long
     FLOW_SIZE = NET_ADDRESS_SIZE + 6,
     INVITE_SIZE = NET_ADDRESS_SIZE + 2 + USER_STREAM_KEY_SIZE,

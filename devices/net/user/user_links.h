@@ -4,7 +4,7 @@
 //   engine - relay A --link--> relay B --link--> relay C - machine
 //                     engine -'         engine -'
 //
-// "Up" is towards the machine. Each relay has a random ID, and is the *origin* of the flows that
+// "Up" is toward the machine. Each relay has a random ID, and is the *origin* of the flows that
 // its host carries. A message has a u8 type, the u64 ID of an origin, and contents. Numbers are
 // little-endian. Unknown types are ignored.
 #pragma once
@@ -109,6 +109,6 @@ void user_links_machine_runs(struct user_relay *relay);
 // Fills at most USER_LINKS_POLLED entries, and returns their number. Lowers *deadline.
 unsigned user_links_prepare_poll(struct user_relay *relay, struct pollfd *fds, uint32_t *deadline);
 void user_links_receive(struct user_relay *relay, const struct pollfd *fds, unsigned count);
-// Sends what is queued, and closes the links that have ended.
+// Sends what is queued, and closes the links that have closed.
 void user_links_flush(struct user_relay *relay);
 void user_links_close(struct user_links *links);

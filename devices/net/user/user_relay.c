@@ -69,7 +69,7 @@ static bool user_relay_is_dhcp(uint16_t guest_port)
     return guest_port == USER_DHCP_CLIENT || guest_port == DHCPV6_CLIENT;
 }
 
-// Only the present host configures the guest and resolves its names.
+// Only the current host configures the guest and resolves its names.
 static bool user_relay_is_forwardable(const struct user_frame *f)
 {
     return f->protocol == IPPROTO_TCP ||
@@ -486,7 +486,7 @@ static uint32_t user_relay_survey(struct user_relay *r, struct user_counts *coun
     return last;
 }
 
-// Returns false if the helper has ended.
+// Returns false if the helper has exited.
 static bool user_relay_take_request(struct user_relay *r)
 {
     struct user_request request = {0};

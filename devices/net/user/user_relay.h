@@ -4,7 +4,7 @@
 // nor the engine.
 //
 // It runs in a process of its own, outside of the machine's sandbox. So the rule also holds for a
-// guest that has taken over the machine's process. A firewall would need root's rights.
+// guest that has taken over the machine's process. A firewall would need root privileges.
 //
 // What comes from outside may be answered, whatever the rule says: published ports work for all.
 //
@@ -23,7 +23,7 @@ struct user_relay_options {
     uint32_t port_seed; // selects the guest's ports (user_port_share.h)
 };
 
-// Returns when the engine or the machine has ended. After the machine has migrated, returns when
+// Returns when the engine or the machine has exited. After the machine has migrated, returns when
 // there is nothing left to forward, or no link. While former hosts forward to the machine, the
 // relay waits for the machine's next process.
 void user_relay_run(const struct user_relay_options *options);

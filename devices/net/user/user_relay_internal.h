@@ -38,7 +38,7 @@ struct user_relay {
 
 // Takes ownership of the sockets to the machine and to the engine. Returns NULL on failure.
 struct user_relay *user_relay_create(const struct user_relay_options *options);
-// One turn of the loop. Returns false when the relay should end.
+// One turn of the loop. Returns false when the relay should exit.
 bool user_relay_serve(struct user_relay *relay, bool may_wait);
 void user_relay_free(struct user_relay *relay);
 

@@ -26,7 +26,7 @@ enum user_request_kind {
     USER_REQUEST_LISTEN, // asks for LISTENER
     USER_REQUEST_HOME,   // the machine has returned, and the relay no longer forwards
     // From the helper to the relay.
-    // With the socket for a new engine's frames; or without, before the engine is ended. This
+    // With the socket for a new engine's frames; or without, before the engine is stopped. This
     // host's connections end, and its published ports close.
     USER_REQUEST_ENGINE,
     USER_REQUEST_ENGINE_CALLS, // after ENGINE, with the socket for struct user_call

@@ -14,7 +14,7 @@ enum {
 
 struct user_stream {
     int fd;         // -1 when closed
-    bool is_broken; // the connection has ended or failed: the owner should close the stream
+    bool is_broken; // the connection has closed or failed: the owner should close the stream
     size_t message_limit;
     uint8_t *in, *out;
     size_t in_start, in_end;                 // received, and not yet returned
@@ -24,7 +24,7 @@ struct user_stream {
 
 // Takes ownership of `fd`. Without memory, the stream is broken.
 void user_stream_open(struct user_stream *stream, int fd, size_t message_limit);
-// Begins TLS 1.3 with a pre-shared key. Messages stay queued until the handshake has ended. The
+// Starts TLS 1.3 with a pre-shared key. Messages stay queued until the handshake has finished. The
 // first call loads GnuTLS. A failure breaks the stream.
 void user_stream_secure(struct user_stream *stream, const uint8_t key[USER_STREAM_KEY_SIZE],
                         bool is_server);

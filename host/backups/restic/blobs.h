@@ -1,7 +1,8 @@
 // Stores blobs in packs, and loads them. A pack is saved before the index file that lists it.
 //
-// Several threads may store and load at once. Functions return 0, or -errno with a message. After a
-// failure to store, blobs may be lost that count as stored, so restic_blobs_flush() fails, too.
+// Several threads may store and load concurrently. Functions return 0, or -errno with a message.
+// After a failure to store, blobs may be lost that count as stored, so restic_blobs_flush() fails,
+// too.
 #pragma once
 
 #include <pthread.h>
@@ -27,7 +28,7 @@ struct restic_blobs {
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,
                        const void *bytes, size_t length, const struct restic_id *id,
                        struct error *err);
-// Stores a blob although the repository has it. The loaded index goes on to name the first copy.
+// Stores a blob although the repository has it. The loaded index continues to name the first copy.
 int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *session,
                             const struct restic_blob *blob, const void *bytes, struct error *err);
 // Makes all stored blobs durable. No other thread may store meanwhile.

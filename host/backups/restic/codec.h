@@ -19,7 +19,7 @@ struct restic_key {
     uint8_t mac[32]; // k, then r
 };
 
-// One thread's state of the libraries. Initialise with {0}.
+// One thread's state of the libraries. Initialize with {0}.
 struct restic_codec {
     void *compressor, *decompressor;
 };

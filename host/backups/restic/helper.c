@@ -22,7 +22,7 @@ enum {
     SNAPSHOTS_LIMIT = 40000, // that fit in an answer
 };
 
-// The protocol keeps requests from using the same part of the trees at once.
+// The protocol keeps requests from using the same part of the trees concurrently.
 struct restic_helper {
     const struct restic_arguments *arguments;
     struct restic_shared *shared;
@@ -419,7 +419,7 @@ static int restic_helper_run(void *opaque, struct error *err)
     const struct restic_arguments *arguments = opaque;
     struct restic_shared *shared =
         mmap(NULL, sizeof(*shared), PROT_READ | PROT_WRITE, MAP_SHARED, MEMORY_FD, 0);
-    // The threads use it until the process ends.
+    // The threads use it until the process exits.
     struct restic_helper *helper = shared == MAP_FAILED ? NULL : calloc(1, sizeof(*helper));
     if (!helper)
         return error_set(err, ENOMEM, "out of memory");
@@ -442,7 +442,7 @@ static int restic_helper_run(void *opaque, struct error *err)
                             clock_monotonic_ns() + RESTIC_LOCK_RENEWAL_SECONDS * NSEC_PER_SEC) ==
                      -ETIMEDOUT)
         restic_lock_renew(&helper->lock, &session, &(struct error){0});
-    alarm(CLEANUP_SECONDS); // ends the process if the storage doesn't answer
+    alarm(CLEANUP_SECONDS); // terminates the process if the storage doesn't answer
     restic_lock_release(&helper->lock, &session);
     return r;
 }

@@ -1,4 +1,4 @@
-// Which blobs a repository has, and in which packs. Not for several threads at once.
+// Which blobs a repository has, and in which packs. Not thread-safe.
 #pragma once
 
 #include "host/backups/restic/session.h"
@@ -14,7 +14,7 @@ struct restic_blob {
     bool is_tree;
 };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct restic_index {
     struct restic_folder packs; // those that the storage has, sorted
     struct restic_blob *blobs;

@@ -58,7 +58,7 @@ int restic_lock_take(struct restic_lock *lock, struct restic_session *session, s
     int r = lock_write(lock, session, &lock->id, err);
     if (!r) {
         r = lock_search(&search, session, err);
-        if (!r && !search.has_own) // then the list may lack an exclusive lock, too
+        if (!r && !search.has_own) // then the list may be missing an exclusive lock, too
             r = error_set(err, EIO, "the newly created lock isn't visible on the storage");
         if (!r && search.conflict.code)
             r = error_set(err, EBUSY, "%s", search.conflict.message);

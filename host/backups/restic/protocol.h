@@ -76,7 +76,7 @@ struct restic_arguments {
 };
 
 // Starts the helper for the directory, or with -1 for the server. `memory` is a file with a struct
-// restic_shared. The helper removes its lock and ends when *socket is closed. Returns 0, or -errno
+// restic_shared. The helper removes its lock and exits when *socket is closed. Returns 0, or -errno
 // with a message.
 int restic_helper_start(const struct restic_arguments *arguments, int memory, int directory,
                         int *socket, struct error *err);

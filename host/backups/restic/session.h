@@ -38,7 +38,7 @@ struct restic_visit {
     struct error *damage; // gets the message about a damaged file, which is skipped
     bool may_vanish;      // a listed file that is missing doesn't count as damaged
 };
-// Loads these files, or with NULL all of the folder, several at a time.
+// Loads these files, or with NULL all of the directory, several at a time.
 int restic_session_visit(struct restic_session *session, const struct restic_folder *files,
                          const struct restic_visit *visit, struct error *err);
 

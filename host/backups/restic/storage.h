@@ -1,6 +1,6 @@
 // The files of a repository, in a directory or on a server with restic's REST protocol.
 //
-// A file has a folder, such as "data", and an ID as its name. The file "config" has no ID.
+// A file has a directory, such as "data", and an ID as its name. The file "config" has no ID.
 // Functions return 0, or -errno with a message: -ENOENT if the file is missing.
 #pragma once
 
@@ -8,7 +8,7 @@
 
 #include "host/backups/restic/codec.h"
 
-enum { RESTIC_FILES_LIMIT = 1 << 23 }; // in one folder
+enum { RESTIC_FILES_LIMIT = 1 << 23 }; // in one directory
 
 struct restic_server {
     char url[1100]; // ends with a slash
@@ -31,7 +31,7 @@ struct restic_entry {
     bool is_damaged;     // a pack, of which a blob couldn't be read
 };
 
-// The files of a folder. Initialise with {0}, and free `entries`.
+// The files of a directory. Initialize with {0}, and free `entries`.
 struct restic_folder {
     struct restic_entry *entries;
     size_t count, capacity;
@@ -44,7 +44,7 @@ struct restic_range {
 };
 
 struct restic_storage_ops {
-    // A missing folder is empty.
+    // A missing directory is empty.
     int (*list)(struct restic_storage *storage, const char *folder, struct restic_folder *list,
                 struct error *err);
     // Replaces the contents of `out`. Returns -EBADMSG if the file is too short or too long.

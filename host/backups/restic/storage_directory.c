@@ -32,7 +32,7 @@ static mode_t directory_mode_in(int dir)
     return 0700 | (fstat(dir, &st) == 0 ? st.st_mode & 0070 : 0);
 }
 
-// Returns a descriptor or -errno. A copy of a repository may lack the empty directories.
+// Returns a descriptor or -errno. A copy of a repository may be missing the empty directories.
 static int directory_enter(int parent, const char *name, bool create)
 {
     const int flags = O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC;

@@ -20,7 +20,7 @@ struct restic_file {
     struct restic_id subtree;
 };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct restic_tree {
     struct restic_file files[RESTIC_TREE_FILES];
     unsigned count;

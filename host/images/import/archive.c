@@ -119,7 +119,7 @@ HELPER_KIND(archive_helper, .name = "ferry-archive", .prepare = archive_prepare,
 
 struct archive_receiver {
     struct import_files *files;
-    struct sparse_writer writer; // of the present member; `stored` counts all members
+    struct sparse_writer writer; // of the current member; `stored` counts all members
     uint64_t blocks;             // counts seeks: after each, even one byte can take a whole block
 };
 

@@ -250,8 +250,8 @@ static int import_any(struct import_files *files, const char *path, unsigned dep
     return import_disk(files, path, false, target, err);
 }
 
-// Takes what the catalogue knows about a name, so that an import can stand in for a download.
-// `name` becomes the catalogue's own: "debian:13" for "debian".
+// Takes what the catalog knows about a name, so that an import can stand in for a download.
+// `name` becomes the catalog's own: "debian:13" for "debian".
 static int import_describe(char name[IMAGE_NAME_SIZE], struct image_record *record,
                            struct error *err)
 {

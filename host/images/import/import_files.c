@@ -104,8 +104,8 @@ static bool import_files_is_allowed(const struct image_pull_options *options, co
     return false;
 }
 
-// A description may come from an attacker, whose guest would get the files that it names. No folder
-// is safe: other machines' disks may be beside the description, or below it.
+// A description may come from an attacker, whose guest would get the files that it names. No
+// directory is safe: other machines' disks may be beside the description, or below it.
 int import_files_get_consent(const struct import_files *files, char (*paths)[PATH_MAX],
                              unsigned count, struct error *err)
 {

@@ -110,7 +110,7 @@ static int import_machine_disk(struct machine_import *m, unsigned index,
 
 // ---- the record ----
 
-// Returns the guest's part of a machine description, with the settings that the appliance has.
+// Returns the guest's part of a machine configuration, with the settings that the appliance has.
 static json_t *import_describe_hardware(const struct appliance *a)
 {
     const struct machine_config settings = {.memory = a->memory,

@@ -13,7 +13,7 @@
 // Entities let a small document expand to many nodes and much text.
 enum { DEPTH_LIMIT = 64, NODES_LIMIT = 500000, BYTES_LIMIT = 64 << 20 };
 
-// Expat 2.9 deprecates XML_GetCurrentLineNumber(), but older versions lack its successor.
+// Expat 2.9 deprecates XML_GetCurrentLineNumber(), but older versions don't have its successor.
 #pragma GCC diagnostic push
 #pragma GCC diagnostic ignored "-Wdeprecated-declarations"
 #define EXPAT_FUNCTIONS(X)                                                                         \

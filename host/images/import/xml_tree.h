@@ -1,6 +1,6 @@
 // Reads an XML document into a tree, with expat.
 //
-// Names lose the prefix of their namespace. An attribute is a child whose name begins with "@".
+// Names lose the prefix of their namespace. An attribute is a child whose name starts with "@".
 #pragma once
 
 #include <stdbool.h>
@@ -21,7 +21,7 @@ struct xml_node {
 // message.
 int xml_tree_load_library(struct error *err);
 // Parses an untrusted document. Returns 0, or -errno with a message. The caller frees *root with
-// xml_tree_free(), also after a failure.
+// xml_tree_free(), even after a failure.
 int xml_tree_parse(const char *text, size_t length, struct xml_node **root, struct error *err);
 void xml_tree_free(struct xml_node *root);
 

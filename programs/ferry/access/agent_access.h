@@ -6,7 +6,7 @@
 
 enum {
     AGENT_TURN_MS = 15000,   // how long to wait while other clients use the agent
-    AGENT_ANSWER_MS = 10000, // for requests that the agent answers at once
+    AGENT_ANSWER_MS = 10000, // for requests that the agent answers immediately
     AGENT_OUTPUT_MS = 60000, // for answers with the output of a command
 };
 

@@ -1,4 +1,4 @@
-// The addresses of many guests at once, for ferry ps.
+// The addresses of many guests at the same time, for ferry ps.
 #include <pthread.h>
 #include <stdatomic.h>
 #include <stdlib.h>

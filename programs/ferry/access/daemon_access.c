@@ -188,7 +188,7 @@ static int timeout_of(uint64_t left)
 }
 
 // Reports a timeout. The last answer explains more than the error of a later call without an
-// answer, so the message begins with it.
+// answer, so the message starts with it.
 static int report_timeout(const struct error *seen, struct error *err)
 {
     struct error now = *err;

@@ -32,7 +32,7 @@ json_t *daemon_read_pages(const struct common_options *common, const char *metho
 // answer soon.
 json_t *daemon_call_briefly(const struct common_options *common, const char *method);
 
-// The state of a call that is repeated. Initialise it with zeros.
+// The state of a call that is repeated. Initialize it with zeros.
 struct daemon_repeat {
     bool awaits_change;   // set by the caller: the answer only changes when the records change
     unsigned first;       // in a cluster that is reached from outside: the host to try first

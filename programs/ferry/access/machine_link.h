@@ -26,7 +26,7 @@ void machine_link_close(struct machine_link *link);
 // Whether a cluster's machine has got a new process, perhaps on another host, since the link was
 // opened.
 bool machine_link_has_moved(const struct machine_link *link, const struct common_options *common);
-// Calls one method that a running machine answers at once. Takes ownership of `params`.
+// Calls one method that a running machine answers immediately. Takes ownership of `params`.
 int machine_link_call(struct machine_link *link, const char *method, json_t *params,
                       json_t **result, struct error *err);
 

@@ -5,7 +5,7 @@
 
 #include "host/machines/screen_client.h"
 
-// The control proxy begins to send when it gets a byte.
+// The control proxy starts to send when it gets a byte.
 static int screen_link_proxied(struct machine_link *link, const char *method, struct error *err)
 {
     int r = machine_link_call(link, method, NULL, NULL, err);

@@ -37,8 +37,8 @@ bool ssh_target_is_meant(const char *to)
 
 // ---- ssh ----
 
-// A hostile host can print without limit, even after `ferry migrate` has ended. So the file for its
-// error output has a fixed size. ssh discards the rest. Returns 0 or -errno.
+// A hostile host can print without limit, even after `ferry migrate` has exited. So the file for
+// its error output has a fixed size. ssh discards the rest. Returns 0 or -errno.
 static int ssh_target_collect_errors(struct ssh_target *t)
 {
     t->errors = program_log_create(ERRORS_LIMIT);
@@ -83,7 +83,7 @@ int ssh_target_log_out(struct ssh_target *t)
     return !r && WIFEXITED(status) ? WEXITSTATUS(status) : -1;
 }
 
-// Explains why ssh has ended without an answer of the target.
+// Explains why ssh exited without an answer of the target.
 static int ssh_target_explain(struct ssh_target *t, struct error *err)
 {
     static const char own[] = "ferry: receive: ";

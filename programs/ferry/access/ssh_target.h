@@ -3,7 +3,8 @@
 //
 // Then the machine connects to the target by TLS, with certificates that are only good for this
 // migration. Those connections that don't reach the target's port go through a tunnel in the
-// login's standard input and output. The target ends if ssh ends before the machine has connected.
+// login's standard input and output. The target exits if ssh exits before the machine has
+// connected.
 #pragma once
 
 #include <jansson.h>
@@ -24,12 +25,12 @@ struct ssh_login {
     const char *host;    // as ssh knows it
     const char *program; // how the shell there starts ferry; NULL: "ferry"
     const char *name;    // a valid name that the machine gets there; NULL: it keeps its name
-    bool offline;        // the machine ends there before its guest runs
+    bool offline;        // the machine stops there before its guest runs
     uint64_t timeout_ns; // shortens the wait for the answer; 0: the default
     const volatile sig_atomic_t *cancelled;
 };
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct ssh_target {
     struct ssh_login login;
     pid_t ssh;          // 0: ended
@@ -52,5 +53,6 @@ int ssh_target_open(struct ssh_target *target, const struct ssh_login *login, js
 // Logs out, and returns ssh's exit status or -1. After an offline migration, this waits until the
 // machine's process on the target has exited, so that the machine can start.
 int ssh_target_log_out(struct ssh_target *target);
-// Ends the login, as soon as the tunnel has no connections. A machine that has arrived runs on.
+// Ends the login, as soon as the tunnel has no connections. A machine that has arrived keeps
+// running.
 void ssh_target_close(struct ssh_target *target);

@@ -111,7 +111,7 @@ static int backups_restore_one(const struct backup_options *o, const struct back
     return 0;
 }
 
-// A machine that is here already is left alone, so the command can be repeated after a failure.
+// A machine that is here already is left alone, so the command can be retried after a failure.
 static int backups_restore_next(const struct backup_options *o, const struct backup_target *target,
                                 const json_t *newest, struct error *err)
 {
@@ -176,7 +176,7 @@ static int backups_restore_find_place(const struct subcommand *command, struct b
     if (o->all)
         return 0;
     if (o->output)
-        o->common.cluster = NULL; // this computer reads the repository, whatever FERRY_CLUSTER says
+        o->common.cluster = NULL; // this host reads the repository, whatever FERRY_CLUSTER says
     else if ((o->pool || o->tenant) && cluster_access_is_none(&o->common))
         return error_set(err, EINVAL, "--pool and --tenant only apply to clusters");
     else if (o->pool || o->tenant)

@@ -26,7 +26,7 @@ struct schedule_options {
 // A machine that a schedule covers.
 struct schedule_duty {
     const char *name, *failure;
-    const struct machine_config *config; // NULL if its description can't be read
+    const struct machine_config *config; // NULL if its configuration can't be read
     struct backup_history history;
     bool is_due;
 };

@@ -55,7 +55,7 @@ static void backup_display_note(void *display, const char *text)
 static const int end_signals[BACKUP_END_SIGNALS] = {SIGINT, SIGTERM, SIGHUP};
 static volatile sig_atomic_t caught_signal;
 
-// The cleanup may hang on dead storage. Then a second signal, or the alarm, ends the process.
+// The cleanup may hang on dead storage. Then a second signal, or the alarm, terminates the process.
 static void backup_display_catch(int number)
 {
     caught_signal = number;

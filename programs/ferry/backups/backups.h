@@ -43,7 +43,7 @@ extern const struct subcommand backup_ls_command, backup_prune_command, backup_r
 
 enum { BACKUP_END_SIGNALS = 3 };
 // Shows progress and notes on standard error. Meanwhile, SIGINT, SIGTERM and SIGHUP only cancel the
-// operation, so that it can clean up. They end the process in backup_display_end().
+// operation, so that it can clean up. They terminate the process in backup_display_end().
 struct backup_display {
     struct backup_observer observer; // its `opaque` is this struct
     struct image_progress_display progress;

@@ -189,7 +189,7 @@ static void backups_cluster_print_notes(const json_t *result)
         fprintf(stderr, "note: %s\n", output_text(json_array_get(notes, i)));
 }
 
-// Returns the machine's status once the job doesn't run any more, or NULL with a message. The job
+// Returns the machine's status once the job no longer runs, or NULL with a message. The job
 // doesn't depend on this command, nor on ferryd.
 static json_t *backups_cluster_await(const struct common_options *common, const char *name,
                                      const char *job, struct error *err)

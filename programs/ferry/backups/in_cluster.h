@@ -11,7 +11,7 @@ int backups_choose_cluster(const struct subcommand *command, struct common_optio
 // member, this adds an unknown repository, and with `may_create` also creates a missing one.
 int backups_cluster_prepare(const struct backup_options *o, bool may_create,
                             struct backup_target *target, struct error *err);
-// Appends the locations of the cluster's repositories that the array lacks.
+// Appends the locations of the cluster's repositories that the array doesn't have.
 int backups_cluster_add_locations(const struct common_options *common, json_t *locations,
                                   struct error *err);
 // Sets the secrets of target->location if this host's cluster has them.

@@ -7,7 +7,8 @@
 
 // Prints the command with which another host joins. `token` is the answer to "cluster.token".
 void cluster_print_join(const json_t *token);
-// These print the parts of the answer to "cluster.status" about room for a failure, and about load.
+// These print the parts of the answer to "cluster.status" about capacity for a failure, and about
+// load.
 void cluster_print_capacity(const json_t *status);
 void cluster_print_balance(const json_t *status);
 // Waits briefly until a drained host has handed the store's leadership and its only vote over.

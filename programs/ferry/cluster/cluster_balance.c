@@ -1,4 +1,4 @@
-// ferry cluster balance, and what ferry cluster status says about room and load
+// ferry cluster balance, and what ferry cluster status says about capacity and load
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>
@@ -75,7 +75,7 @@ void cluster_print_capacity(const json_t *status)
     const char *title = "capacity";
     char names[HOSTS_SHOWN * (NAME_LIMIT + 2)] = "";
     size_t i, shown = 0, fine = 0;
-    // Hosts that lack room come before those that only have bound machines.
+    // Hosts without capacity come before those that only have bound machines.
     for (int lacks_capacity = 1; lacks_capacity >= 0; lacks_capacity--) {
         json_array_foreach (hosts, i, host) {
             if ((output_number_of(host, "unplaced") > 0) != lacks_capacity)
@@ -102,7 +102,7 @@ void cluster_print_capacity(const json_t *status)
         printf("%-10sfailover capacity is reserved and can't be used to start machines\n", "");
 }
 
-// `title` begins the first line, and the others are indented as far.
+// `title` starts the first line, and the others are indented as far.
 static void balance_print_plan(const json_t *plan, const char *title)
 {
     const int indent = (int)strlen(title);
@@ -173,7 +173,7 @@ static int balance_check_move(void *opaque, const json_t *machine, struct error 
     return -EBUSY;
 }
 
-// Waits for all moves, also after one has failed.
+// Waits for all moves, even after one has failed.
 static int balance_await_moves(const struct balance_options *o, json_t *moves, struct error *err)
 {
     json_t *move;

@@ -65,7 +65,7 @@ int cluster_disks_read(const struct common_options *common, const char *only,
             const char *path = json_field_text(disk, "path");
             const json_t *seen = json_object_get(shared, path);
             bool is_local = json_is_true(json_object_get(disk, "local"));
-            // A host that lacks a mount sees different files at that path.
+            // A host that doesn't have a mount sees different files at that path.
             if (!is_local && seen &&
                 strcmp(json_field_text(seen, "uuid"), json_field_text(disk, "uuid")) == 0 &&
                 strcmp(json_field_text(seen, "problem"), json_field_text(disk, "problem")) == 0)

@@ -176,7 +176,7 @@ static int cluster_shutdown_visit_guest(const char *name, bool alive, void *opaq
         runtime_dir_note_stop_request(round->dir, name);
         machine_client_press(round->dir, name, "host-shutdown", &err);
     }
-    // A process that doesn't answer, or has stopped its guest, is about to end.
+    // A process that doesn't answer, or has stopped its guest, is about to exit.
     if (!query || strcmp(state, "running") == 0 || strcmp(state, "stopped") == 0)
         round->running++;
     else
@@ -196,8 +196,8 @@ static int cluster_shutdown_await_guests(struct guest_round *round, struct error
     return r;
 }
 
-// Presses the power buttons until no guest runs any more. `cause` says why the cluster hasn't done
-// that. Returns the cause if there are no guests.
+// Presses the power buttons until no guest is still running. `cause` says why the cluster hasn't
+// done that. Returns the cause if there are no guests.
 static int cluster_shutdown_without_store(const struct common_options *common,
                                           const struct runtime_dir *dir, const struct error *cause,
                                           struct error *err)
@@ -236,7 +236,7 @@ static int cluster_shutdown_shut_down(const struct subcommand *command, void *va
     struct error cause = {0};
     struct runtime_dir dir;
     int r = cluster_shutdown_with_store(common, true, &cause);
-    if (!r || r == -ESTALE) { // the cluster has ended all guests
+    if (!r || r == -ESTALE) { // the cluster has stopped all guests
         *err = cause;
         return r;
     }
@@ -281,7 +281,7 @@ struct cluster_stop_options {
     uint64_t timeout;
 };
 
-// Waits for the hosts whose agents work. Other hosts can't report that their machines have ended.
+// Waits for the hosts whose agents work. Other hosts can't report that their machines have stopped.
 static int cluster_shutdown_check_hosts(void *opaque, const json_t *list, struct error *err)
 {
     const json_t *host, *unmanaged = NULL;

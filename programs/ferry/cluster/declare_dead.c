@@ -1,5 +1,5 @@
 // ferry vm declare-dead, ferry cluster declare-dead and release: the user confirms that a machine
-// or host is gone for good
+// or host is permanently lost
 #include <inttypes.h>
 #include <stdio.h>
 #include <string.h>

@@ -186,7 +186,7 @@ static void vm_report_migration(struct migration_watch *watch, bool is_done)
         migration_progress_print_steps(&watch->display, status);
 }
 
-// Returns -EIO if the migration was aborted, and -ECANCELED if it has ended in another way.
+// Returns -EIO if the migration was aborted, and -ECANCELED if it ended in another way.
 static int vm_check_migration(void *opaque, const json_t *operation, struct error *err)
 {
     const char *state = output_text_of(operation, "state");
@@ -258,7 +258,7 @@ static bool vm_copies_offline(const struct vm_options *o, const char *name)
 
 // `result` is the answer to the request. Its operation keeps the outcome, whereas the machine's
 // record may already show a restart or the next migration. Ctrl-C cancels the migration, and a
-// second one ends the command. Without --timeout, the wait lasts as long as the copy does.
+// second one terminates the command. Without --timeout, the wait lasts as long as the copy does.
 static int vm_await_migration(const struct vm_options *o, const char *name, const json_t *result,
                               struct error *err)
 {

@@ -11,8 +11,8 @@ struct vm_options {
     struct common_options common;
     const char *host;
     bool wait, no_wait, cancel, all, keep_disks, all_disks, force, offline, quiet;
-    bool no_trial;           // a restart goes on if the host for its start can't be asked
-    bool use_spare_capacity; // a start may use the room that the cluster keeps for a failure
+    bool no_trial;           // a restart continues if the host for its start can't be asked
+    bool use_spare_capacity; // a start may use the capacity that the cluster keeps for a failure
     uint64_t timeout;        // 0 or VM_TIMEOUT_UNSET: the default
     bool no_command;         // for a machine of this host: boot without its saved command
 };
@@ -41,7 +41,7 @@ int vm_await_first_start(const struct common_options *common, const char *name, 
                          struct error *err);
 
 struct vm_request {
-    const char *method; // "vm.stop", or another one that begins an operation
+    const char *method; // "vm.stop", or another one that starts an operation
     json_t *params;     // besides the name, or NULL; vm_operate() takes ownership
     int call_ms;        // how long ferryd may take to accept the request; 0: the default
     uint64_t wait_ns;   // how long the operation may take; 0: a minute

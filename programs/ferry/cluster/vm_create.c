@@ -223,7 +223,7 @@ static json_t *vm_create_describe(struct create_options *o, const char *name, st
     if (machine->image && daemon_call(&o->vm.common, "cluster.hosts", NULL, &hosts, err) &&
         !machine->pool)
         return NULL;
-    // Without an answer, only the catalogue and the images of this host are known.
+    // Without an answer, only the catalog and the images of this host are known.
     if (machine->image && !o->dry_run)
         daemon_call(&o->vm.common, "image.copies", NULL, &copies, err);
     *err = (struct error){0};

@@ -41,7 +41,7 @@ static int vm_follow_elsewhere(const struct common_options *common, const json_t
     return r;
 }
 
-// A console or a log ends with the machine's process, also if the machine goes on elsewhere.
+// A console or a log ends with the machine's process, even if the machine keeps running elsewhere.
 static void vm_follow_note_new_host(const struct common_options *common, const char *name,
                                     const json_t *before)
 {
@@ -62,7 +62,7 @@ int vm_follow(const struct common_options *common, const char *name, json_t *que
 {
     json_auto_t *machine = NULL;
     int r = daemon_call(common, "vm.show", json_pack("{s:s}", "name", name), &machine, err);
-    // A machine that has ended leaves its logs on its last host.
+    // A machine that has stopped leaves its logs on its last host.
     if (!r && strstr(output_text_of(question, "what"), "log") &&
         output_text_of(machine, "last_host")[0])
         json_object_set(machine, "host", json_object_get(machine, "last_host"));

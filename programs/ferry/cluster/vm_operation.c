@@ -105,7 +105,7 @@ static int vm_check_placed(void *opaque, const json_t *machine, struct error *er
            strcmp(output_text_of(machine, "desired"), "running") == 0;
 }
 
-// A guest may end, or be stopped, before the next answer.
+// A guest may stop, or be stopped, before the next answer.
 static int vm_check_first_start(void *opaque, const json_t *machine, struct error *err)
 {
     if (machine && strcmp(output_text_of(machine, "state"), "stopped") == 0 &&

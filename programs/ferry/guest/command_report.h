@@ -6,7 +6,7 @@
 #include "programs/ferry/guest/command_session.h"
 #include "programs/ferry/report/run_report.h"
 
-// Begins as all zero. Without --report it stays so, and the functions only run the command.
+// Starts as all zero. Without --report it stays so, and the functions only run the command.
 struct command_report {
     struct run_report file;
     struct sleeping_thread sampler;

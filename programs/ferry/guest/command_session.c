@@ -73,7 +73,7 @@ static int command_option_add_file_variable(struct command_options *o, const cha
     return 0;
 }
 
-// The format is docker's: values are taken literally, and # begins a line of comment.
+// The format is docker's: values are taken literally, and # starts a line of comment.
 int command_option_add_variables(void *options, const char *path, struct error *err)
 {
     struct command_options *o = options;
@@ -144,7 +144,7 @@ static int session_poll(struct command_session *s, struct pollfd *fds, nfds_t co
 
 // ---- output ----
 
-// A pipe that poll() calls writable takes PIPE_BUF bytes at once. So a reader that has stalled
+// A pipe that poll() calls writable takes PIPE_BUF bytes at a time. So a reader that has stalled
 // can't delay a signal or the timeout.
 static int session_write(struct command_session *s, int fd, const void *bytes, size_t length,
                          struct error *err)
@@ -187,7 +187,7 @@ static void session_note_start(struct command_session *s)
         s->options->started(s->options->opaque);
 }
 
-// Returns 1 when the command has ended.
+// Returns 1 when the command has exited.
 static int session_take_message(struct command_session *s, struct guest_exit *end,
                                 struct error *err)
 {
@@ -215,7 +215,7 @@ static int session_take_message(struct command_session *s, struct guest_exit *en
 }
 
 // ---- input ----
-// Sending fails if the command has just ended. The next received message tells.
+// Sending fails if the command has just exited. The next received message tells.
 
 static int session_send_input(struct command_session *s, struct error *err)
 {

@@ -56,9 +56,9 @@ int command_option_add_variables(void *options, const char *path, struct error *
 // Returns 0, or -EINVAL with a message if the options don't fit this process's standard input.
 int command_options_check(const struct command_options *options, struct error *err);
 
-// Returns when the command has ended: 0 with *end, or -errno with a message. A request to stop
-// (stop_signals.h) goes to the command as a signal. The result is -EINTR if the command doesn't end
-// within a few seconds then; it is killed with the session.
+// Returns when the command has exited: 0 with *end, or -errno with a message. A request to stop
+// (stop_signals.h) goes to the command as a signal. The result is -EINTR if the command doesn't
+// exit within a few seconds then; it is killed with the session.
 int command_session_run(struct guest_client *client, const struct command_options *options,
                         char *const *arguments, struct guest_exit *end, struct error *err);
 // Whether the failure `err` comes from a crash or a reset of the guest. `client` may be NULL.

@@ -66,7 +66,7 @@ static int copy_helper_run(void *arguments, struct error *err)
     int silence_ms, fd = -1;
     if (wait_ready(HELPER_SOCKET, POLLIN, UINT64_MAX) != 0 ||
         descriptor_message_receive(HELPER_SOCKET, &silence_ms, sizeof(silence_ms), &fd, 0) <= 0)
-        return 0; // the command has ended without this copy
+        return 0; // the command has exited without this copy
     guest_channel_open(&session, fd);
     session.stop_fd = HELPER_SOCKET;
     session.silence_ms = silence_ms;

@@ -19,12 +19,12 @@ struct copy_helper { // initially zero
 int copy_helper_open_source(struct copy_helper *helper, const char *path,
                             const struct machine_config *config, struct error *err);
 // For a copy out of the guest. Without `source`, `path` is the copy itself, and its parents are
-// created; if it ends with a slash, that directory is created at once. With `source`, the copy goes
-// into `path` under the last component of `source` if `path` is a directory, as with cp.
+// created; if it ends with a slash, that directory is created immediately. With `source`, the copy
+// goes into `path` under the last component of `source` if `path` is a directory, as with cp.
 int copy_helper_open_target(struct copy_helper *helper, const char *path, const char *source,
                             const struct machine_config *config, struct error *err);
 // Makes the helper's one copy. Ignores the members of `copy` for carrying the files.
 int copy_helper_copy(struct copy_helper *helper, struct guest_client *client,
                      const struct guest_copy *copy, struct error *err);
-// Ends the helper, if there is one.
+// Stops the helper, if there is one.
 void copy_helper_close(struct copy_helper *helper);

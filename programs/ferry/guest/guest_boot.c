@@ -115,7 +115,7 @@ static char *guest_boot_make_script(const struct runtime_dir *dir, const char *n
     FILE *script = open_memstream(&text, &length);
     if (!script)
         return NULL;
-    // Descriptions have no control characters there, so no line can end the here-document.
+    // Configurations have no control characters there, so no line can end the here-document.
     fprintf(script, "%slist_shares() {\ncat <<'END'\n", guest_boot_functions);
     for (unsigned i = 0; i < running.share_count; i++)
         fprintf(script, "%s %s\n", running.shares[i].tag, running.shares[i].mount);
@@ -139,7 +139,7 @@ int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir,
     const int r = start_phases_await(dir, name, first, guest_boot_step, &boot, err);
     const int status = boot.result.status;
     if (r || (status && status != SCRIPT_FAILED && status != SCRIPT_NOT_MOUNTED))
-        return r; // a guest may lack sh
+        return r; // a guest may not have sh
     printable_make(boot.result.output, strlen(boot.result.output), true);
     fputs(boot.result.output, stderr);
     if (status == SCRIPT_NOT_MOUNTED)

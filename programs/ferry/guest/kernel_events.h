@@ -6,7 +6,7 @@
 #include <stdbool.h>
 #include <stdint.h>
 
-// Begins as all zero.
+// Starts as all zero.
 struct kernel_events {
     // [{"kind": "warning" | "oops" | "out-of-memory", "lines": [TEXT...]}...], or NULL if there is
     // no event. The caller releases it. Only the first events have more than one line.

@@ -1,4 +1,4 @@
-// Tries the login to a new machine from an image. An SSH server greets all clients, also if it lets
+// Tries the login to a new machine from an image. An SSH server greets all clients, even if it lets
 // none of them in.
 #pragma once
 

@@ -81,7 +81,7 @@ int run_command_save(struct run_command *command, const struct machine_config *c
     return run_write_command(command, config->name, !run_has_preparation(command), err);
 }
 
-// ---- the machine's end ----
+// ---- the machine's exit ----
 
 static bool run_keeps_data(const struct machine_config *config)
 {
@@ -159,7 +159,7 @@ static bool run_hold_machine(struct guest_client *client, const struct run_comma
     return is_held && !err.code;
 }
 
-// Saves what the command has written, also if it has failed. Returns the final exit status.
+// Saves what the command has written, even if it has failed. Returns the final exit status.
 static int run_save_results(struct guest_client *client, struct run_command *command,
                             const struct machine_config *config, bool has_run, int status)
 {
@@ -240,7 +240,7 @@ struct run_departure {
     int log;
 };
 
-// With --detach, prints the machine's name, and lets the user's process end.
+// With --detach, prints the machine's name, and lets the user's process exit.
 static void run_leave_user(void *opaque)
 {
     const struct run_departure *departure = opaque;
@@ -457,7 +457,7 @@ static int run_again_in_background(struct run_again *again, struct error *err)
     const int status = background_detach(&command->ready, err);
     if (status != OPTIONS_GO)
         return status;
-    // The machine ends with this process, which therefore must outlast the user's login, too.
+    // The machine stops with this process, which therefore must outlast the user's login, too.
     int r =
         command->takes_over ? 0 : machine_scope_enter(command->runtime_dir, &again->config, err);
     if (!r && !command->takes_over) // a takeover inherits the scope and receives the timeout

@@ -21,7 +21,7 @@ struct run_command {
     // With options.is_in_background:
     int ready;       // from background_detach()
     int format;      // in which the machine's name is printed
-    bool no_wait;    // the user's process ends before the boot
+    bool no_wait;    // the user's process exits before the boot
     bool is_saved;   // each start repeats the command; set by run_command_save()
     bool takes_over; // the command is already running in a machine that migrated here
 };
@@ -37,14 +37,14 @@ struct run_command {
                     "Boot the image from scratch for the command, and don't cache a template")
 int run_command_add_setup(void *command, const char *script, struct error *err);
 
-// A Linux kernel of the user's may lack the pvpanic driver, and would hang after a panic. Makes it
-// reboot instead, which ends the command. Returns 0 or -errno with a message.
+// A Linux kernel of the user's may not have the pvpanic driver, and would hang after a panic. Makes
+// it reboot instead, which ends the command. Returns 0 or -errno with a message.
 int run_command_reboot_at_panic(struct machine_config *config, struct error *err);
 // Saves a command in the background for later starts. Call it when the machine has its data
 // directory. Returns 0 or -errno with a message.
 int run_command_save(struct run_command *command, const struct machine_config *config,
                      struct error *err);
-// Runs the command in a machine that has just started, and ends the machine, wherever it is by
+// Runs the command in a machine that has just started, and stops the machine, wherever it is by
 // then. Call run_files_open() and stop_signals_begin() before the start. Prints errors, and returns
 // the exit status.
 int run_command_finish(struct run_command *command, struct boot_cache *cache,

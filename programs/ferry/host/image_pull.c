@@ -15,7 +15,7 @@
         FLAG_OPTION("quiet", struct image_options, quiet, "Suppress progress output",              \
                     .letter = 'q')
 
-// Lists the files that a description names, and asks on a terminal whether they may be read.
+// Lists the files that a configuration names, and asks on a terminal whether they may be read.
 static bool image_ask_for_files(const char *const *paths, unsigned count)
 {
     char path[PATH_MAX];

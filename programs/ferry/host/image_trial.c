@@ -1,4 +1,4 @@
-// ferry image check: tries whether the catalogue's images can be downloaded, and whether they boot
+// ferry image check: tries whether the catalog's images can be downloaded, and whether they boot
 #include <fcntl.h>
 #include <signal.h>
 #include <stdio.h>
@@ -32,7 +32,7 @@ struct trial_options {
 struct trial {
     const struct trial_options *options;
     struct image_store store;
-    json_t *result; // of the present image: {name, verified_by, steps, problems}
+    json_t *result; // of the current image: {name, verified_by, steps, problems}
     bool has_failed;
 };
 
@@ -158,7 +158,7 @@ static void trial_boot(struct trial *trial, const char *image)
         run[count++] = *word;
     memcpy(run + count, (const char *[]){"--name", name, "--rm", "--detach", image},
            5 * sizeof(*run));
-    // Ctrl-C ends the step's process, and this one removes the machine.
+    // Ctrl-C terminates the step's process, and this one removes the machine.
     void (*before)(int) = signal(SIGINT, trial_on_interrupt);
     if (trial_try(trial, STEP_BOOT, &command_run, run)) {
         trial_try(trial, STEP_LOGIN, &command_ssh, (const char *[]){"ssh", name, "true", NULL});
@@ -182,7 +182,7 @@ static const char *trial_describe_protection(const struct published_image *image
     return image->is_signed ? "signed checksum" : "checksum";
 }
 
-// Returns the results to fill in, or NULL with a message if the catalogue lacks a name.
+// Returns the results to fill in, or NULL with a message if the catalog doesn't have a name.
 static json_t *trial_list_images(char *const *names, struct error *err)
 {
     auto_catalogue struct catalogue catalogue = {0};

@@ -7,7 +7,7 @@
 #include "vmm/sched/cpu_settings.h"
 
 // `member` of the command's values is a json_t *, which is initially NULL. The options collect
-// their changes there, in the format of the description (cpu_settings_from_json()).
+// their changes there, in the format of the configuration (cpu_settings_from_json()).
 #define CPU_OPTIONS(type, member)                                                                  \
     KEYED_OPTION("cpu-weight", "[N=]WEIGHT", cpu_option_add, "weight", type, member,               \
                  "Relative CPU share for each vCPU or for vCPU N, 1 to 10000 (default: 100)"),     \

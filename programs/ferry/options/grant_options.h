@@ -5,7 +5,7 @@
 #include "programs/ferry/options.h"
 #include "vmm/grants.h"
 
-// The values of both commands begin with this struct.
+// The values of both commands start with this struct.
 struct grant_options {
     struct common_options common;
     struct grants grants;

@@ -16,7 +16,7 @@
 
 #define MEMBER(m) offsetof(struct machine_config, m), sizeof(((struct machine_config *)0)->m)
 
-// The options whose value replaces a setting. A setting is a member of descriptions, or a part of
+// The options whose value replaces a setting. A setting is a member of configurations, or a part of
 // one that has no strings.
 static const struct set_setting {
     const char *option;
@@ -173,7 +173,7 @@ bool set_options_rule(const struct set_options *o)
     return o->placement.host || o->placement.constraints || o->any_host || o->no_rules;
 }
 
-// ---- the description ----
+// ---- the configuration ----
 
 // A machine from an image gets ferry-guest from its seed.
 static bool set_options_has_seed(const struct machine_config *config)

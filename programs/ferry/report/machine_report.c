@@ -15,7 +15,7 @@
 #include "vmm/machine_counters.h"
 
 // Records events until `until_ns`. *end gets the data of the event "stopped". Returns false when
-// the connection has ended.
+// the connection has closed.
 static bool machine_report_read_events(struct run_report *report, struct control_client *client,
                                        uint64_t until_ns, json_t **end)
 {
@@ -54,7 +54,7 @@ static json_t *machine_report_sample(struct run_report *report, struct control_c
     return end;
 }
 
-// Returns NULL if the machine has ended, or at the deadline.
+// Returns NULL if the machine has stopped, or at the deadline.
 static struct control_client *machine_report_connect(const struct runtime_dir *dir,
                                                      const char *name, uint64_t deadline_ns)
 {
@@ -97,7 +97,7 @@ static void machine_report_observe(struct run_report *report, const char *runtim
     struct runtime_dir dir;
     dup2(machine, STDIN_FILENO);
     close_range(STDERR_FILENO + 1, ~0U, 0);
-    signal(SIGTERM, SIG_IGN); // a service manager signals all processes, and the machine ends first
+    signal(SIGTERM, SIG_IGN); // a service manager signals all processes; the machine stops first
     if (read(STDIN_FILENO, name, NAME_LIMIT) <= 0)
         return; // the machine hasn't started
     json_object_set_new(json_object_get(report->document, "machine"), "name", json_string(name));

@@ -4,7 +4,7 @@
 #include "programs/ferry/report/run_report.h"
 #include "vmm/runtime_dir.h"
 
-// Takes samples until the machine has ended, or until `deadline_ns` (CLOCK_MONOTONIC; UINT64_MAX:
+// Takes samples until the machine has stopped, or until `deadline_ns` (CLOCK_MONOTONIC; UINT64_MAX:
 // none), and writes the opened report. Returns 0 or -errno with a message.
 int machine_report_follow(struct run_report *report, const struct runtime_dir *dir,
                           const char *name, uint64_t deadline_ns, struct error *err);

@@ -136,7 +136,7 @@ void run_report_add_sample(struct run_report *report, json_t *stats)
     if (!json_is_object(stats))
         return;
     uint64_t now_us = clock_realtime_ns() / NSEC_PER_USEC;
-    // The machine may have started, and even ended, long before the report.
+    // The machine may have started, and even stopped, long before the report.
     if (!report->zero && json_object_get(stats, "uptime_ns")) {
         const uint64_t uptime = json_field_number(stats, "uptime_ns");
         now_us = json_field_number(stats, "time_us");

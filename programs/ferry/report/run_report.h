@@ -27,7 +27,7 @@ struct run_report {
 // Checks that the file can be written, and wouldn't replace something else than JSON.
 int run_report_check_path(const char *path, struct error *err);
 // Checks the path, and records the host and the machine. `config` is NULL if this host has no
-// description. Free the report also after a failure.
+// configuration. Free the report also after a failure.
 int run_report_open(struct run_report *report, const char *path,
                     const struct machine_config *config, struct error *err);
 // The same for an existing machine of this host.
@@ -35,7 +35,7 @@ int run_report_open_named(struct run_report *report, const char *path, const cha
                           const char *name, struct error *err);
 void run_report_free(struct run_report *report);
 
-// Starts the report's clock. Counters begin at their values in `stats`. With NULL, they begin at
+// Starts the report's clock. Counters start at their values in `stats`. With NULL, they start at
 // the machine's start, and so does the clock.
 void run_report_begin(struct run_report *report, json_t *stats);
 // `stats` and `event` come from the machine, and may be hostile or NULL. The caller keeps them.

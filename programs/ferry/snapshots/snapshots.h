@@ -25,7 +25,7 @@ struct restore_choices {
 // Brings a machine of this host back to a snapshot.
 int snapshots_restore(const struct subcommand *command, const struct common_options *common,
                       const char *machine, const char *name, const struct restore_choices *choices);
-// Whether an argument begins with "/", "./" or "../". No name does, so such a path needs no --file.
+// Whether an argument starts with "/", "./" or "../". No name does, so such a path needs no --file.
 bool snapshots_is_path(const char *argument);
 // For commands with the arguments MACHINE [SNAPSHOT] and the option --file, whose value is *file.
 // Returns OPTIONS_GO if either *file is set afterwards or `snapshot` is a valid name, and otherwise

@@ -189,7 +189,7 @@ static struct store_bytes json_bytes(const json_t *value)
                                 json_string_length(value)};
 }
 
-// Whether `value` is an object with no other fields than these. A misspelt condition must be an
+// Whether `value` is an object with no other fields than these. A misspelled condition must be an
 // error, not ignored.
 static bool has_only(const json_t *object, const char *const *names)
 {

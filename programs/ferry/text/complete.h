@@ -13,10 +13,10 @@ int complete(const struct subcommand *const *commands, int count, char **words);
 
 // ---- programs/ferry/text/complete_names.c: what exists on this host and in its cluster ----
 
-// The shell completes "--option=VALUE" as one word: all later offers begin with the first `length`
+// The shell completes "--option=VALUE" as one word: all later offers start with the first `length`
 // characters of `word`.
 void complete_join(const char *word, int length);
-// Prints a candidate if it begins with `word`. `explanation` may be NULL.
+// Prints a candidate if it starts with `word`. `explanation` may be NULL.
 void complete_offer(const char *word, const char *value, const char *explanation);
 void complete_machines(const char *word);
 void complete_cluster_machines(const char *word);

@@ -89,7 +89,7 @@ static bool write_state(const char *name, const json_t *event, const char *desir
                                             {NULL, NULL}};
     const char *state = output_text_of(event, "state"), *host = output_text_of(event, "host"),
                *reason = output_text_of(event, "reason"), *text = find_phrase(phrases, state);
-    // The process of a machine that is stopped has ended, and its host hasn't recorded that yet.
+    // The process of a machine that is stopped has exited, and its host hasn't recorded that yet.
     if (strcmp(state, "starting") == 0 && strcmp(desired, "stopped") == 0)
         return false;
     snprintf(out, EVENT_TEXT_SIZE, "%s %s%s%s%s%s", name, text ? text : state,

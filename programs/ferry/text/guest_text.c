@@ -8,7 +8,7 @@
 
 enum { ESC = 0x1b, DELETE = 0x7f };
 
-// Takes a byte of a sequence that began with ESC [. Only colours ("ESC [ 0;32 m") are kept. Returns
+// Takes a byte of a sequence that began with ESC [. Only colors ("ESC [ 0;32 m") are kept. Returns
 // how many bytes it has written to `out`.
 static size_t take_sequence(struct guest_text *text, uint8_t c, char *out)
 {

@@ -1,4 +1,4 @@
-// Prints what a guest has written to its console. A terminal gets only text and colours, because
+// Prints what a guest has written to its console. A terminal gets only text and colors, because
 // other control sequences can change it, or make it type answers into the shell.
 #pragma once
 
@@ -24,8 +24,8 @@ struct guest_text {
     enum guest_text_state state;
     char sequence[GUEST_TEXT_SEQUENCE_SIZE]; // the parameters so far
     unsigned length;
-    bool colours;  // keep colour sequences
-    bool coloured; // a colour was kept, and must be reset
+    bool colours;  // keep color sequences
+    bool coloured; // a color was kept, and must be reset
 };
 
 // Removes the control sequences of ECMA-48 from `bytes`, including those that are split between
@@ -35,5 +35,5 @@ size_t guest_text_filter(struct guest_text *text, const void *bytes, size_t leng
 
 // Prints the bytes, filtered if `stream` is a terminal. Returns 0 or -errno.
 int guest_text_print(struct guest_text *text, const void *bytes, size_t length, FILE *stream);
-// Ends colours that the guest has left on.
+// Ends colors that the guest has left on.
 void guest_text_end(struct guest_text *text, FILE *stream);

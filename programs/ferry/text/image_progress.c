@@ -75,7 +75,7 @@ static void show_on_terminal(struct image_progress_display *d, const struct imag
                      MIN(MAX(left, NAME_LEAST), NAME_MOST), slash ? slash + 1 : p->what, text);
 }
 
-// A line when a step begins, and one for each tenth of a download.
+// A line when a step starts, and one for each tenth of a download.
 static void show_as_lines(struct image_progress_display *d, const struct image_progress *p)
 {
     char text[200];

@@ -9,7 +9,7 @@
 
 #include "programs/ferry/text/status_line.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct migration_progress_display {
     bool has_disks, has_estimate;                       // these were printed
     char step[64];                                      // of the last line

@@ -32,7 +32,7 @@ void output_name(const char *name, const char *state, int format);
 // The same for a machine that has just started (host/machines/start_request.h). `format` points to
 // an int.
 void output_running(void *format, const char *name);
-// Reports that a machine has ended: "NAME: how", or an object with both.
+// Reports that a machine has stopped: "NAME: how", or an object with both.
 void output_stopped(const char *name, const char *how, int format);
 // Returns why a machine stopped, in readable form, such as "exited 3".
 enum { OUTPUT_REASON_SIZE = 32 };

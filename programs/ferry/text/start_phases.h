@@ -1,6 +1,6 @@
 // What a machine does between its start and the first login: firmware, boot loader, kernel,
-// cloud-init, SSH server. The phases are recognised from the console's output. Output that is not
-// recognised changes nothing, so an unknown guest only seems to stay in a phase.
+// cloud-init, SSH server. The phases are recognized from the console's output. Output that is not
+// recognized changes nothing, so an unknown guest only seems to stay in a phase.
 #pragma once
 
 #include <netinet/in.h>
@@ -48,10 +48,10 @@ typedef int start_phases_step(void *opaque, const struct start_phases *phases, s
 // SSH server answers where `find` says. If `find` is NULL, or if no server answers and the console
 // has asked for a name and been silent for two minutes, the console is enough. On a terminal it
 // shows one line with the elapsed time, and elsewhere a line for each phase. Prints nothing if the
-// SSH server responds immediately. `first` is the phase in which the machine begins. `step` can end
+// SSH server responds immediately. `first` is the phase in which the machine starts. `step` can end
 // the wait earlier, and may be NULL.
 //
-// Returns 0, -ECANCELED if the machine has ended, -EIO if its system waits for repairs, or
+// Returns 0, -ECANCELED if the machine has stopped, -EIO if its system waits for repairs, or
 // -ETIMEDOUT if its console prints nothing for ten minutes; with a message that names the phase,
 // after it has printed the last lines of the console. A machine that runs keeps running.
 int start_phases_show(const struct runtime_dir *dir, const char *name, enum start_phase first,

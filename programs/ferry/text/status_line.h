@@ -4,7 +4,7 @@
 
 #include <stdbool.h>
 
-// Initialise with {0}. Before any other output, the line must be erased or kept.
+// Initialize with {0}. Before any other output, the line must be erased or kept.
 struct status_line {
     bool is_shown;
 };

@@ -1,4 +1,4 @@
-// Colours of the command line's output: for states and problems, and only on a terminal.
+// Colors of the command line's output: for states and problems, and only on a terminal.
 #pragma once
 
 #include <stdbool.h>
@@ -6,10 +6,10 @@
 
 enum style { STYLE_PLAIN, STYLE_GOOD, STYLE_WARNING, STYLE_BAD, STYLE_FAINT };
 
-// Whether `stream` gets colours: it is a terminal that supports them, and NO_COLOR isn't set
+// Whether `stream` gets colors: it is a terminal that supports them, and NO_COLOR isn't set
 // (no-color.org).
 bool style_is_on(FILE *stream);
-// Return the escape sequences that switch the style on, and off again: "" without colours.
+// Return the escape sequences that switch the style on, and off again: "" without colors.
 const char *style_begin(enum style style, FILE *stream);
 const char *style_end(enum style style, FILE *stream);
 // Returns the style for a state of a machine or host, such as "running" or "lost".

@@ -158,7 +158,7 @@ static void print_cell(const char *text, unsigned width, bool right, bool is_las
         putchar_unlocked(' ');
 }
 
-// Returns the cell at this offset, and advances the offset. The last row may lack cells.
+// Returns the cell at this offset, and advances the offset. The last row may be missing cells.
 static const char *table_take_cell(const struct table *table, size_t *offset)
 {
     if (*offset == table->cells.length)

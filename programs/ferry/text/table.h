@@ -11,7 +11,7 @@ struct table_column {
     bool right;     // numbers are aligned at the right
     bool wide;      // shown only with --wide
     bool optional;  // not shown if all its cells are empty
-    bool is_state;  // coloured by style_of_state()
+    bool is_state;  // colored by style_of_state()
     unsigned least; // the column may shrink to this width, 4 or more; 0: never
 };
 
@@ -22,7 +22,7 @@ struct table;
 // `columns` ends with a column without a title, and must stay valid. Returns NULL if memory is
 // exhausted; the other functions accept that.
 struct table *table_create(const struct table_column *columns, bool wide);
-// Adds the next cell. New rows begin automatically. Copies the text, and replaces control
+// Adds the next cell. New rows start automatically. Copies the text, and replaces control
 // characters.
 void table_add(struct table *table, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void table_add_size(struct table *table, uint64_t bytes);

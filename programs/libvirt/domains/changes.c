@@ -1,4 +1,4 @@
-// Changes a running domain, its saved description, or both.
+// Changes a running domain, its saved configuration, or both.
 #include <errno.h>
 #include <sys/param.h>
 
@@ -61,7 +61,7 @@ static struct change_device change_get_device(const struct libvirt_call *call,
     return device;
 }
 
-// Finds the ID that the device has in a description, which may be NULL.
+// Finds the ID that the device has in a configuration, which may be NULL.
 static bool change_find(const struct domain_config *described, const struct change_device *device,
                         char id[DEVICE_ID_SIZE])
 {
@@ -96,7 +96,7 @@ static void change_order_disk(struct domain_config *next)
 }
 
 // Chooses the slot of the device in `added`, and in `saved`, which is NULL if the device isn't
-// saved. That is one slot for both descriptions, unless the order of the targets forbids it.
+// saved. That is one slot for both configurations, unless the order of the targets forbids it.
 static void change_choose_slot(const struct domain *domain, struct machine_config *saved,
                                struct machine_config *added)
 {
@@ -132,7 +132,7 @@ static void change_add_to_boot(struct machine_config *config, const struct chang
     config->boot[at] = device->disk->number;
 }
 
-// Makes `next` a checked copy of the description with the device.
+// Makes `next` a checked copy of the configuration with the device.
 static int change_add(struct libvirt_call *call, const struct domain_config *described,
                       const struct change_device *device, struct domain_config *next)
 {
@@ -247,7 +247,7 @@ static int change_detach(struct libvirt_call *call, struct domain *domain)
     if (!device.replaces && (is_live != unplugs || is_saved != removes))
         return libvirt_fail(call, LIBVIRT_NO_DEVICE, "no device with matching %s '%s'", device.key,
                             device.name);
-    // The other disks keep their targets, also if no client has chosen them.
+    // The other disks keep their targets, even if no client has chosen them.
     if (is_live)
         domain_name_run(domain, domain_names_of(domain->running));
     if (is_live && domain->saved && domain_save_labels(call, domain, domain->saved))

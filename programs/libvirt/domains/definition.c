@@ -59,7 +59,7 @@ int definition_provide_networks(struct libvirt_call *call, const struct machine_
     return r;
 }
 
-// ---- from XML to a description ----
+// ---- from XML to a configuration ----
 
 // The devices of `xml` on their way into `result`, which has them in the same order.
 struct merging {
@@ -191,7 +191,7 @@ static void definition_choose_filter(const struct merging *m, struct net_config 
 
 enum taken { TAKEN_DISK_NUMBER, TAKEN_NIC_NUMBER, TAKEN_DISK_SLOT };
 
-// Whether a device has this number or slot in one of the domain's descriptions.
+// Whether a device has this number or slot in one of the domain's configurations.
 static bool definition_is_taken(const struct merging *m, enum taken what, unsigned value)
 {
     const struct domain_config *const all[] = {m->result, m->domain->running, m->domain->saved};
@@ -471,7 +471,7 @@ static int definition_save_new(struct libvirt_call *call, const struct domain *d
         r = domain_save_labels(call, domain, described)
                 ?: saved_machine_write(call->runtime_dir, &described->config, call->err);
     close(record);
-    if (!r) // an earlier removal of this UUID no longer proves that the machine is gone
+    if (!r) // an earlier removal of this UUID no longer proves that the machine no longer exists
         removal_proof_void(call->runtime_dir, &domain->uuid, domain->machine);
     if (r && is_ours)
         saved_machine_remove(call->runtime_dir, domain->machine, &(struct error){0});

@@ -1,4 +1,4 @@
-// Makes, changes and removes the saved descriptions of domains, which the caller has locked.
+// Makes, changes and removes the saved configurations of domains, which the caller has locked.
 // Functions that return an int return 0, or -errno with a message.
 #pragma once
 
@@ -8,11 +8,11 @@
 // when the installer is removed.
 enum { LAST_SLOT = 30, MEDIA_SLOTS = 4 };
 
-// Applies the XML to the domain's saved description, if it has one, and replaces `merged` by the
+// Applies the XML to the domain's saved configuration, if it has one, and replaces `merged` by the
 // result. What XML can't express stays as it is, such as limits and the bases of overlays.
 int definition_merge(struct libvirt_call *call, const struct domain *domain, struct domain_xml *xml,
                      struct domain_config *merged);
-// Prepares the one device of domain_xml_read_device() for the domain's descriptions. `added` gets
+// Prepares the one device of domain_xml_read_device() for the domain's configurations. `added` gets
 // the machine's name and only that device.
 int definition_complete_device(struct libvirt_call *call, const struct domain *domain,
                                struct domain_xml *xml, struct domain_config *added);
@@ -20,10 +20,10 @@ int definition_complete_device(struct libvirt_call *call, const struct domain *d
 int definition_provide_network(struct libvirt_call *call, const struct net_config *nic);
 int definition_provide_networks(struct libvirt_call *call, const struct machine_config *config);
 
-// Checks and saves the description and the labels of a new or an existing domain.
+// Checks and saves the configuration and the labels of a new or an existing domain.
 int definition_save(struct libvirt_call *call, const struct domain *domain,
                     const struct domain_config *described);
-// Replaces these members of the saved description by those of `changes`.
+// Replaces these members of the saved configuration by those of `changes`.
 int definition_change(struct libvirt_call *call, const struct domain *domain,
                       const struct machine_config *changes, config_members members);
 
@@ -33,7 +33,7 @@ enum {
     REMOVE_MEMORY = 2,   // of `virsh managedsave`, and the record that `virsh restore` needs
 };
 // Removes a stopped domain, or makes a running one transient. Fails if a disk or a snapshot would
-// be deleted, or something that `allowed` lacks.
+// be deleted, or something that `allowed` doesn't have.
 int definition_remove(struct libvirt_call *call, const struct domain *domain, unsigned allowed);
 
 // The label of an undefined domain whose UEFI variables outlive it.

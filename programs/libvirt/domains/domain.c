@@ -41,7 +41,7 @@ void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT 
                  KEPT, plain, crc32c(0, name, strlen(name)));
 }
 
-// ---- descriptions ----
+// ---- configurations ----
 
 const struct disk_config *domain_find_target(const struct domain_config *described,
                                              const char *target)
@@ -431,8 +431,8 @@ static void domain_forget(struct domain *domain)
     json_decrefp(&domain->summary);
 }
 
-// Removes a transient domain that has ended, and returns -ENOENT. A domain whose removal would lose
-// data stays, and becomes persistent.
+// Removes a transient domain that has stopped, and returns -ENOENT. A domain whose removal would
+// lose data stays, and becomes persistent.
 static int domain_reap(struct libvirt_call *call, struct domain *domain)
 {
     // The machines of `ferry run --rm` are removed by their supervisors.

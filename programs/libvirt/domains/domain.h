@@ -12,7 +12,7 @@ enum { DOMAIN_LIVE = 1, DOMAIN_CONFIG = 2 }; // flags: which configuration a cal
 enum domain_state { DOMAIN_NO_STATE, DOMAIN_RUNNING, DOMAIN_PAUSED = 3, DOMAIN_SHUT_OFF = 5 };
 
 // A configuration as clients see it: the disks are in the guest's order, and each has a target,
-// such as "vda". Each NIC has its MAC address, and the network "none" is left out. Initialise with
+// such as "vda". Each NIC has its MAC address, and the network "none" is left out. Initialize with
 // {0}.
 struct domain_config {
     struct machine_config config;
@@ -30,7 +30,7 @@ static inline void domain_config_free(struct domain_config *described)
 }
 #define auto_domain_config __attribute__((cleanup(domain_config_free)))
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct domain {
     char machine[NAME_LIMIT + 1]; // ferry's name
     char name[DOMAIN_NAME_SIZE];  // libvirt's name
@@ -56,7 +56,7 @@ void domain_close(struct domain *domain);
 // Derives ferry's name from the name of a domain or a snapshot, which may have any characters.
 void domain_derive_name(const char *name, bool allows_dots, char out[NAME_LIMIT + 1]);
 // Returns -ENOENT if there is no such machine. With `lock`, other clients can't change or create
-// the domain until domain_close(). Removes a transient domain that has ended.
+// the domain until domain_close(). Removes a transient domain that has stopped.
 int domain_open(struct libvirt_call *call, const char *machine, bool lock, struct domain *domain);
 // Opens the file whose bytes stand for domains and their VNC ports in locks. Returns a descriptor,
 // or -1 with errno.
@@ -81,7 +81,7 @@ int domain_check_running(struct libvirt_call *call, const struct domain *domain)
 int domain_call(struct libvirt_call *call, const struct domain *domain, const char *method,
                 json_t *params, json_t **result);
 
-// The numbers by which libvirt says why a domain has ended.
+// The numbers by which libvirt says why a domain stopped.
 struct domain_end {
     const char *reason; // in exit.json
     uint32_t of_state, of_event;

@@ -103,7 +103,7 @@ static void reading_base(struct domain_xml *xml, struct disk_config *disk,
     xml_take_if(node, "@type", "file|block");
 }
 
-// Appends the disk to the description.
+// Appends the disk to the configuration.
 static int reading_add_disk(struct domain_xml *xml, const struct xml_node *node, struct error *err)
 {
     struct machine_config *config = &xml->described.config;

@@ -55,7 +55,7 @@ int libvirt_events_forward(struct libvirt_session *session)
     return 0;
 }
 
-// Returns when the watcher knows the present state, so that the client misses no later change.
+// Returns when the watcher knows the current state, so that the client misses no later change.
 static int events_start_watcher(struct libvirt_session *session, struct error *err)
 {
     int ends[2];

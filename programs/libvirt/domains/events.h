@@ -28,5 +28,5 @@ struct domain_event {
 // Runs the watcher until it fails. Its first message on `socket` is a struct error, which says
 // whether it is ready.
 void domain_watcher_run(int socket, const char *runtime_dir);
-// Sends the watcher's next event to the client. Returns 0, or -errno if the watcher has ended.
+// Sends the watcher's next event to the client. Returns 0, or -errno if the watcher has exited.
 int libvirt_events_forward(struct libvirt_session *session);

@@ -57,7 +57,7 @@ struct libvirt_migration {
     struct migration_keys keys;
     int receiver; // the target's receiver waits while this socket is open; 0: none
     json_t *labels;
-    json_t *live_devices;  // those that the source's saved definition lacks, each with its "id"
+    json_t *live_devices;  // those not in the source's saved definition, each with its "id"
     json_t *planned_disks; // of the target's plan
     bool is_transient;
 };

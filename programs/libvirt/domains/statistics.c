@@ -288,7 +288,7 @@ static int statistics_get_nic(struct libvirt_call *call, struct domain *domain)
                         name);
 }
 
-// ---- all at once ----
+// ---- all together ----
 
 static void statistics_add_memory(struct xdr_list *list, const struct domain *domain,
                                   const json_t *stats)

@@ -26,7 +26,7 @@ static void transient_follow(struct libvirt_call *call, const char *machine)
         auto_close int process = machine_client_open_process(call->dir, machine, NULL);
         if (process >= 0)
             wait_ready(process, POLLIN, UINT64_MAX);
-        clock_sleep_ns(NSEC_PER_SEC); // commands such as `ferry stop` still read how it has ended
+        clock_sleep_ns(NSEC_PER_SEC); // commands such as `ferry stop` still read how it stopped
         if (domain_open(call, machine, true, &domain) || !domain.running || domain.is_persistent)
             return;
     }

@@ -113,7 +113,7 @@ static void vnc_port_start(const struct libvirt_call *call, const struct domain 
     auto_close int lock = domain_open_locks(call);
     auto_close int process = machine_client_open_process(call->dir, domain->machine, NULL);
     if (lock < 0 || process < 0 || fcntl(lock, F_OFD_SETLK, &range) != 0)
-        return; // the machine has ended, or another client has opened a port
+        return; // the machine has stopped, or another client has opened a port
     snprintf(port.login.password, sizeof(port.login.password), "%s",
              json_field_text(json_object_get(labels, "vnc"), "password"));
     const struct process_spawn spawn = {.fds = {-1, -1, -1, listener, lock, process},

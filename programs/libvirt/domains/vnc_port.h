@@ -1,5 +1,5 @@
 // The VNC port that a domain's XML asks for, at 127.0.0.1. The label "vnc" has the "port", which is
-// 0 for any, and the "password". A process, ferry-vnc-port, listens until the machine ends.
+// 0 for any, and the "password". A process, ferry-vnc-port, listens until the machine stops.
 #pragma once
 
 #include "programs/libvirt/domains/domain.h"

@@ -97,7 +97,7 @@ struct libvirt_procedure {
     const char *note; // for the generated page: how ferry differs from libvirt; may be NULL
 };
 
-// Sets the error's code and message, and returns -EINVAL. The server begins the message with the
+// Sets the error's code and message, and returns -EINVAL. The server starts the message with the
 // words that libvirt has for the code, such as "Domain not found: ".
 int libvirt_fail(struct libvirt_call *call, enum libvirt_code code, const char *format, ...)
     __attribute__((format(printf, 3, 4)));

@@ -12,7 +12,7 @@ void xdr_put_bytes(struct byte_writer *out, const void *bytes, size_t length);
 void xdr_put_string(struct byte_writer *out, const char *text);
 // Writes a string that may be missing (NULL).
 void xdr_put_optional(struct byte_writer *out, const char *text);
-// Writes the reference to a network or a pool. The reference to a domain begins like this.
+// Writes the reference to a network or a pool. The reference to a domain starts like this.
 void xdr_put_object(struct byte_writer *out, const char *name, const struct uuid *uuid);
 
 // An array whose length isn't known in advance. Call xdr_list_add() once for each element.

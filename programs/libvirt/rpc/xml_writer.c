@@ -37,7 +37,7 @@ static void xml_put_escaped(struct xml_writer *xml, const char *text)
     }
 }
 
-// Writes the conversion that begins at `format`, and returns its length.
+// Writes the conversion that starts at `format`, and returns its length.
 static size_t xml_put_value(struct xml_writer *xml, const char *format, va_list *arguments)
 {
     const size_t length = strcspn(format, "sduox") + 1;

@@ -3,14 +3,14 @@
 
 #include "programs/libvirt/rpc/call.h"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct xml_writer {
     struct byte_writer text;
     unsigned depth;
 };
 
 // Adds one line, or several that newlines separate. A line that only has a start tag indents the
-// following lines, until a line begins with an end tag. The format knows %s, whose text is escaped,
+// following lines, until a line starts with an end tag. The format knows %s, whose text is escaped,
 // and integers (d, u, o, x) with a width and "l" or "ll".
 void xml_line(struct xml_writer *xml, const char *format, ...)
     __attribute__((format(printf, 2, 3)));

@@ -13,7 +13,7 @@
 // virt-install uploads its seeds and kernels here, and deletes them while the guest runs.
 #define STORAGE_SCRATCH "/var/lib/libvirt/boot"
 
-// Initialise with {0}.
+// Initialize with {0}.
 struct storage_pools {
     json_t *all;
     int lock; // the directory of the file; 0: not locked

@@ -27,7 +27,7 @@ void storage_close(struct storage *storage)
     storage_pools_close(&storage->pools);
 }
 
-// Returns the entry of a machine whose description has the file, or NULL. A writer comes first.
+// Returns the entry of a machine whose configuration has the file, or NULL. A writer comes first.
 static const struct inventory_disk *storage_find_disk(const struct storage *storage,
                                                       const char *path)
 {

@@ -8,7 +8,7 @@
 #include "programs/libvirt/storage/pools.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
-// What the host knows about volumes during one call. Initialise with {0}.
+// What the host knows about volumes during one call. Initialize with {0}.
 struct storage {
     struct libvirt_call *call;
     struct storage_pools pools;
@@ -37,7 +37,7 @@ void volume_path(const json_t *pool, const char *name, char out[PATH_MAX]);
 bool volume_is_companion(const char *path);
 // Returns false for such files, too, for directories, and for files behind a guest's link.
 bool volume_exists(const char *path);
-// Returns the format that a machine's description or the volume's creator has given.
+// Returns the format that a machine's configuration or the volume's creator has given.
 enum volume_format volume_declared_format(const struct storage *storage, const char *path);
 // Describes any file. One that can't be read is empty and raw.
 void volume_describe(const struct storage *storage, const char *path,

@@ -47,7 +47,7 @@ async function readAllMachines() {
             seen.add(machine.uuid);
         }
         after = page.more ? page.last : undefined;
-        if (!machines.value) publishMachines(); // show the first page at once
+        if (!machines.value) publishMachines(); // show the first page immediately
     } while (after);
     for (const uuid of byId.keys()) if (!seen.has(uuid)) byId.delete(uuid);
     publishMachines();
@@ -144,8 +144,8 @@ function connected() {
     later(0);
 }
 
-// The browser resumes a stream that ends by itself, with the ID of the last event. It gives up after an error answer,
-// for example if the store has no events since that revision any more. Then we begin anew.
+// The browser resumes a stream that ends on its own, with the ID of the last event. It gives up after an error answer,
+// for example if the store no longer has the events since that revision. Then we start anew.
 function broken() {
     if (connection.value.state !== 'lost') connection.set({ state: 'lost', since: Date.now() });
     if (!machines.value) { // other requests may have answers
@@ -153,7 +153,7 @@ function broken() {
         later(0);
     }
     if (source?.readyState !== EventSource.CLOSED) return;
-    get('/v1/machines?limit=1').catch(() => {}); // the stream doesn't say whether the session has ended, and this does
+    get('/v1/machines?limit=1').catch(() => {}); // the stream doesn't say whether the session has closed, and this does
     source = null;
     clearTimeout(silence);
     clearTimeout(retry);

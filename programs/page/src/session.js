@@ -36,7 +36,7 @@ export async function signIn(token) {
 // Without an answer the browser still has its cookie, so the user must hear of the error.
 export async function signOut() {
     await request('DELETE', '/v1/session').catch((error) => {
-        if (error.status !== 401) throw error; // the session has ended already
+        if (error.status !== 401) throw error; // the session has closed already
     });
     location.replace('/'); // so that nothing of the session stays in memory
 }

@@ -1,4 +1,4 @@
-// A value that views show, and that changes by itself.
+// A value that views show, and that changes on its own.
 import { useEffect, useState } from './html.js';
 
 export class Topic {

@@ -104,7 +104,8 @@ enum failure_action failure_point(const char *name)
     if (in_file && !read_wanted(path, read_here))
         return FAILURE_NONE;
     const char *action = action_of(in_file ? read_here : wanted, name);
-    // If several processes reach the point at once, only the one that removes the file acts.
+    // If several processes reach the point at the same time, only the one that removes the file
+    // acts.
     if (!action || (in_file && unlink(path) != 0))
         return FAILURE_NONE;
     enum failure_action left = act(name, action);

@@ -235,7 +235,7 @@ static void command(struct vcpu *v, uint64_t value)
     bool x2apic = v->sregs.apic_base & X2APIC_ENABLED;
     uint32_t to = x2apic ? (uint32_t)(value >> 32) : *reg(v, REGISTER_COMMAND_HIGH) >> 24;
     unsigned mode = value >> 8 & 7, whom = value >> 18 & 3;
-    *reg(v, REGISTER_COMMAND) = (uint32_t)value & ~0x1000u; // delivered at once
+    *reg(v, REGISTER_COMMAND) = (uint32_t)value & ~0x1000u; // delivered immediately
     if (x2apic)
         *reg(v, REGISTER_COMMAND_HIGH) = (uint32_t)(value >> 32);
     if (whom == TO_DESTINATION) {

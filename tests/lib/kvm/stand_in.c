@@ -306,7 +306,7 @@ static int shut_down(struct vcpu *v)
     return 0;
 }
 
-// What stopped the processor: 0 where KVM_RUN returns for it, 1 where the vCPU goes on.
+// What stopped the processor: 0 where KVM_RUN returns for it, 1 where the vCPU continues.
 static int after_stop(struct vcpu *v)
 {
     switch (v->stop) {
@@ -331,7 +331,7 @@ static int run_vcpu(struct vcpu *v)
 {
     v->has_run = true;
     if (v->pending) { // the instruction that was left is completed first, also where the caller
-                      // wants out at once
+                      // wants out immediately
         take_answer(v);
         x86_run(v, 1);
         if (after_stop(v) == 0)

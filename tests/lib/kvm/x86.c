@@ -111,7 +111,7 @@ static void strings(struct instruction *i, unsigned size, bool copies)
     uint64_t step = v->rflags & DIRECTION ? -(uint64_t)size : size;
     for (unsigned steps = 0; !repeats || v->gpr[RCX]; steps++) {
         if (steps == STRING_STEPS) {
-            i->length = 0; // goes on with what is left
+            i->length = 0; // continues with what is left
             return;
         }
         store(v, v->gpr[RDI], size, copies ? load(v, v->gpr[RSI], size) : v->gpr[RAX]);

@@ -89,7 +89,7 @@ class Outcome:
 
 def descendants(pid):
     found = []
-    with contextlib.suppress(OSError):  # it has ended
+    with contextlib.suppress(OSError):  # it has stopped
         for task in pathlib.Path(f"/proc/{pid}/task").iterdir():
             found += map(int, (task / "children").read_text().split())
     return found + [each for child in found for each in descendants(child)]
@@ -169,7 +169,7 @@ class Process:
     def close(self):
         if not self.exited.is_set():
             # A script then removes its mounts and namespaces. The script may be a child of the test, and end later.
-            with contextlib.suppress(ProcessLookupError):  # the whole group has ended
+            with contextlib.suppress(ProcessLookupError):  # the whole group has exited
                 os.killpg(self.child.pid, signal.SIGTERM)
                 for _ in range(100):
                     time.sleep(0.1)

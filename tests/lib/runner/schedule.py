@@ -52,7 +52,7 @@ def batches(jobs):
 
     def order(batch):
         first = jobs[batch[0]]
-        # Only few tests with leases run at once, so these would be the last to end.
+        # Only few tests with leases run at a time, so these would be the last to end.
         seconds = sum(jobs[index].seconds for index in batch) * (3 if "leases" in first.needs else 1)
         return "alone" in first.needs, not uses_lab(first), -seconds
 

@@ -59,7 +59,7 @@ check "output is complete when the command ends" same "$(tail -n 1 "$work/out" |
 check "--collect brings files back" contains "$work/out" \
     "^$(sha256sum <"$results/deep/random" | cut -d' ' -f1) "
 
-# --- three at once: one ended by TERM, one by KILL, one by its timeout
+# --- three concurrently: one ended by TERM, one by KILL, one by its timeout
 mkfifo "$work/term.out" "$work/kill.out"
 scripts/lab --cpus 1 -- sh -c 'echo running; sleep 1000' >"$work/term.out" 2>&1 &
 term=$!

@@ -93,7 +93,7 @@ check "is the new one" is_image one "$web/two.qcow2"
 cp "$work/two.qcow2" "$work/SHA256SUMS" "$web"
 ferry image pull -q one >/dev/null
 
-# Two at once: the second waits for the first.
+# Two concurrently: the second waits for the first.
 touch "$web/.hold"
 echo 2000000 >"$web/.cut"
 : >"$web/.requests"

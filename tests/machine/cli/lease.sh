@@ -235,7 +235,7 @@ ferry kill m >/dev/null
 # On a busy host one of the short leases may end before the guest is entered.
 says "the execution trace has its starts, none beside another" 0 "*epoch 30*epoch 35*wrote*, 0 wrong*" \
     build/tests/cluster/trace_check "$work/$uuid.trace"
-# The control: two that do run at once.
+# The control: two that do run at the same time.
 run m idle --lease "$(lease 40 60000 ,trace="$work")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
 run m hello --lease "$(lease 41 60000 ,trace="$work")" >/dev/null
@@ -285,7 +285,7 @@ kill -CONT "$process"
 check "a machine without a lease goes on after it was stopped" await moves
 ferry kill m >/dev/null
 
-# frozen NAME PROCESS DEADLINE [BYTES]: it is stopped; past the deadline it goes on, and is lease-lost without having run.
+# frozen NAME PROCESS DEADLINE [BYTES]: it is stopped; past the deadline it continues, and is lease-lost without having run.
 # So many BYTES of its RAM may change.
 frozen() {
     await past $(($3 + 100000000))

@@ -92,7 +92,7 @@ class Impostor:
                 *lines, rest[origin] = (rest.get(origin, b"") + data).split(b"\n")
                 if origin is client:
                     methods.update((request["id"], request["method"]) for request in map(json.loads, lines))
-                    # A process that has ended may have left its last event in the socket.
+                    # A process that has exited may have left its last event in the socket.
                     with contextlib.suppress(BrokenPipeError, ConnectionResetError):
                         socket.send_fds(machine, [data], fds)
                 else:

@@ -175,7 +175,7 @@ says "in that of a directory" 1 "ferry: snapshot: '$work' is a directory*" ferry
 says "to a port that is none" 1 "ferry: migrate: *:65536': *port 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
 # shellcheck disable=SC2016
 says "a description to a full disk" 1 "*cannot write output: *" sh -c 'ferry inspect place >/dev/full'
-# Whoever ignores SIGPIPE: the commands that go on for ever end with their reader.
+# Whoever ignores SIGPIPE: the commands that run forever end with their reader.
 # shellcheck disable=SC2016
 says "a watch whose reader has gone" 1 "*cannot write output: *" \
     sh -c 'trap "" PIPE; { timeout 100 ferry stats -w place; echo $? >"$1"; } | :; exit "$(cat "$1")"' - "$work/status"
@@ -229,7 +229,7 @@ await is_state dead ended
 says "a fault: wait says which" 1 "ferry: wait: the process for 'dead' died: received SIGSEGV from PID $$ (UID *" ferry wait dead
 ferry rm dead
 
-# Its disk is free at once, although requests were under way.
+# Its disk is free immediately, although requests were under way.
 truncate -s 8M "$work/busy.img"
 busy() {
     ferry run --name "$1" --detach --kernel "$GUEST" --append "test=blk mode=loop" --memory 32M --disk "$work/busy.img"

@@ -43,7 +43,7 @@ await none_runs && ok "none runs any more" || not_ok "none runs any more" "$(fer
 none_is_left() { [ "$(processes)" = 0 ]; }
 check "no process is left" await none_is_left
 
-# The names of those that were killed hard can be used at once, by one of two that try.
+# The names of those that were killed hard can be used immediately, by one of two that try.
 i=3 winners=0
 while [ $i -le 30 ]; do
     run "m$i" idle --memory 16M >/dev/null 2>&1 &

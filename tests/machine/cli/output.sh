@@ -16,7 +16,7 @@ shows() {
 }
 
 # ---- logs ----
-# A machine that has ended, and whose guest has asked the terminal questions and changed its title.
+# A machine that has stopped, and whose guest has asked the terminal questions and changed its title.
 escape=$(printf '\033')
 mkdir -p "$FERRY_RUNTIME_DIR/web" && chmod 700 "$FERRY_RUNTIME_DIR"
 : >"$FERRY_RUNTIME_DIR/web/lock"

@@ -165,7 +165,7 @@ check "unless-stopped" run unless idle --restart unless-stopped
 pid=$(pid_of unless)
 ferry kill unless >/dev/null
 ferry kill failure >/dev/null
-# A machine that always ends at once, until it is stopped while it has ended.
+# A machine that always exits immediately, until it is stopped between two runs.
 check "a machine that fails" run crash "crash mode=triple" --restart on-failure
 crash_restarts() { grep -q "restart policy (attempt 2" "$FERRY_RUNTIME_DIR/crash/log"; }
 check "is started again and again" await crash_restarts

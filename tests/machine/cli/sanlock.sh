@@ -88,8 +88,8 @@ host 2
 check "so that host 2 has the disk at once" run m hello --disk "$disk" --lease "$(lease 8 600000)"
 check "without waiting for the death of host 1" await stopped_as m power-off
 
-# The host leaves the lockspace, as it does when it can't reach the storage any more. The machine's own lease is still
-# valid, and it would go on writing.
+# The host leaves the lockspace, as it does when it can no longer reach the storage. The machine's own lease is still
+# valid, and it would keep writing.
 host 1
 ferry kill m >/dev/null
 check "a machine on host 1" run m "blk mode=loop" --disk "$disk" --lease "$(lease 9 600000)"

@@ -6,7 +6,7 @@ FERRY_DATA_DIR=$work/data FERRY_IMAGE_DIR=$work/images
 export FERRY_DATA_DIR FERRY_IMAGE_DIR
 machines=$work/data/machines
 
-# ends NAME: kills a machine, and waits until it has ended.
+# ends NAME: kills a machine, and waits until it has stopped.
 ends() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
 
 # ---- a machine that is elsewhere keeps its disks ----

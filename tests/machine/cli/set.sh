@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# ferry set: what changes at once, what at the next start, and what is refused.
+# ferry set: what changes immediately, what at the next start, and what is refused.
 . tests/lib/machine.sh
 
 # has NAME FILTER: the description has it.

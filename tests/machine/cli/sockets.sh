@@ -47,7 +47,7 @@ ferry pause m >/dev/null
 await grep -q paused "$work/events" && ok "another client's pause is seen" || not_ok "another client's pause is seen" "$(cat "$work/events")"
 ferry resume m >/dev/null
 
-# Many clients at once, each with many requests.
+# Many clients in parallel, each with many requests.
 for client in 1 2 3 4 5 6 7 8; do
     for n in 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20; do
         echo "{\"id\":$n,\"method\":\"stats\"}"

@@ -79,7 +79,7 @@ stop() {
     for file in "$dir"/*.pid; do
         [ -s "$file" ] || continue
         pid=$(cat "$file")
-        kill -9 "$pid" 2>/dev/null || continue # nothing of it is needed any more
+        kill -9 "$pid" 2>/dev/null || continue # it is no longer needed
         while kill -0 "$pid" 2>/dev/null; do sleep 0.05; done
     done
 }

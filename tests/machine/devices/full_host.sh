@@ -11,7 +11,7 @@ fi
 at_exit 'umount -l "$small"'
 truncate -s 4M "$small/disk" "$work/base"
 
-# In a user namespace, the kernel refuses the present options, which mount would pass again.
+# In a user namespace, the kernel refuses the current options, which mount would pass again.
 resize() { mount --options-mode ignore -o "remount,size=$1" "$small"; }
 # A file's space is free only when the machine's processes have closed it.
 make_small() { ferry wait "$1" >/dev/null; rm "$small"/* && await resize 1M; } # MACHINE

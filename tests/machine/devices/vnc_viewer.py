@@ -60,7 +60,7 @@ class Viewer:
         offer = self.read("BB")
         self.send("B", kind)
         if offer != (1, kind):
-            self.receive(1)  # a server that goes on would accept less than it has offered
+            self.receive(1)  # a server that continues would accept less than it has offered
         if kind == 19:
             assert self.read("BB") == (0, 2)
             self.send("BB", 0, 2)

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm
-# What happens to the files of disks when machines migrate, come back and are removed, also if the evidence is old or
+# What happens to the files of disks when machines migrate, come back and are removed, even if the evidence is old or
 # damaged.
 . tests/lib/migration.sh
 export FERRY_IMAGE_DIR="$work/images"

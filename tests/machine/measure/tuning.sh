@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: quick kvm
 # test[hugepages]: soak in-lab -- --hugepages
-# The options for quiet measurements have their effect, also after a reset, a restore and a migration.
+# The options for quiet measurements have their effect, even after a reset, a restore and a migration.
 . tests/lib/migration.sh
 use_fake_ssh
 backing=${1:---prealloc}

@@ -18,7 +18,7 @@ at a run web agent --agent on >/dev/null
 await grep -q "agent ready" "$work/a/web/console.log"
 agent_for a
 check "a command runs" await at a ferry exec web true
-# The agent answers when the command has ended, which is after the migration.
+# The agent answers when the command has exited, which is after the migration.
 : >"$work/a.log"
 at a ferry exec web sleep 20 >"$work/exec" 2>&1 &
 client=$!

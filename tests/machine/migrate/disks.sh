@@ -26,7 +26,7 @@ move() { # FROM NAME [OPTION]...
     return 1
 }
 requests() { grep -c 'blk loop requests=' "$work/$1/$2/console.log"; }
-works_on() { # HOST NAME: it goes on to compare each block with what it has written last, on whichever host
+works_on() { # HOST NAME: it continues to compare each block with what it has written last, on whichever host
     requests_before=$(requests "$1" "$2")
     await more_requests "$1" "$2" && ! grep 'result=fail\|error' "$work/$1/$2/console.log"
 }
@@ -172,7 +172,7 @@ says "nor after a kill of the incomplete copy" 1 "*was migrated to*" at b ferry 
 at a ferry kill back >/dev/null
 check "the file that the user has named is its disk again" [ "$(disk_of a back)" = "$work/own/back" ]
 
-# ---- failures: the machine goes on where it was, and no copy is left ----
+# ---- failures: the machine keeps running where it was, and no copy is left ----
 PATH=$DEFECTS:$PATH
 await_seconds=180 # a target that has loaded the machine waits 70 s for questions of the source
 goes_on() { # NAME

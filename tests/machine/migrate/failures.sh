@@ -95,7 +95,7 @@ target_stopped() {
     wait $!
     runs_and_moves b
 }
-# The source stood before COMMIT until the target gave up: it sees that, and goes on.
+# The source stood before COMMIT until the target gave up: it sees that, and continues.
 source_stopped_long() {
     begin source-before-commit:stop "" || return
     pid=$(pid_at a)
@@ -106,8 +106,8 @@ source_stopped_long() {
     wait $!
     runs_and_moves a
 }
-# The target stood, with COMMIT in its socket, until the source was in doubt and a person forced it: it must not start
-# any more.
+# The target stood, with COMMIT in its socket, until the source was in doubt and a person forced it: it must no longer
+# start.
 target_stopped_long() {
     begin "" target-loaded:stop || return
     migrate &
@@ -118,7 +118,7 @@ target_stopped_long() {
     await gone "$receiver" || { echo "the target didn't end"; return 1; }
     runs_and_moves a
 }
-# A receiver holds the machine's name until its process has ended. It isn't a machine that runs.
+# A receiver holds the machine's name until its process has exited. It isn't a machine that runs.
 rm_waits_for_receiver() {
     begin "" target-before-loaded:stop || return
     migrate &

@@ -20,7 +20,7 @@ lose_power() {
     done
     umount -l "$work/b" && cp "$work/b.img" "$work/new.img" && mv "$work/new.img" "$work/b.img" && mount_target
 }
-# Single blocks, because the target begins to write large pieces at once.
+# Single blocks, because the target begins to write large pieces immediately.
 change() { for block in "$2" $(($2 + 20)) $(($2 + 300)); do scribble "$1" "$block" 1; done; }
 move() { at "$1" ferry migrate "$2" "$(other "$1")" --disks copy --downtime 2s; }
 take() { change "$(first_disk a web)" "$2" && cp "$(first_disk a web)" "$work/$1" && at a ferry snapshot web "$1"; }

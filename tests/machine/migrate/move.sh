@@ -168,7 +168,7 @@ says "a disk that isn't there" 1 "*lost*" move b a holder
 check "before the first page" [ "$(at b ferry migrate holder --status --format json | jq .bytes)" = 0 ]
 check "the machine runs on" is_at b holder running
 check "nothing is left" nothing_left a holder
-# The guest would go on with what the copy has, without what it wrote since.
+# The guest would continue with what the copy has, without what it wrote since.
 cp "$work/elsewhere" "$work/lost"
 says "a copy of its disk under the same path" 1 "*lost' is a different file on the destination*" move b a holder
 check "the machine runs on" is_at b holder running

@@ -78,7 +78,7 @@ at b ferry resume web >/dev/null
 check "it answers" await echo_answers after
 check "also what had arrived at the source" await grep -q "has waited" "$work/waiting"
 
-# A machine that goes on at once isn't announced where it no longer is.
+# A machine that continues immediately isn't announced where it no longer is.
 receive_at a
 check "there" at b ferry migrate web "$place" --downtime 1s
 receive_at b

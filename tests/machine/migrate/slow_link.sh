@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: soak kvm
-# A migration over a link whose queue takes a whole round at once, and needs longer for it than the limit for silence.
+# A migration over a link whose queue takes a whole round in one go, and needs longer for it than the limit for silence.
 . tests/lib/migration.sh
 
 require "a machine runs" at a run web "pattern size=4M fill=random rate=1" --memory 64M

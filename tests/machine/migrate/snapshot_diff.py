@@ -9,7 +9,7 @@ import sys
 
 METADATA, PAGE = 4096, 4096
 WIDTHS = {1: 1, 2: 2, 3: 4, 4: 8, 5: 1}
-# What goes on during a reset: beginnings or ends of names. MSR 0x10 is the TSC.
+# What happens during a reset: beginnings or ends of names. MSR 0x10 is the TSC.
 CLOCKS = ("clock: ", "saved_timer", "seen_second", "withheld_ns", "msr 0x10")
 
 

@@ -77,7 +77,7 @@ PATH=$work/bin:$PATH
 
 requests() { grep -c 'blk loop requests=' "$work/$1/$2/console.log"; }
 more_requests() { [ "$(requests "$1" "$2")" -gt "$requests_before" ]; }
-works_on() { # HOST [NAME]: it goes on to compare each block with what it has written last, on whichever host
+works_on() { # HOST [NAME]: it continues to compare each block with what it has written last, on whichever host
     requests_before=$(requests "$1" "${2:-web}")
     await more_requests "$1" "${2:-web}" && ! grep 'result=fail\|error' "$work/$1/${2:-web}/console.log"
 }
@@ -121,7 +121,7 @@ check "the machine has its certificate" [ "$(in_memory certificate)" -gt 0 ]
 check "but not the key" [ "$(in_memory key)" = 0 ]
 check "it comes back" at b ferry migrate web host-a --disks copy
 
-# ---- failures: the machine goes on, and nothing is left on the other host ----
+# ---- failures: the machine keeps running, and nothing is left on the other host ----
 says "a host without ferry" 1 "*ferry not found on 'host-bare'*" at a ferry migrate web host-bare
 says "a login that is refused" 1 "*log in to 'stranger' over SSH: *Permission denied*). Non-interactive*ssh stranger true*" \
     at a ferry migrate web stranger

@@ -26,7 +26,7 @@ between() {
     return 1
 }
 # begin HOST, end HOST TEST [DELAYED]: the steal time that the guest has read since then is what ferry and the host caused.
-# DELAYED ns of it were caused by the host and belong to a process that has ended.
+# DELAYED ns of it were caused by the host and belong to a process that has exited.
 begin() {
     from_ferry=$(ferry_steal "$1") from_delayed=$(delayed "$1")
     hear "$1" 1

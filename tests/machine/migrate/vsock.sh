@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: quick kvm
-# A machine with vsock migrates and is restored: connections end, the guest learns that, and new ones work at once. A migration
+# A machine with vsock migrates and is restored: connections end, the guest learns that, and new ones work immediately. A migration
 # that fails ends none.
 . tests/lib/migration.sh
 

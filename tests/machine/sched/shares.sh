@@ -171,7 +171,7 @@ spin c150 --cpus 2 --cpu-cap 150% --cpu-backend own
 begin c150
 capped c150 150
 says "a cap of one vCPU" 0 "*" ferry set c150 --cpu-cap none --cpu-cap 1=10%
-sleep 0.1 # the grants of before have ended
+sleep 0.1 # the grants of before have expired
 before=$(ferry stats c150 --format json | jq '.vcpus[1].cpu_ns')
 begin c150
 await_use c150 300

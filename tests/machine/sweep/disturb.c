@@ -1,5 +1,5 @@
 // disturb DIRECTORY PARTY COMMAND...: runs the command, and traces all processes and threads that
-// it starts, also after the command's own end. The exit status is the command's.
+// it starts, even after the command's own end. The exit status is the command's.
 //
 // While the file DIRECTORY/plan exists, each system call that can fail is appended to
 // DIRECTORY/calls as a line "PARTY PROGRAM THREAD CALL OBJECT NUMBER". The line is the same in each
@@ -7,7 +7,7 @@
 // it is "fail LINE" or "kill LINE". Then that call fails, or its process is killed before the call,
 // and the file DIRECTORY/hit appears. Crashes are appended to DIRECTORY/crashes.
 //
-// The tracer holds a shared lock on DIRECTORY/calls until the last process has ended. strace can't
+// The tracer holds a shared lock on DIRECTORY/calls until the last process has exited. strace can't
 // do this job, because it counts the calls of each thread, and so disturbs all of them.
 #include <ctype.h>
 #include <errno.h>

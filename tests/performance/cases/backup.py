@@ -89,7 +89,7 @@ class Backups:
     def latency(self, operation, backs_up):
         """Another guest gets the disk. Its first 256 MiB are new, so the backup has to store them."""
         machine, console = self.machine, pathlib.Path(self.machine.file("console.log"))
-        with contextlib.suppress(RuntimeError):  # the last guest may have ended by itself
+        with contextlib.suppress(RuntimeError):  # the last guest may have stopped by itself
             machine.stop()
         machine.ferry("rm", "bench")
         fill(machine.disk, GIB_BLOCKS // 4, BLOCK)

@@ -10,7 +10,7 @@ from harness import BUILD, Case, Guest, Metric, Unavailable
 KERNEL = os.path.join(BUILD, "linux/vmlinuz")
 INITRD = os.path.join(BUILD, "linux/initramfs.cpio.gz")
 SILENCE = 300  # seconds: a kernel in a guest of an emulated host takes its time
-# The init is one that says a word at once: what else ours does depends on which devices there are.
+# The init is one that says a word immediately: what else ours does depends on which devices there are.
 APPEND = "console=ttyS0 quiet panic=-1 nokaslr mitigations=off cryptomgr.notests rdinit=/bin/echo here"
 
 

@@ -46,7 +46,7 @@ class Host:
                     if mark in environment.read().split(b"\0"):
                         os.kill(pid, signal.SIGKILL)
             except OSError:
-                pass  # it has ended, or isn't ours
+                pass  # it has exited, or isn't ours
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def ferry(self, *words):
@@ -61,7 +61,7 @@ class Host:
             command = ["taskset", "-c", self.cpus, FERRY, *command]
         else:
             command = [FERRY, *command, "--cpu-affinity", self.cpus, "--cpu-backend", self.backend, *options]
-        self.pids[name] = None  # from now on there is something to end, also when this is interrupted
+        self.pids[name] = None  # from now on there is something to end, even when this is interrupted
         done = subprocess.run(command, env=self.environment, capture_output=True, text=True)
         if done.returncode:
             raise Unavailable(done.stderr.strip()[:200])

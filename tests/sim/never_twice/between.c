@@ -2,7 +2,7 @@
 // part acts on a view that may be old. Changes of the stores, requests and answers get lost, are
 // late or come twice. Hosts and processes die, and operators delete machines and restore backups.
 //
-// There is no time here. A host that is fenced has no process any more: the other runs (world.h)
+// There is no time here. A host that is fenced has no process left: the other runs (world.h)
 // test that.
 #include "between.h"
 

@@ -182,7 +182,7 @@ static void faults(void *owner, uint64_t argument)
         return;
     }
     sim_time pause = sim_random_between(&state->random, 2 * SIM_SECOND, 12 * SIM_SECOND);
-    // Mostly the present manager isn't reached, because only it could fence the other host.
+    // Mostly the current manager isn't reached, because only it could fence the other host.
     int to = world->store.manager.mod && sim_random_chance(&state->random, 800000)
                  ? world->store.manager.host[1] - '0'
                  : (int)sim_random_below(&state->random, (uint64_t)world->host_count);

@@ -199,7 +199,7 @@ void heartbeat_end(struct host *host)
     host->heartbeat.part.generation++;
 }
 
-// A new heartbeat knows only what the present ferryd has told the last one.
+// A new heartbeat knows only what the current ferryd has told the last one.
 static void heartbeat_start(struct host *host)
 {
     struct sim_heartbeat *heartbeat = &host->heartbeat;

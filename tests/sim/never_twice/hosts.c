@@ -462,8 +462,8 @@ static void take_over(struct host *host)
 // Of each host's last step. They are too large to be cleared with the world.
 static struct manager_changes planned[HOSTS];
 
-// As in ferryd, all changes are under way at once. A manager may have been stopped between its
-// decision and its request.
+// As in ferryd, all changes are under way at the same time. A manager may have been stopped between
+// its decision and its request.
 static void send_changes(void *owner, uint64_t argument)
 {
     struct host *host = find(owner, argument, true);

@@ -1,6 +1,6 @@
 // Runs with --losses: once in each run the store goes back by some seconds, and loses changes that
 // it has confirmed. A host notices that if it had seen one of them, and takes no part from then on.
-// Its processes go on until their deadline. Other hosts only notice that they had no contact.
+// Its processes continue until their deadline. Other hosts only notice that they had no contact.
 //
 // The host that has noticed it also notes that in the store. From then on no host starts machines
 // or fences others, so machines without a deadline don't run twice either. There is one exception:

@@ -136,7 +136,7 @@ void operators_act(void *owner, uint64_t argument)
                    operators_act, world, 0);
 }
 
-// The change of a leave arrives. An operator ends its drain at once.
+// The change of a leave arrives. An operator ends its drain immediately.
 static void operators_leave_late(void *owner, uint64_t status_mod)
 {
     struct host *host = owner;

@@ -1,6 +1,6 @@
 // A model of the machines' processes. Each checks its deadline before it enters the guest. The
 // deadline is absolute, only grows, and is final once it has passed. A disk stays locked until its
-// last write has ended, and knows the epoch of its last user.
+// last write has finished, and knows the epoch of its last user.
 #include <stdio.h>
 #include <string.h>
 
@@ -173,7 +173,7 @@ static void unlock_when_written(struct world *world, uint64_t argument)
     }
 }
 
-// No more writes begin. The lock is released when those under way have ended.
+// No more writes begin. The lock is released when those under way have finished.
 static void stop_writes(struct process *process)
 {
     struct world *world = process->world;

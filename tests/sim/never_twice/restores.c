@@ -1,4 +1,4 @@
-// Runs in which the cluster is restored from a backup. The hosts' processes go on, and the hosts
+// Runs in which the cluster is restored from a backup. The hosts' processes continue, and the hosts
 // join the new cluster at different times. Another computer may take a host's name first, and the
 // backup may lack a host, or have a machine that has migrated to another cluster since.
 #include <stdlib.h>
@@ -46,7 +46,7 @@ static void restores_report(void *owner, uint64_t argument)
 }
 
 // The only other member has booted, and waits for the lost computer that has this host's name. The
-// first declaration is about the host from before the restore, so an operator switches that off.
+// first declaration is about the host from before the restore, so an operator disables that.
 static void restores_declare_dead(struct host *host, const struct host_entry *entry)
 {
     struct world *world = host->world;

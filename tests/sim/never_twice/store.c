@@ -157,7 +157,7 @@ static bool is_declared_dead(const struct world *world, const struct host *host)
     return entry && entry->status.declared_dead;
 }
 
-// An agent couldn't see the process, and it doesn't run any more: its last deadline has passed, or
+// An agent couldn't see the process, and it no longer runs: its last deadline has passed, or
 // it waits for the end of a migration that is over. The next agent may see it again.
 static bool is_harmless_stale_copy(const struct process *process)
 {
@@ -166,7 +166,7 @@ static bool is_harmless_stale_copy(const struct process *process)
 }
 
 // The tombstone of a deleted machine may only go when no host has a process of it. Processes that
-// have never run, and can't any more, don't count. If a host exists twice, only one of the
+// have never run, and no longer can, don't count. If a host exists twice, only one of the
 // computers confirms that nothing is left.
 static void judge_forgotten(struct world *world, const char *uuid)
 {

@@ -58,7 +58,7 @@ static void put_interval(struct world *world, const struct change_put *put)
             *interval = usage->intervals[--usage->interval_count];
         return;
     }
-    if (!interval) { // the machine has ended it just now
+    if (!interval) { // the machine has closed it just now
         char uuid[UUID_TEXT_SIZE];
         snprintf(uuid, sizeof(uuid), "%.*s", (int)strcspn(put->key.name, "."), put->key.name);
         struct sim_usage_of *machine = &usage->machines[machine_index(world, uuid)];

@@ -155,7 +155,7 @@ struct process {
     char migration_id[UUID_TEXT_SIZE];
     uint64_t seen;                              // a revision that has the migration
     int peer;                                   // process index of the other side of a migration
-    enum local_end end;                         // that it reports when its last write has ended
+    enum local_end end;                         // that it reports when its last write has finished
     struct deadline_call calls[DEADLINE_CALLS]; // a ring of those that are under way
     unsigned call_count;
 };
@@ -303,7 +303,7 @@ struct world {
     struct sim_random ills;        // for that
     uint64_t balanced, sick_starts, left_sick;
     struct sim_losses *losses; // NULL: the store loses nothing
-    struct past *past;         // the states that reads may show; NULL: only the present one
+    struct past *past;         // the states that reads may show; NULL: only the current one
     bool lifts;                // machines are bound to hosts, and their deadlines are lifted
     bool brakes;   // most runs have none, because brakes would hide most faults of fences
     bool restores; // the cluster is restored from `backup`

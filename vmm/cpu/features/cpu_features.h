@@ -38,7 +38,7 @@ enum cpu_feature_kind {
     CPU_V2,    // the levels of the x86-64 psABI, whose numbers these are
     CPU_V3,
     CPU_V4,
-    CPU_UNSTABLE, // updates of a host can take it away, so a common model leaves it out
+    CPU_UNSTABLE, // updates of a host can take it away, so a common model omits it
     CPU_HINT,     // nothing breaks on a host that differs
     CPU_WEAKNESS, // warns the guest: any host can show it, and an affected host must
 };

@@ -27,7 +27,7 @@ enum cpu_fit {
 
 // Returns the first reason why the host can't run the guest, or CPU_FITS.
 enum cpu_fit cpu_profile_compare(const struct cpu_profile *guest, const struct cpu_profile *host);
-// Returns the first feature that the guest needs and the host lacks, or NULL if only bits without a
-// name are missing, or none.
+// Returns the first feature that the guest needs and the host doesn't have, or NULL if only bits
+// without a name are missing, or none.
 const struct cpu_feature *cpu_profile_missing_feature(const struct cpu_profile *guest,
                                                       const struct cpu_profile *host);

@@ -1,4 +1,4 @@
-// Room for a failure, and migrations that would help guests who suffer from their host's load.
+// Capacity for a failure, and migrations that would help an overloaded host.
 import { html, useState } from '../html.js';
 import { get, path, request } from '../http.js';
 import { refreshSoon } from '../live.js';

@@ -1,4 +1,4 @@
-// Which machines use most, and which ones wait. The search for what is slow begins here.
+// Which machines use most, and which ones wait. The search for what is slow starts here.
 import { html } from '../html.js';
 import { bytes, percent, rate } from '../format.js';
 import { to, toMachine } from '../router.js';

@@ -126,7 +126,7 @@ export class Console {
         socket.binaryType = 'arraybuffer';
         this.#socket = socket;
         this.#tell('connecting');
-        // Each connection begins with the last output of the console.
+        // Each connection starts with the last output of the console.
         socket.onopen = () => {
             this.#tell('open');
             if (this.#shown) this.#terminal.reset();

@@ -1,4 +1,4 @@
-// Sliders for a machine's share of CPU time. Changes are valid at once.
+// Sliders for a machine's share of CPU time. Changes are valid immediately.
 import { html, useEffect, useState } from '../html.js';
 import { path, request } from '../http.js';
 import { refreshSoon } from '../live.js';

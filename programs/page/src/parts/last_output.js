@@ -1,4 +1,4 @@
-// What a machine has printed, as plain text: also for those that have ended, and for people who may not type.
+// What a machine has printed, as plain text: also for those that have stopped, and for people who may not type.
 import { html, useEffect, useLayoutEffect, useMemo, useRef } from '../html.js';
 import { path, query } from '../http.js';
 import { Empty, Loading, Problem } from './ui.js';
@@ -10,9 +10,9 @@ const PERIOD_MS = 3000;
 const NONE = ['wrong-state', 'not-found']; // errors of a machine that hasn't run
 
 // Escape sequences (ECMA-48): strings for the terminal, which end in their line here, so that they can't hide what
-// follows; commands such as colours; all others.
+// follows; commands such as colors; all others.
 const STRINGS = /\x1b[\]PX^_][^\x07\x1b\n]*(\x07|\x1b\\)?/g;
-const MOVEMENTS = /\x1b\[[\d;]*[Hf]/g; // boot menus begin a new line in this way
+const MOVEMENTS = /\x1b\[[\d;]*[Hf]/g; // boot menus start a new line in this way
 const COMMANDS = /\x1b\[[0-?]*[ -/]*[@-~]?/g;
 const OTHERS = /\x1b[ -/]*[0-~]?/g;
 const CONTROLS = /[\x00-\x08\x0b-\x1f\x7f-\x9f]/g;

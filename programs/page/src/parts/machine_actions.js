@@ -1,4 +1,4 @@
-// What one can do with machines: with one, or with several at once. Viewers see nothing of it.
+// What one can do with machines: with one, or with several together. Viewers see nothing of it.
 import { html } from '../html.js';
 import { get, inLanes, path, request } from '../http.js';
 import { hosts, refreshSoon } from '../live.js';
@@ -35,7 +35,7 @@ export async function awaitOperation({ operation }) {
     }
 }
 
-// The cluster finishes the restart, also if this page is closed.
+// The cluster finishes the restart, even if this page is closed.
 const restartOne = async (machine) => awaitOperation(await change(machine, 'restart'));
 
 const killOne = (machine) => change(machine, 'stop', { timeout_ns: 0 });
@@ -231,7 +231,7 @@ const mayStop = ({ desired }) => desired === 'running';
 const mayRestart = ({ desired, state }) => desired === 'running' && state !== 'lost';
 const mayMigrate = ({ state, migration }) => mayHosts() && state === 'running' && (!migration || ['aborted', 'done'].includes(migration.stage));
 
-// Buttons for what is possible in its present state.
+// Buttons for what is possible in its current state.
 export function MachineActions({ machine }) {
     if (!may('operator') || isGone(machine)) return null;
     const act = (verb) => () => change(machine, verb);

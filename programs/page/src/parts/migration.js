@@ -56,7 +56,7 @@ function isUnderWay(machine) {
     return Boolean(machine.migrate_to || (machine.migration && !['aborted', 'done', ''].includes(machine.migration.stage)));
 }
 
-const TRIES = 10; // until the process on the source has ended, and its host knows the downtime
+const TRIES = 10; // until the process on the source has exited, and its host knows the downtime
 
 async function readEnd(uuid, from) {
     for (let tries = 1; ; tries++) {

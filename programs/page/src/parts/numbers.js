@@ -1,5 +1,5 @@
-// Live numbers of hosts and machines, and their graphs. The server keeps the last minutes, so that graphs are full at
-// once, and the page then asks for what is new.
+// Live numbers of hosts and machines, and their graphs. The server keeps the last minutes, so that graphs are full immediately,
+// and the page then asks for what is new.
 import { html, useEffect, useMemo, useState } from '../html.js';
 import { get, inLanes, path, query } from '../http.js';
 import { hosts } from '../live.js';
@@ -170,7 +170,7 @@ function Charts({ data, period, cpus, memory, cpu, disk, net }) {
     `;
 }
 
-// `live` are the last minutes, and `urls` have the histories. Without `runs` there are no live numbers. `gaps` says what the histories lack.
+// `live` are the last minutes, and `urls` have the histories. Without `runs` there are no live numbers. `gaps` says what the histories are missing.
 function Graphs({ live, urls, runs = true, gaps = '', ...rest }) {
     const period = useTopic(chosen_period);
     const history = useHistory(urls, period);

@@ -24,7 +24,7 @@ function ofStore(state) {
         if (one.kind === 'host') list.push({ ...problemOf(one), name: one.name, href: to('hosts', one.name) });
         if (one.kind === 'schedule') list.push({ bad: true, text: `Backup schedule ${one.name} ${problemOf(one).text}`, href: to('events') });
     }
-    // A cluster that keeps room has a warning already.
+    // A cluster that keeps capacity has a warning already.
     const tight = state.settings?.keep_room ? [] : (state.room || []).filter(({ unplaced }) => unplaced);
     if (tight.length) list.push({ text: `Not enough failover capacity if ${tight.length > 1 ? `any of ${many(tight.length, 'host')}` : tight[0].host} fails.`, href: to('cluster') });
     for (const { symptom } of state.balance?.overloaded || []) list.push({ text: sentence(symptom), href: to('cluster') });

@@ -31,7 +31,7 @@ function keepConnected(RFB, element, uuid, setViewer) {
     };
 }
 
-// For spice-vdagent. noVNC sends one byte for each character, and the server recognises UTF-8.
+// For spice-vdagent. noVNC sends one byte for each character, and the server recognizes UTF-8.
 async function sendClipboard(viewer) {
     const bytes = new TextEncoder().encode(await navigator.clipboard.readText());
     viewer.clipboardPasteFrom(Array.from(bytes, (byte) => String.fromCharCode(byte)).join(''));

@@ -84,7 +84,7 @@ export function State({ of }) {
 // ---- loading, nothing, errors ----
 
 export function Loading() {
-    // Most answers come at once, so the words appear only after a moment (by the style sheet).
+    // Most answers come immediately, so the words appear only after a moment (by the style sheet).
     return html`<p class="loading" role="status">Loading…</p>`;
 }
 
@@ -165,10 +165,10 @@ export function Dialog({ title, close, children }) {
 
 export function Page({ title, state, note, actions, children }) {
     const heading = useRef();
-    // At once: a later change of the focus could take it away from what a user has chosen meanwhile.
+    // Immediately: a later change of the focus could take it away from what a user has chosen meanwhile.
     useLayoutEffect(() => {
         document.title = `${title} – ferry`;
-        heading.current.focus({ preventScroll: true }); // so that a screen reader begins with the new view
+        heading.current.focus({ preventScroll: true }); // so that a screen reader starts with the new view
     }, [title]);
     return html`<header class="page-head">
             <div>

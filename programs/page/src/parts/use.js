@@ -33,7 +33,7 @@ export function useAsked(ask, about, when = []) {
 // Reads `url`, or nothing if it is null.
 export const useAnswer = (url, when) => useAsked(async () => url && get(url), [url], when);
 
-// Calls `work` now and then again, each time after the last call has ended, while the page is visible.
+// Calls `work` now and then again, each time after the last call has finished, while the page is visible.
 export function useRepeated(work, ms, when = []) {
     useEffect(() => {
         let timer;

@@ -12,7 +12,7 @@ const DAY = 24 * 3600 * 1000;
 const PERIODS = [['1', 'Last 24 hours'], ['7', 'Last 7 days'], ['30', 'Last 30 days'], ['all', 'All retained entries']];
 const COLUMNS = [{ name: 'Time' }, { name: 'User' }, { name: 'Action' }, { name: 'Result' }];
 
-// The server begins with the oldest change.
+// The server starts with the oldest change.
 async function readPeriod(days) {
     const all = [];
     let page;

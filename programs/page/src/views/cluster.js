@@ -12,7 +12,7 @@ import { Card, Facts, Icon, Loading, Page, Problem, State } from '../parts/ui.js
 
 const ROLES = { leader: 'Leader', voter: 'Voter', learner: 'Learner', leaving: 'Leaving', joining: 'Joining' };
 
-// How many entries it lacks of the longest log.
+// How many entries it is missing from the longest log.
 function behind(member, longest) {
     if (member.match === null) return '–';
     const missing = longest - member.match;

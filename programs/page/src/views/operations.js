@@ -1,4 +1,4 @@
-// Changes that take a while: what is under way, and how the others have ended.
+// Changes that take a while: what is under way, and how the others ended.
 import { html } from '../html.js';
 import { get, path, query, request } from '../http.js';
 import { machines } from '../live.js';

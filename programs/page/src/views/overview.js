@@ -13,7 +13,7 @@ import { Empty, Loading, Page, State, tone } from '../parts/ui.js';
 import { Use } from './host.js';
 import { MachineRows, newMachineButton } from './machines.js';
 
-const SHOWN = 8; // machines on a host's card
+const SHOWN = 8; // machines on a host's network interface
 
 // Those that need attention come first.
 const ORDER = ['bad', 'warn', 'busy', 'ok', 'off'];

@@ -6,7 +6,7 @@ import { to } from '../router.js';
 import { useTopic } from '../topic.js';
 import { Bar, Card, Empty, Loading, Page, Table } from '../parts/ui.js';
 
-const SHOWN = 20; // hosts that lack something
+const SHOWN = 20; // hosts that are missing something
 
 // Returns [[name, [[host, thing]...]]...], by name.
 function gather(all, pick, nameOf) {
