@@ -116,7 +116,7 @@ fi
 errors=$(sed -n '/"errors": \[$/,/^ *\]/s/^ *"\(.*\)",\{0,1\}$/\1/p' $result)
 # A script that calls reboot terminates cloud-init with SIGTERM, which newer versions record as an error.
 case $errors in sys.exit*) ! is_stopping || exit $ASK_AGAIN ;; esac
-[ -n "$errors" ] || errors=$(errors_before_reboot)
+[ -n "$errors" ] || errors=$(errors_before_reboot; cat /run/ferry-user-data-error)
 if [ -n "$errors" ]; then
     touch $reported
     printf '%s\n' "$errors" | head -n 10 | cut -c 1-300 | sed 's/^/cloud-init: error: /'

@@ -222,7 +222,7 @@ apply_seed() { # LOGIN_USER
     if ! grep -q 'prepare_login [^ ]* [0-9a-f]* inherited' "$seed/vendor-data"; then
         [ -e "$cloud/instances/$UUID/sem/consume_data" ] || ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" ||
             touch /run/ferry-user-data-ignored # for boot_result.sh
-    elif [ -d "$cloud/instances/$UUID/sem" ]; then
+    elif [ -d "$cloud/instances/$UUID/sem" ] && [ ! -e "$cloud/instances/$UUID/ferry-digest" ]; then
         # If cloud-init failed before the boot hooks, its later stages would apply their defaults over the original's settings.
         cp "$cloud/instances/$old"/sem/* "$cloud/instances/$UUID/sem" || :
     fi

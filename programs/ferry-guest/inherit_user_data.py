@@ -6,6 +6,7 @@ The seed adds the #part-handler line and defines SEED, which holds the original 
 
 import base64
 import logging
+import os
 import subprocess
 
 SEED = globals()["SEED"]
@@ -18,27 +19,36 @@ def list_types():
 
 
 def call_shell(function):
-    subprocess.call(["sh", "-c", SEED["script"] + function])
+    if subprocess.call(["sh", "-c", SEED["script"] + function]) != 0:
+        raise RuntimeError(function + " failed")
 
 
-def append_parts(datasource, original):
-    """Extends the message that cloud-init is iterating over. Its own parser handles gzip, MIME and #include."""
-    message = datasource.get_userdata()
-    if len(message.get_payload()) > 1:  # cached from an earlier boot
-        return
-    try:
-        message.attach(datasource.ud_proc.process(original))
-    except Exception as error:  # cloud-init's own warning would omit the reason
-        logging.getLogger(__name__).error("cannot apply the inherited user data: %s", error)
+def apply_original(cloud):
+    original = base64.b64decode(SEED["original"])
+    # The digest, `cloud-init query` and the user's scripts all read this file.
+    with open(cloud.get_ipath("userdata_raw"), "wb") as file:
+        file.write(original)
+    call_shell("resume_user_data")
+    # Extend the message that cloud-init is iterating over. Its own parser handles gzip, MIME and #include.
+    message = cloud.datasource.get_userdata()
+    if len(message.get_payload()) == 1:  # otherwise, the parts are cached from an earlier boot
+        message.attach(cloud.datasource.ud_proc.process(original))
+
+
+def report(cloud, error):
+    """cloud-init treats a handler's failure as a warning, so boot_result.sh has to fail the boot of an unconfigured disk."""
+    text = "cannot apply the inherited user data: %s" % error
+    logging.getLogger(__name__).error(text)
+    if not os.path.exists(cloud.get_ipath("sem") + "/config_users_groups"):
+        with open("/run/ferry-user-data-error", "w") as file:
+            file.write(text)
 
 
 def handle_part(cloud, content_type, _filename, _payload, _frequency):
     if content_type == "__begin__":
-        original = base64.b64decode(SEED["original"])
-        # The digest, `cloud-init query` and the user's scripts all read this file.
-        with open(cloud.get_ipath("userdata_raw"), "wb") as file:
-            file.write(original)
-        call_shell("resume_user_data")
-        append_parts(cloud.datasource, original)
+        try:
+            apply_original(cloud)
+        except Exception as error:
+            report(cloud, error)
     elif content_type == "__end__":  # the built-in handler has already written cloud-config.txt
         call_shell("drop_inherited_identity")

@@ -172,7 +172,7 @@ copy_markers() { # MARKER...
         case ${marker##*/} in
         config_ssh | config_set?hostname) ;; # these provide the new identity
         config_runcmd) ;;                    # only writes the script that scripts_user runs
-        *) cp "$marker" $instance/sem ;;
+        *) [ ! -f "$marker" ] || cp "$marker" $instance/sem || return ;;
         esac
     done
 }
@@ -204,7 +204,7 @@ instances_to_resume() {
 resume_user_data() {
     record_user_data
     for earlier in $(instances_to_resume); do
-        copy_markers "$earlier"/sem/*
+        copy_markers "$earlier"/sem/* || return
     done
 }
 

@@ -120,4 +120,9 @@ ferry exec hooked sh -c 'echo "vendor_data: {enabled: false}" >/etc/cloud/cloud.
 require "a clone boots with vendor data disabled" boot_clone hooked hookless
 says "and only repeats bootcmd" 0 "*hookless: hook file script packed hooked hookless" ferry ssh hookless "$history"
 check "a copy of a copy has the unmodified user data" cmp packed guests/hookless/var/lib/cloud/instances/"$(ferry inspect hookless | jq -r .uuid)"/user-data.txt
+
+printf '#include\nfile:///missing\n' >included
+require "a machine has user data that can't be downloaded" ferry create $debian_image --user-data included --name included
+require "and is cloned before its first boot" ferry clone included --name unconfigured
+says "the clone doesn't count as ready" 1 "*error:*inherited user data*/missing*" ferry wait --ready unconfigured
 finish
