@@ -224,7 +224,7 @@ static bool acceptor_advance(struct acceptor *g, struct pending *pending,
     }
     if (g->params.token[0] && !same_token(g->params.token, hello->token)) {
         acceptor_refuse(g, pending, "invalid token",
-                        "invalid token (use the one printed by `ferry receive`)");
+                        "invalid token. Use the token printed by `ferry receive`");
         return false;
     }
     return true;

@@ -281,8 +281,8 @@ int channel_check_peer(const struct channel *channel, const char *wanted, struct
         tls_subject_is(&subject, wanted))
         return 0;
     return error_set(err, EACCES,
-                     "TLS: the peer's certificate was rejected: it belongs to '%s' (expected %s). "
-                     "Hosts removed from the cluster are no longer accepted",
+                     "the peer's TLS certificate was rejected: it belongs to '%s' (expected %s). "
+                     "Check whether that host was removed from the cluster",
                      subject.name, wanted);
 }
 

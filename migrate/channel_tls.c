@@ -113,16 +113,16 @@ int channel_tls_shake(struct channel_tls *t, struct error *err)
     }
     int failed = t->send_error < 0 ? t->send_error : t->receive_error;
     if (failed < 0)
-        return error_set(err, -failed, "TLS: %s%s", strerror(-failed),
+        return error_set(err, -failed, "TLS handshake failed: %s%s", strerror(-failed),
                          failed == -ECONNRESET || failed == -EPIPE ? OTHER_SIDE : "");
     channel_tls_flush(t); // sends the alert
     if (code == GNUTLS_E_UNEXPECTED_PACKET || code == GNUTLS_E_UNEXPECTED_PACKET_LENGTH ||
         code == GNUTLS_E_PREMATURE_TERMINATION)
-        return error_set(err, EPROTO, "TLS: %s" OTHER_SIDE, gnutls_strerror(code));
+        return error_set(err, EPROTO, "TLS handshake failed: %s" OTHER_SIDE, gnutls_strerror(code));
     char text[TLS_FAILURE_SIZE];
     tls_describe_failure(t->session, code, text);
     return error_set(err, code == GNUTLS_E_CERTIFICATE_VERIFICATION_ERROR ? EACCES : EPROTO,
-                     "TLS: %s", text);
+                     "TLS handshake failed: %s", text);
 }
 
 static int make_session(struct channel_tls **out, int fd, const struct tls_credentials *credentials,

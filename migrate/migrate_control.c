@@ -424,8 +424,13 @@ static int snapshot_check(const struct migrate_control *mc, struct error *err)
         return error_set(err, EBUSY, "a migration or snapshot of this machine is in progress");
     if (change_control_check(mc->machine, err) != 0)
         return error_prefix(err, "cannot take a snapshot");
-    return machine_config_check_no_shares(machine_config(mc->machine),
-                                          "cannot snapshot the machine while it's running", err);
+    const struct machine_config *config = machine_config(mc->machine);
+    if (config->share_count)
+        return error_set(err, ENOTSUP,
+                         "cannot snapshot the machine while it's using shared folder '%s'. Stop it "
+                         "first: ferry stop %s",
+                         config->shares[0].path, config->name);
+    return 0;
 }
 
 static int snapshot_check_backup(const struct migrate_control *mc, const json_t *params,

@@ -348,8 +348,8 @@ int source_prepare(struct migration_source *s, struct error *err)
         // certificate.
         if (s->params.tls && (rc == -EKEYREJECTED || rc == -ECONNRESET || rc == -EPIPE))
             rc = error_set(err, -rc,
-                           "TLS: the destination closed the connection and may have rejected this "
-                           "host's certificate. Check its log");
+                           "the destination closed the TLS connection and may have rejected this "
+                           "host's certificate. Check the ferry log on the destination");
     }
     if (rc == 0) {
         // The target has already checked the major version.

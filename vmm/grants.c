@@ -110,7 +110,7 @@ int grants_add_directory(void *to, const char *text, struct error *err)
     if (grants->directory_count == GRANTS_ALLOWED_LIMIT)
         return error_set(err, EINVAL, "too many directories (maximum: %d)", GRANTS_ALLOWED_LIMIT);
     if (stat(text, &st) != 0)
-        return error_set_errno(err, errno, "'%s'", text);
+        return error_set_errno(err, errno, "cannot access '%s'", text);
     if (!S_ISDIR(st.st_mode))
         return error_set(err, ENOTDIR, "'%s' is not a directory", text);
     grants->directories[grants->directory_count++] = text;
@@ -337,8 +337,8 @@ static int grants_apply_format(const struct grants *grants, const struct disk_co
 {
     if (granted && granted->is_qcow2 != is_qcow2)
         return error_set(err, EINVAL,
-                         "format mismatch: disk%u is %s, but '%s' isn't. If they're the same file, "
-                         "add ,format=%s",
+                         "disk%u is %s, but '%s' was specified with a different format. If that "
+                         "file is the same disk, add ,format=%s to its --disk option",
                          disk->number, is_qcow2 ? "qcow2" : "raw", granted->path,
                          is_qcow2 ? "qcow2" : "raw");
     if (!is_qcow2)
@@ -445,11 +445,11 @@ static int apply_net(const struct grants *grants, const struct offered_nic *offe
     // An option that only changes a NIC's ports must not let the guest reach more than before.
     if (granted && !grants->config && granted->kind == NET_USER && !granted->allow &&
         offered->allow.unchecked && *offered->allow.unchecked)
-        return error_set(
-            err, EACCES,
-            "net%u has allow rules, but --net net%u=user doesn't specify any. Add rules such as "
-            ",allow=none, or lift the restrictions with ,allow=internet,allow=private",
-            net->number, net->number);
+        return error_set(err, EACCES,
+                         "net%u has allow rules, but --net net%u=user doesn't specify any. Add a "
+                         "rule such as ,allow=none to that option. To lift the restrictions, add "
+                         ",allow=internet,allow=private",
+                         net->number, net->number);
     if (!granted && offered->kind == NET_SOCKET &&
         is_allowed(grants, offered->interface.unchecked, true, path))
         granted = &allowed;

@@ -223,8 +223,10 @@ int host_memory_check(const struct host_tuning *tuning, uint64_t bytes, const ch
     host_memory_close(&host);
     if (bytes <= (uint64_t)MAX(pool.available - pool.margin, 0) || !pool.name)
         return 0;
-    host_memory_refuse(&pool, err);
-    return error_prefix(err, "%s %s", who_needs, units_format_size(bytes, needed, sizeof(needed)));
+    struct error why;
+    host_memory_refuse(&pool, &why);
+    return error_set(err, ENOMEM, "%s %s, but %s", who_needs,
+                     units_format_size(bytes, needed, sizeof(needed)), why.message);
 }
 
 uint64_t host_memory_figure(const char *key)

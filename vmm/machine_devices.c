@@ -232,7 +232,7 @@ static int duplicate_for_locks(struct machine *m, unsigned index, struct error *
         m->base_fds[index] = fcntl(fds[BLOCK_IN_BASE], F_DUPFD_CLOEXEC, 0);
     bool failed = m->lock_fds[index] < 0 || (fds[BLOCK_IN_MAP] >= 0 && m->map_fds[index] < 0) ||
                   (has_base && m->base_fds[index] < 0);
-    return failed ? error_set_errno(err, errno, "disk '%s'", m->config.disks[index].path) : 0;
+    return failed ? error_set_errno(err, errno, "cannot use '%s'", m->config.disks[index].path) : 0;
 }
 
 int machine_devices_add_disk(struct machine *m, unsigned index, struct block_backend *connected,

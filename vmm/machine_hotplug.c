@@ -129,7 +129,7 @@ static int add_disk_device(struct machine *m, unsigned index, const struct block
         return rc;
     rc = block_files_duplicate(files, own);
     if (rc < 0)
-        return error_set_errno(err, -rc, "disk '%s'", disk->path);
+        return error_set_errno(err, -rc, "cannot access disk '%s'", disk->path);
     rc = machine_devices_add_disk(m, index, connected, err);
     if (rc == 0)
         rc = finish_add(m, id, err);
@@ -379,7 +379,7 @@ int machine_resize_disk(struct machine *m, const char *id, uint64_t *size, struc
     const struct disk_config *disk = &m->config.disks[index];
     int fd = m->lock_fds[index];
     if (fstat(fd, &st) < 0)
-        return error_set_errno(err, errno, "disk '%s'", disk->path);
+        return error_set_errno(err, errno, "cannot access disk '%s'", disk->path);
     if (disk->is_qcow2)
         st.st_size = (off_t)m->disks[index]->size;
     struct block_map_header map = {0};

@@ -764,8 +764,8 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
     else
         snprintf(out, RUNTIME_DEATH_SIZE,
-                 "died without a message: either it was killed (by kill -9 or the OOM killer; "
-                 "check dmesg) or the host went down");
+                 "died without a message: either it was killed or the host went down. To check for "
+                 "the OOM killer, run: dmesg");
     return log_fd >= 0;
 }
 

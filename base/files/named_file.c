@@ -18,7 +18,7 @@ int named_file_open(const char *path, struct error *err)
     auto_close int found = path_open(resolved, O_PATH | O_CLOEXEC, 0);
     snprintf(own, sizeof(own), "/proc/self/fd/%d", found);
     const int fd = found < 0 ? -1 : open(own, O_RDONLY | O_NOCTTY | O_CLOEXEC);
-    return fd < 0 ? error_set_errno(err, errno, "'%s'", path) : fd;
+    return fd < 0 ? error_set_errno(err, errno, "cannot open '%s'", path) : fd;
 }
 
 int named_file_read(const char *path, size_t limit, char **text, size_t *length, struct error *err)

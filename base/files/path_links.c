@@ -354,9 +354,10 @@ int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links,
     json_auto_t *found = links ? json_incref(links) : json_array();
     const int r = path_links_trace(path, resolved, found);
     if (r)
-        return error_set_errno(err, -r, "'%s'", path);
+        return error_set_errno(err, -r, "cannot access '%s'", path);
     const char *escape = path_links_find_escape(found, resolved);
-    return escape ? error_set(err, ELOOP, "'%s': " GUESTS_LINK, path, basename(escape)) : 0;
+    return escape ? error_set(err, ELOOP, "cannot use '%s': " GUESTS_LINK, path, basename(escape))
+                  : 0;
 }
 
 // ---- additions ----

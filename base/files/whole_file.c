@@ -77,7 +77,7 @@ int whole_file_check_kind(const char *path, const char *magic, const char *kind,
     if (fd == -ELOOP && lstat(path, &st) == 0 && S_ISLNK(st.st_mode))
         return 0; // at most the link is replaced
     if (fd == -ELOOP)
-        return error_set_errno(err, ELOOP, "'%s'", path);
+        return error_set_errno(err, ELOOP, "cannot write '%s'", path);
     ssize_t length = (ssize_t)strlen(magic);
     if (fd >= 0 && read(fd, start, sizeof(start)) >= length &&
         memcmp(start, magic, (size_t)length) == 0)

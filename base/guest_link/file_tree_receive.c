@@ -328,7 +328,7 @@ static int tree_receive_top(struct tree_receiver *t, struct tree_entry *entry)
     if (!exists)
         tree_limit_space(t, parent);
     auto_close int dir = open(parent, O_PATH | O_DIRECTORY | O_CLOEXEC);
-    return dir < 0 ? error_set_errno(t->err, errno, "'%s'", parent)
+    return dir < 0 ? error_set_errno(t->err, errno, "cannot open directory '%s'", parent)
                    : tree_receive_entry(t, dir, entry, 0);
 }
 

@@ -42,7 +42,7 @@ static int tree_open_source(struct tree_source *source, int dir, const char *nam
                             bool follows, struct error *err)
 {
     if (fstatat(dir, name, &source->st, follows ? 0 : AT_SYMLINK_NOFOLLOW) != 0)
-        return error_set_errno(err, errno, "'%s'", name);
+        return error_set_errno(err, errno, "cannot access '%s'", name);
     const bool is_directory = S_ISDIR(source->st.st_mode);
     if (!is_directory && !S_ISREG(source->st.st_mode))
         return 0;

@@ -45,7 +45,7 @@ int own_program_find(const char *name, const char *purpose, char path[PATH_MAX],
             own_program_is_installed(path, length))
             return 0;
     return error_set(err, ENOENT,
-                     "cannot find %s (which %s) in '%.*s' or '%.*s%s'. To install it along with "
-                     "ferry, run: make install",
+                     "cannot find %s, the program that %s. Looked in '%.*s' and '%.*s%s'. To "
+                     "install it, run `make install` in ferry's source tree",
                      name, purpose, length, own, length, own, directories[1]);
 }

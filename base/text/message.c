@@ -4,7 +4,7 @@
 #include <string.h>
 #include <sys/param.h>
 
-enum { SHORTEST_WORD = 60 };
+enum { WORD_LIMIT = 60 };
 #define OUTER "cannot "
 #define INNER "failed to "
 
@@ -72,7 +72,7 @@ void message_fit(char *text, size_t capacity, size_t size)
         char *word = text;
         // Paths near the end are kept whole, because they may be part of a command to copy.
         const size_t longest = message_find_longest(text, text + length - size / 2, &word);
-        if (longest > SHORTEST_WORD)
+        if (longest > WORD_LIMIT)
             message_cut_middle(word, longest, MIN(excess, longest / 4), MESSAGE_GAP);
         else
             message_cut_middle(text, length, excess, " " MESSAGE_GAP " ");

@@ -21,7 +21,7 @@ int tls_stream_connect(struct tls_stream *stream, const char *host, const char *
 {
     struct resolved found;
     if (!resolve_host(host, port, 0, &found))
-        return error_set(err, EHOSTUNREACH, "%s:%s: %s", host, port, found.failure);
+        return error_set(err, EHOSTUNREACH, "cannot resolve %s:%s: %s", host, port, found.failure);
     int fd = -EHOSTUNREACH;
     for (unsigned i = 0; i < found.count && fd < 0; i++)
         fd = tcp_connect(&found.addresses[i].any, found.addresses[i].length, deadline);

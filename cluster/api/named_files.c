@@ -117,9 +117,10 @@ static int named_file_check(struct file_search *search, const struct resource *f
     if (disk && state != FILE_MISSING)
         search->found |= UINT32_C(1) << file->disk;
     if (state == FILE_QCOW2 && disk && !disk->base && !disk->is_raw)
-        return error_set(err, EINVAL,
-                         "it looks like a qcow2 image, but clusters require raw disks. Convert it "
-                         "with `qemu-img convert -O raw`, or add ,format=raw if it really is raw");
+        return error_set(
+            err, EINVAL,
+            "it looks like a qcow2 image, but clusters require raw disks. Convert it with "
+            "`qemu-img convert -O raw`. If it really is raw, add ,format=raw to its --disk option");
     return 0;
 }
 

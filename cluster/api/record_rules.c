@@ -108,7 +108,7 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
                           "writing to '%s' would corrupt a disk used by '%s'%s. Use a copy, add "
-                          "',ro', or remove the disk from that machine",
+                          "',ro' to --disk, or remove the disk from that machine",
                           path, other->machine.name,
                           ran ? ", which needs it as a backing file" : "");
     }

@@ -25,14 +25,13 @@ void lost_writes_stop_member(struct member *member, const char *what)
     // that.
     if (host_file_write(member->options.directory, MARKER_FILE, text, &err))
         log_error("%s", err.message);
-    member_end(
-        member, EUCLEAN,
-        "%s. Other members rely on that data, so it isn't safe to continue. Remove this member "
-        "(`ferry cluster store members remove %016" PRIx64
-        "`, or `ferry cluster remove` for a host), empty '%s', and rejoin as a new member. If it "
-        "was the only voter, restore the cluster from a backup instead, with `ferry cluster "
-        "restore`",
-        text, member->id, member->options.directory);
+    member_end(member, EUCLEAN,
+               "%s. Other members rely on that data, so it isn't safe to continue. Remove this "
+               "member with `ferry cluster store members remove %016" PRIx64
+               "` (for a host, use `ferry cluster remove`). Then empty '%s' and rejoin as a new "
+               "member. If this member was the only voter, restore the cluster from a backup "
+               "instead, with `ferry cluster restore`",
+               text, member->id, member->options.directory);
 }
 
 int lost_writes_check(const char *directory, struct error *err)
@@ -44,8 +43,8 @@ int lost_writes_check(const char *directory, struct error *err)
     return error_set(
         err, EUCLEAN,
         "cannot start the member in '%s': its disk lost data that other members rely on (see "
-        "'%s'). Remove it from the cluster (`ferry cluster store members remove`, or `ferry "
-        "cluster remove` for a host), empty the directory, and rejoin as a new member",
+        "'%s'). Remove the member with `ferry cluster store members remove` (for a host, use "
+        "`ferry cluster remove`). Then empty the directory and rejoin as a new member",
         directory, path);
 }
 

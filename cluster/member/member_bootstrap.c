@@ -250,7 +250,9 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
     if (!r)
         status = bootstrap_send_request(member, client, secret, request.certificate, &answer, err);
     if (!r && status == STORE_DENIED)
-        r = error_set(err, EACCES, "the token is invalid, expired or already used");
+        r = error_set(err, EACCES,
+                      "the token is invalid, expired or already used. To create a new one, run "
+                      "`ferry cluster token` on a cluster host");
     else if (!r && status == STORE_UNKNOWN)
         r = error_set(err, EAGAIN,
                       "no response from %s. Try again with the same token, which is still valid "
@@ -295,7 +297,8 @@ int member_join(struct member *member, struct error *err)
             "missing token in '%s'. To print the full join command, run: ferry cluster token",
             o->join);
     if (!at)
-        return error_set(err, EINVAL, "missing address in '%s': expected TOKEN@HOST:PORT", o->join);
+        return error_set(err, EINVAL, "missing address or token in '%s': expected TOKEN@HOST:PORT",
+                         o->join);
     if (!strchr(at, ':'))
         return error_set(err, EINVAL, "missing port in '%s': expected TOKEN@HOST:PORT", at + 1);
     size_t length = (size_t)(at - o->join);

@@ -234,7 +234,7 @@ static int balance_count_unplaced(struct planner *b, struct known_host *target)
     for (unsigned i = 0; i < b->fullest_count; i++)
         if (b->fullest[i] != target)
             hosts[count++] = b->fullest[i];
-    const int r = capacity_play_losses_of(b->p, hosts, count, capacity_tally_loss, &tally);
+    const int r = capacity_simulate_losses_of(b->p, hosts, count, capacity_tally_loss, &tally);
     return r ? r : (int)tally.unplaced;
 }
 

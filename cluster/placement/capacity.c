@@ -217,10 +217,10 @@ static bool capacity_restart_machine(struct placement *p, struct known_machine *
     return false;
 }
 
-static int capacity_play_loss(struct placement *p, const struct capacity_word *words,
-                              struct known_host *host,
-                              void (*visit)(void *opaque, const struct capacity_loss *loss),
-                              void *opaque)
+static int capacity_simulate_loss(struct placement *p, const struct capacity_word *words,
+                                  struct known_host *host,
+                                  void (*visit)(void *opaque, const struct capacity_loss *loss),
+                                  void *opaque)
 {
     struct capacity_loss loss = {.host = host->name};
     const bool was_healthy = host->healthy;
@@ -251,24 +251,25 @@ static int capacity_play_loss(struct placement *p, const struct capacity_word *w
     return 0;
 }
 
-int capacity_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
-                            void (*visit)(void *opaque, const struct capacity_loss *loss),
-                            void *opaque)
+int capacity_simulate_losses_of(struct placement *p, struct known_host *const *hosts,
+                                unsigned count,
+                                void (*visit)(void *opaque, const struct capacity_loss *loss),
+                                void *opaque)
 {
     auto_free struct capacity_word *words = capacity_count_words(p);
     int r = words ? 0 : -ENOMEM;
     placement_link_machines(p);
     for (unsigned i = 0; i < count && !r; i++)
         if (hosts[i]->healthy || hosts[i]->first_machine)
-            r = capacity_play_loss(p, words, hosts[i], visit, opaque);
+            r = capacity_simulate_loss(p, words, hosts[i], visit, opaque);
     return r;
 }
 
-int capacity_play_losses(struct placement *p,
-                         void (*visit)(void *opaque, const struct capacity_loss *loss),
-                         void *opaque)
+int capacity_simulate_losses(struct placement *p,
+                             void (*visit)(void *opaque, const struct capacity_loss *loss),
+                             void *opaque)
 {
-    return capacity_play_losses_of(p, p->hosts, p->host_count, visit, opaque);
+    return capacity_simulate_losses_of(p, p->hosts, p->host_count, visit, opaque);
 }
 
 static void capacity_find_fate(void *opaque, const struct capacity_loss *loss)
@@ -279,7 +280,7 @@ static void capacity_find_fate(void *opaque, const struct capacity_loss *loss)
             strcpy(fate->reason, loss->stranded[i].reason);
 }
 
-int capacity_play_fate(struct placement *p, const char *id, struct capacity_fate *fate)
+int capacity_simulate_fate(struct placement *p, const char *id, struct capacity_fate *fate)
 {
     const struct known_machine *m = placement_find_machine(p, id);
     if (!m)
@@ -287,7 +288,7 @@ int capacity_play_fate(struct placement *p, const char *id, struct capacity_fate
     struct known_host *host = m->at;
     *fate = (struct capacity_fate){placement_word_text(p, m->name), host ? host->name : "", ""};
     if (host)
-        return capacity_play_losses_of(p, &host, 1, capacity_find_fate, fate);
+        return capacity_simulate_losses_of(p, &host, 1, capacity_find_fate, fate);
     strcpy(fate->reason, "no host can run it");
     return 0;
 }
@@ -332,12 +333,12 @@ int capacity_admit(struct placement *p, const char *id, char reason[CAPACITY_REA
         return 0;
     int r = capacity_place_last(p, m, reason);
     if (!r)
-        r = capacity_play_losses(p, capacity_tally_loss, &with);
+        r = capacity_simulate_losses(p, capacity_tally_loss, &with);
     if (r || !with.unplaced)
         return r;
     if (!with.lacks_capacity) {
         placement_remove_machine(p, id);
-        r = capacity_play_losses(p, capacity_tally_loss, &without);
+        r = capacity_simulate_losses(p, capacity_tally_loss, &without);
         if (r || with.unplaced <= without.unplaced)
             return r;
     }

@@ -30,9 +30,9 @@ struct capacity_loss {
 int capacity_anticipate(struct placement *placement);
 // Plays the loss of each host that is healthy or has machines, in the order of their names. The
 // placement is the same afterwards. Returns 0 or -ENOMEM.
-int capacity_play_losses(struct placement *placement,
-                         void (*visit)(void *opaque, const struct capacity_loss *loss),
-                         void *opaque);
+int capacity_simulate_losses(struct placement *placement,
+                             void (*visit)(void *opaque, const struct capacity_loss *loss),
+                             void *opaque);
 
 // What the loss of its host means for one machine. The names belong to the placement.
 struct capacity_fate {
@@ -41,7 +41,7 @@ struct capacity_fate {
 };
 
 // Plays the loss of the host of the machine `id`, which should run. Returns 0, -ENOENT or -ENOMEM.
-int capacity_play_fate(struct placement *placement, const char *id, struct capacity_fate *fate);
+int capacity_simulate_fate(struct placement *placement, const char *id, struct capacity_fate *fate);
 // Decides whether a cluster that keeps capacity may start the machine `id`, which the placement has
 // already. It may not if afterwards a loss would leave any machine without capacity, or more
 // machines than before without a host for other reasons. Calls capacity_anticipate(). Returns 0,

@@ -164,10 +164,11 @@ void decide_rate_hosts(struct placement *p, struct known_machine *m);
 // pools in working order. The machine has no host, and no disks to copy.
 bool placement_has_hosts(const struct placement *p, const struct known_machine *m, unsigned count);
 
-// Like capacity_play_losses(), for these hosts.
-int capacity_play_losses_of(struct placement *p, struct known_host *const *hosts, unsigned count,
-                            void (*visit)(void *opaque, const struct capacity_loss *loss),
-                            void *opaque);
+// Like capacity_simulate_losses(), for these hosts.
+int capacity_simulate_losses_of(struct placement *p, struct known_host *const *hosts,
+                                unsigned count,
+                                void (*visit)(void *opaque, const struct capacity_loss *loss),
+                                void *opaque);
 // Sums up the machines that losses would leave without a place, although they aren't bound.
 struct capacity_tally {
     unsigned unplaced;

@@ -559,7 +559,7 @@ static int survey_probe(const struct survey *survey, json_t **result, struct err
     const bool is_file =
         file[0] == '/' && fnmatch("/dev/!(shm)/*", file, FNM_EXTMATCH | FNM_PATHNAME) != 0;
     if (fd < 0 && (fd != -ENOENT || (file[0] && !is_file)))
-        return error_set_errno(err, -fd, "'%s'", file); // a volume may only be inactive
+        return error_set_errno(err, -fd, "cannot open '%s'", file); // a volume may only be inactive
     disk_epoch_examine(file, &evidence);
     const enum file_state state = fd < 0                                      ? FILE_MISSING
                                   : evidence.status == DISK_EVIDENCE_CLAIMED  ? FILE_CLAIMED

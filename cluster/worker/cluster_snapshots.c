@@ -408,7 +408,7 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
                 disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
                 r = error_set(err, EINVAL,
                               "'%s' wasn't disk%u when the snapshot was taken. Use `ferry set` to "
-                              "reattach the original file or remove this one",
+                              "reattach the original file or remove the disk",
                               now->path, then->number);
         } else if (!may_be_partial) {
             r = error_set(err, ENODEV,

@@ -118,13 +118,13 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
     if (block_overlay_map_path(path, map) == 0 && stat(map, &st) == 0 && st.st_size &&
         block_overlay_find_kind(path, NULL) < 0)
         return error_set(err, EEXIST,
-                         "cannot create disk image '%s': an unrelated file exists at its map path "
-                         "'%s'. Move that file first",
+                         "cannot create disk image '%s': ferry needs the path '%s' for the disk's "
+                         "map, but an unrelated file exists there. Move that file first",
                          path, map);
     if (!base) { // after a crash, there may be a map without an image
         const int r = block_overlay_map_path(path, map) == 0 ? path_remove(map) : 0;
         if (r && r != -ENOENT)
-            return error_set_errno(err, -r, "'%s'", map);
+            return error_set_errno(err, -r, "cannot remove '%s'", map);
         return set_size(fd, path, size, err);
     }
     int kind = block_overlay_find_kind(base, err);
@@ -146,7 +146,7 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
 static int block_create_finish(int fd, const char *unfinished, const char *path, const char *base,
                                uint64_t size, bool marks, struct error *err)
 {
-    int r = ftruncate(fd, 0) < 0 ? error_set_errno(err, errno, "'%s'", unfinished)
+    int r = ftruncate(fd, 0) < 0 ? error_set_errno(err, errno, "cannot truncate '%s'", unfinished)
                                  : block_create_fill(fd, path, base, size, marks, err);
     if (r < 0)
         return r;

@@ -185,10 +185,12 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
         return error_set_errno(err, -rc, "cannot lock disk image '%s'", path);
     char holder[80];
     block_image_find_holder(fd, read_only, holder, sizeof(holder));
-    return error_set(err, EAGAIN, "disk image '%s' is %s by %s. Stop that machine first%s", path,
-                     read_only ? "locked for writing" : "in use",
-                     holder[0] ? holder : "another process (possibly on another host)",
-                     read_only ? "" : ", or add ',ro' on both machines to share it read-only");
+    return error_set(
+        err, EAGAIN,
+        "disk image '%s' is %s by %s. Stop the machine or program that's using the image%s", path,
+        read_only ? "locked for writing" : "in use",
+        holder[0] ? holder : "another process (possibly on another host)",
+        read_only ? "" : ". To share it read-only, add ',ro' to --disk on both machines");
 }
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)

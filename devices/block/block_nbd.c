@@ -449,7 +449,7 @@ static int wait_for_connection(struct block_nbd *n, const struct time_limit *lim
         }
     }
     return fd >= 0 ? fd
-                   : error_set(err, ENOTCONN, "disk '%s': %s", n->address,
+                   : error_set(err, ENOTCONN, "cannot open disk '%s': %s", n->address,
                                text[0] ? text : "the server is unreachable");
 }
 
@@ -459,7 +459,8 @@ static int handshake(struct block_nbd *n, const struct time_limit *limit, struct
     if (fd < 0 || n->is_closed)
         return fd;
     if (begin_handshake(n, fd) < 0)
-        return error_set(err, EIO, "disk '%s': %s", n->address, nbd_library.nbd_get_error());
+        return error_set(err, EIO, "cannot open disk '%s': libnbd reported \"%s\"", n->address,
+                         nbd_library.nbd_get_error());
     while (!nbd_library.nbd_aio_is_ready(n->handle)) {
         int wait = next_wait(limit);
         if (wait == 0)
@@ -470,8 +471,11 @@ static int handshake(struct block_nbd *n, const struct time_limit *limit, struct
         if (nbd_library.nbd_poll(n->handle, wait) < 0 || nbd_library.nbd_aio_is_dead(n->handle) ||
             nbd_library.nbd_aio_is_closed(n->handle)) {
             const char *why = nbd_library.nbd_get_error();
-            return error_set(err, EIO, "disk '%s': %s", n->address,
-                             why ? why : "the server closed the connection");
+            return why ? error_set(err, EIO, "cannot open disk '%s': libnbd reported \"%s\"",
+                                   n->address, why)
+                       : error_set(err, EIO,
+                                   "cannot open disk '%s': the server closed the connection",
+                                   n->address);
         }
     }
     const char *why = check_export(n, true);

@@ -83,11 +83,11 @@ int block_nbd_parse(const char *address, struct block_nbd_endpoint *endpoint, st
                                                      : parse_unix(address + 11, endpoint);
     if (fits && !strchr(endpoint->export_name, '%') && !strchr(endpoint->export_name, '?'))
         return 0;
-    return tls ? error_set(
-                     err, EINVAL,
-                     "invalid NBD TLS address '%s': expected nbds://HOST[:PORT][/EXPORT] with "
-                     "?tls-certificates=/DIRECTORY, or nbds://USER@HOST...?tls-psk-file=/FILE",
-                     address)
+    return tls ? error_set(err, EINVAL,
+                           "invalid NBD TLS address '%s': expected "
+                           "nbds://HOST[:PORT][/EXPORT]?tls-certificates=/DIRECTORY or "
+                           "nbds://USER@HOST...?tls-psk-file=/FILE",
+                           address)
                : error_set(err, EINVAL,
                            "invalid NBD address '%s': expected nbd://HOST[:PORT][/EXPORT] or "
                            "nbd+unix:///[EXPORT]?socket=/PATH",

@@ -41,7 +41,7 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
     // After a crash, there may be a map without an image.
     r = path_remove(name);
     if (r && r != -ENOENT)
-        return error_set_errno(err, -r, "'%s'", name);
+        return error_set_errno(err, -r, "cannot remove '%s'", name);
     int fd = path_open(name, O_RDWR | O_CREAT | O_EXCL | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     r = fd < 0 ? fd : block_map_write_header(fd, &header);
     cleanup_close(&fd);

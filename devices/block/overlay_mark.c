@@ -128,12 +128,12 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     const off_t end = lseek(reading, 0, SEEK_END);
     const int64_t found = end < 0 ? -errno : overlay_mark_find(reading, (uint64_t)end, &map->id);
     if (found == -ENODATA)
-        return error_set(
-            err, ENODATA,
-            "overlay '%s' was truncated or replaced by another program. Delete its .map file only "
-            "if you overwrote it with a standalone image. Otherwise, restore a snapshot or backup, "
-            "or recover the data with: ferry disk export --salvage %s recovered.img",
-            path, path);
+        return error_set(err, ENODATA,
+                         "overlay '%s' was truncated or replaced by another program. If you "
+                         "overwrote it with a standalone image, delete its .map file. Otherwise, "
+                         "keep the .map file and restore a snapshot or backup. To recover the "
+                         "remaining data, run: ferry disk export --salvage %s recovered.img",
+                         path, path);
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);
     const uint64_t size = overlay_disk_size((uint64_t)end);

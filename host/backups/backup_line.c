@@ -99,11 +99,11 @@ int backup_line_continue(const struct backup_head *head, const struct machine_co
     if (!has_successor)
         snprintf(reason, sizeof(reason), "with changes to disk%u that are missing here",
                  stale->number);
-    return error_set(
-        err, ESTALE,
-        "this copy of the machine is stale: the latest backup (%.8s%s%s) came from another copy "
-        "%s. Remove this copy or, to make it authoritative, back it up once with --declare-real",
-        json_field_text(head->summary, "id"), *host ? ", from " : "", host, reason);
+    return error_set(err, ESTALE,
+                     "this copy of the machine is stale: the latest backup (%.8s%s%s) came from "
+                     "another copy %s. Remove the stale copy. To make it authoritative instead, "
+                     "back it up once with --declare-real",
+                     json_field_text(head->summary, "id"), *host ? ", from " : "", host, reason);
 }
 
 struct backup_line backup_line_take_over(const json_t *newest, const struct machine_lineage *copy,

@@ -81,8 +81,9 @@ static int making_refuse_twin(const struct making *m, const json_t *newest, stru
         saved_migration_read(home->runtime_dir, owner) == SAVED_MIGRATED)
         return 0;
     return error_set(err, ESTALE,
-                     "'%s' has the same UUID as '%s' and would supersede that machine's backups. "
-                     "Use a different repository, back up a clone (ferry clone %s), or remove '%s'",
+                     "'%s' has the same UUID as '%s', so its backups would supersede that "
+                     "machine's. Use a different repository, or run `ferry clone %s` and back up "
+                     "the clone. You can also remove '%s' if you no longer need it",
                      name, owner, name, owner);
 }
 

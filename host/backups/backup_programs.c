@@ -373,7 +373,8 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         // The reason is the last line, so cut off the unused part of the log, a memfd.
         (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
-        return error_set(err, EIO, "rclone failed: %s%s", reason, rclone_advise(reason));
+        return error_set(err, EIO, "rclone failed with the message \"%s\"%s", reason,
+                         rclone_advise(reason));
     } while (retry_pause(&retry));
     return error_set(err, ETIMEDOUT, "timed out after %d seconds waiting for rclone to connect",
                      RCLONE_START_SECONDS);
@@ -442,9 +443,11 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
             ? programs_cut_line(programs_read_log(route->rclone_log, "", log), "ERROR : ")
             : NULL;
     if (line && strstr(line, DEAD_PROXY))
-        line = REDIRECTED;
-    return error_set(err, cause.code, "repository '%s': %s%s%s", route->target->location,
-                     cause.message, line ? "; rclone: " : "", line ? line : "");
+        return error_set(err, cause.code, "repository '%s': %s: " REDIRECTED,
+                         route->target->location, cause.message);
+    return error_set(err, cause.code, "repository '%s': %s%s%s%s", route->target->location,
+                     cause.message, line ? ". rclone reported \"" : "", line ? line : "",
+                     line ? "\"" : "");
 }
 
 // ---- restic ----
@@ -476,8 +479,12 @@ static int restic_explain_failure(const char *command, int status, int log, cons
     programs_read_log(log, secret, text);
     // Before version 0.17, restic has no exit status for this.
     const char *holder = programs_cut_line(text, "is already locked ");
+    char pid[11], host[65];
+    if (holder && sscanf(holder, "%*[^P]PID %10s on %64s", pid, host) == 2)
+        return error_set(err, EBUSY, "locked by process %s on host '%s'. " RESTIC_LOCK_ADVICE, pid,
+                         host);
     if (holder)
-        return error_set(err, EBUSY, "already locked %s. " RESTIC_LOCK_ADVICE, holder);
+        return error_set(err, EBUSY, "locked by another process. " RESTIC_LOCK_ADVICE);
     if (strstr(text, DEAD_PROXY))
         return error_set(err, EIO, "restic %s failed: " REDIRECTED, command);
     if (restic_lacks_memory(log))
@@ -492,7 +499,7 @@ static int restic_explain_failure(const char *command, int status, int log, cons
             "restic %s was killed, possibly because the host ran out of memory. Check dmesg",
             command);
     const char *reason = programs_cut_line(text, "Fatal: ");
-    return error_set(err, EIO, "restic %s failed: %s", command,
+    return error_set(err, EIO, "restic %s failed with the message \"%s\"", command,
                      reason  ? reason
                      : *text ? programs_cut_line(text, "")
                              : "unknown error");

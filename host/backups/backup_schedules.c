@@ -28,7 +28,7 @@ static int backup_schedules_open(const char *runtime_dir, bool for_change, struc
     r = for_change ? data_dir_create(path) : 0;
     int directory = r ? -1 : open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (directory < 0)
-        return error_set_errno(err, r ? -r : errno, "'%s'", path);
+        return error_set_errno(err, r ? -r : errno, "cannot open '%s'", path);
     if (for_change)
         flock(directory, LOCK_EX); // NFS can't lock directories
     return directory;

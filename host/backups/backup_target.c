@@ -45,8 +45,8 @@ int backup_target_check(const char *location, struct error *err)
         return error_set(
             err, EINVAL,
             "the repository location must not contain credentials, because other users can see "
-            "command lines. Set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD, set "
-            "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or use an SSH key");
+            "command lines. For REST, set RESTIC_REST_USERNAME and RESTIC_REST_PASSWORD. For S3, "
+            "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. For SFTP, use an SSH key");
     json_auto_t *utf8 = json_string(location);
     if (!utf8 || fnmatch(forms, location, FNM_EXTMATCH) != 0 ||
         fnmatch("*[[:cntrl:]]*", location, 0) == 0)

@@ -170,8 +170,8 @@ static int incoming_disks_judge(const struct inventory *inventory,
         return INCOMING_NEW;
     if (refusal)
         return error_set(err, EEXIST,
-                         "cannot copy disk%u over '%s' on the destination: %s. Move the file "
-                         "aside, or allow overwriting it: ferry disk outdate %s",
+                         "cannot copy disk%u over '%s' on the destination: %s. Move that file "
+                         "aside, or allow overwriting it with: ferry disk outdate %s",
                          disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
     if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)
         return (int)incoming_disks_find_way(old);
@@ -195,7 +195,7 @@ static int incoming_disks_find_free_path(const struct inventory_machine *machine
             return 0;
         snprintf(path + length, PATH_MAX - length, ".%u", number);
     }
-    return error_set_errno(err, ENAMETOOLONG, "'%s'", path);
+    return error_set_errno(err, ENAMETOOLONG, "cannot create '%s'", path);
 }
 
 int incoming_disks_choose(struct incoming_disks *incoming, const struct inventory *inventory,

@@ -246,7 +246,7 @@ static int inventory_read_saved(const struct inventory *inventory,
         r = inventory_read_entry(machine, json_array_get(copies, i), &moved, &why);
     if (!r || r == -ENOMEM)
         return r;
-    error_prefix(&why, "'%s'", path);
+    error_prefix(&why, "cannot read '%s'", path);
     machine->damage = why;
     while (machine->disk_count)
         inventory_free_disk(&machine->disks[--machine->disk_count]);
@@ -266,7 +266,7 @@ static int inventory_read_document(const struct inventory *inventory,
     struct error why = {0};
     int r = snprintf(path, sizeof(path), "%s/%s", machine->directory, file) < PATH_MAX
                 ? relocation_read(inventory->root, path, &document, &why)
-                : error_set_errno(&why, ENAMETOOLONG, "'%s'", machine->directory);
+                : error_set_errno(&why, ENAMETOOLONG, "cannot read '%s'", machine->directory);
     if (r == -ENOENT || r == -ENOTDIR)
         return -ENOENT;
     const json_t *config_json = json_object_get(document, "description") ?: document;

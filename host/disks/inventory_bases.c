@@ -7,8 +7,8 @@
 #include "vmm/qcow2/qcow2_chain.h"
 
 #define WOULD_DESTROY(WHAT)                                                                        \
-    "writing to '%s' would corrupt " WHAT                                                          \
-    " '%s', which uses it as a backing file. Use a copy, add ',ro', or "
+    "writing to '%s' would corrupt " WHAT " '%s', which uses it as a backing file. Use a copy of " \
+                                          "the file, or append ',ro' to its path. Alternatively, "
 
 bool inventory_needs_base(const char *path, const char *base)
 {
@@ -58,11 +58,10 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
             continue;
         inventory_name_disk(machine, disk, name);
         if (is_used)
-            return error_set(
-                err, EBUSY,
-                WOULD_DESTROY(
-                    "disk") "remove the disk (ferry set %s --remove disk%d, then ferry disk rm)",
-                path, name, machine->name, disk->number);
+            return error_set(err, EBUSY,
+                             WOULD_DESTROY("disk") "detach the disk with `ferry set %s --remove "
+                                                   "disk%d`, then remove it with `ferry disk rm`",
+                             path, name, machine->name, disk->number);
         return error_set(err, EBUSY, WOULD_DESTROY("disk") "remove the disk: ferry disk rm %s",
                          path, name, name);
     }

@@ -16,10 +16,11 @@
 static int inventory_refuse_incomplete(const struct inventory_machine *machine, const char *path,
                                        struct error *err)
 {
-    return error_set(err, ESTALE,
-                     "'%s' is a partial copy from an unfinished migration of '%s' to this host. "
-                     "Retry the migration, or remove the machine from this host: ferry rm %s",
-                     path, machine->name, machine->name);
+    return error_set(
+        err, ESTALE,
+        "disk '%s' is only a partial copy because machine '%s' didn't finish migrating to this "
+        "host. Retry the migration. To discard the incomplete machine instead, run: ferry rm %s",
+        path, machine->name, machine->name);
 }
 
 static int inventory_check_file(const struct inventory_machine *machine,
@@ -34,11 +35,12 @@ static int inventory_check_file(const struct inventory_machine *machine,
     if (force || wanted->read_only || disk->read_only || disk->made_by_ferry ||
         disk->state == DISK_STATE_SHARED || disk->state == DISK_STATE_DETACHED)
         return 0;
-    return error_set(err, EBUSY,
-                     "'%s' %s an old copy, because machine '%s' migrated to another host. Migrate "
-                     "the machine back, or stop tracking the file: ferry disk rm %s",
-                     wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
-                     machine->name, inventory_name_disk(machine, disk, name));
+    return error_set(
+        err, EBUSY,
+        "'%s' %s an old copy, because machine '%s' migrated to another host. Migrate the machine "
+        "back. To use the file anyway, first make ferry stop tracking it: ferry disk rm %s",
+        wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is", machine->name,
+        inventory_name_disk(machine, disk, name));
 }
 
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
@@ -173,11 +175,12 @@ static int inventory_check_not_left_behind(const char *root, const char *owner, 
         (disk->state != DISK_STATE_OLD && !disk->is_touched))
         return r;
     return error_set(err, EBUSY,
-                     "'%s' is an old copy, because '%s' migrated and returned without this disk. "
-                     "To use it anyway, add ',ro', or first run: ferry disk %s %s%s",
+                     "'%s' is an old copy, because machine '%s' migrated away and returned without "
+                     "this disk. To attach it read-only, append ',ro' to its path. To write to it, "
+                     "first run: ferry disk %s %s%s",
                      path, owner, disk->made_by_ferry ? "export" : "rm",
                      inventory_name_disk(machine, disk, name),
-                     disk->made_by_ferry ? " NEW-FILE" : " (which keeps the file)");
+                     disk->made_by_ferry ? " NEW-FILE" : " (this doesn't delete the file)");
 }
 
 static int inventory_check_not_old(const char *root, const char *name,
@@ -498,8 +501,8 @@ int inventory_check_removal(const struct inventory *inventory,
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(err, EBUSY,
                           "'%s' may be on another host and still using '%s', the only copy of its "
-                          "disk. Run `ferry disk move` on that host first. If the machine no "
-                          "longer exists anywhere, run: ferry disk rm %s",
+                          "disk. First run `ferry disk move` on the machine's current host. If the "
+                          "machine no longer exists anywhere, run: ferry disk rm %s",
                           machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&

@@ -93,10 +93,11 @@ int inventory_forget_mounts(const char *root, const char *name, struct error *er
 int inventory_check_storage(const struct inventory_disk *disk, struct error *err)
 {
     if (inventory_is_uncovered(disk))
-        return error_set(err, ENODEV,
-                         "'%s' isn't mounted, so '%s' may be an outdated copy. Mount the storage "
-                         "or, if you moved the disk there yourself, run `ferry start --force` once",
-                         disk->mount, disk->path);
+        return error_set(
+            err, ENODEV,
+            "'%s' isn't mounted, so '%s' may be an outdated copy. Mount the storage. If you moved "
+            "the disk to that path yourself, run `ferry start --force` once instead",
+            disk->mount, disk->path);
     if (disk->mount && disk->is_missing && !inventory_is_mount_point(disk->mount))
         return error_set(err, ENODEV, "'%s' isn't mounted, so '%s' is unavailable", disk->mount,
                          disk->path);
@@ -140,7 +141,7 @@ static int inventory_check_mounted_for(const char *root, const char *name, const
             continue;
         if (inventory_shares_mount(disk, path, directory) && inventory_check_storage(disk, NULL))
             return error_set(err, ENODEV,
-                             "'%s' holds a disk for '%s' but isn't mounted. Mount it or, if the "
+                             "'%s' holds a disk for '%s' but isn't mounted. Mount it first. If the "
                              "storage is permanently lost, run: mount --bind %s %s",
                              disk->mount, name, disk->mount, disk->mount);
     }

@@ -151,8 +151,8 @@ int inventory_check_readable(const struct inventory *inventory,
         const struct inventory_machine *machine = &inventory->machines[m];
         if (machine != except && machine->has_unknown_needs)
             return error_set(err, EBUSY,
-                             "cannot determine which files machine '%s' uses: %s. Repair or remove "
-                             "the affected files first",
+                             "cannot determine which files machine '%s' uses until its unreadable "
+                             "metadata is repaired or removed: %s",
                              machine->name, machine->damage.message);
     }
     return 0;

@@ -77,7 +77,7 @@ static int claim_epoch(const char *file, const struct lock_helper *helper,
 {
     auto_close int fd = path_open(file, O_RDWR | O_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "'%s'", file);
+        return error_set_errno(err, errno, "cannot open '%s'", file);
     ioctl(fd, BLKFLSBUF, 0);
     return disk_epoch_claim(fd, helper->path, &request->uuid, request->epoch, request->most,
                             request->create, err);

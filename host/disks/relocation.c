@@ -110,7 +110,7 @@ int relocation_apply(const struct relocation *moved, char **path, struct error *
     // Paths that a user specified are stored with their symbolic links resolved.
     auto_free char *resolved = realpath(moved->root, NULL);
     if (!resolved)
-        return error_set_errno(err, errno, "'%s'", moved->root);
+        return error_set_errno(err, errno, "cannot resolve '%s'", moved->root);
     r = relocation_apply_name(moved, moved->root, path, err);
     return r ? r : relocation_apply_name(moved, resolved, path, err);
 }

@@ -11,6 +11,7 @@
 #include "base/cleanup.h"
 #include "base/files/directory_names.h"
 #include "base/json_fields.h"
+#include "base/text/text_list.h"
 #include "base/text/word_distance.h"
 #include "host/images/store_internal.h"
 #include "host/images/verify/checksum_file.h"
@@ -224,6 +225,10 @@ static const char *find_similar(const struct catalogue *catalogue, const char *r
         for (size_t i = 0; i <= json_array_size(aliases); i++) {
             const char *word = i ? json_string_value(json_array_get(aliases, i - 1)) : name;
             unsigned distance = word ? word_distance(reference, word) : limit;
+            // Suggest "ubuntu" for "ubuntu:latest", and "ubuntu:24.04" for "24.04".
+            if (word && !best &&
+                (text_list_has(reference, ':', word) || text_list_has(word, ':', reference)))
+                best = word;
             if (distance < limit) {
                 limit = distance;
                 best = word;

@@ -77,9 +77,10 @@ static int convert_explain(const struct confined_program *program, const char *p
                          "out of disk space. Free some with `ferry prune images`, or use a "
                          "different --image-dir");
     if (r > 0)
-        return error_set(err, EINVAL, "%s failed: %s", name, program->complaint);
+        return error_set(err, EINVAL, "%s failed with the message \"%s\"", name,
+                         program->complaint);
     if (r && !err->code)
-        return error_set_errno(err, -r, "%s", name);
+        return error_set_errno(err, -r, "cannot run %s", name);
     return r;
 }
 
@@ -638,8 +639,8 @@ static int convert_check_content(const struct image_work *work, bool was_raw, ui
     if (was_raw)
         return error_set(
             err, EINVAL,
-            "the file ends in the middle of a partition or file system. Get a fresh copy or, if "
-            "the missing part is unused, extend the file with `truncate -s %llu`",
+            "the file ends in the middle of a partition or file system. Get a fresh copy. If the "
+            "missing part is unused, you can instead extend the file with `truncate -s %llu`",
             needed);
     image_report_note(c->report,
                       "the disk may be truncated: a partition or file system requires %llu bytes "

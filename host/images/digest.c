@@ -123,8 +123,8 @@ int digest_wait(struct digest_job *job, char *digest, struct image_report *repor
         // Don't print the actual checksum: it would leak information about a file that the caller
         // may not read.
         r = error_set(err, EBADMSG,
-                      "checksum mismatch (expected %.16s...): the download is corrupt or the "
-                      "server's copy is outdated. Try again later",
+                      "checksum mismatch (expected %.16s...). Either the download is corrupt or "
+                      "the server's copy is outdated. Try again later",
                       checksum->digits);
     if (!r)
         memcpy(digest, task->sha256.digits, IMAGE_DIGEST_SIZE);

@@ -162,7 +162,7 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
                          download_advise(code, status));
     if (code == CURLE_UNSUPPORTED_PROTOCOL)
         return error_set(err, EPROTONOSUPPORT, "cannot download '%s': only HTTPS is allowed", url);
-    return error_set(err, EIO, "cannot download '%s': %s%s", url,
+    return error_set(err, EIO, "cannot download '%s': curl reported \"%s\"%s", url,
                      curl_library.curl_easy_strerror(code), download_advise(code, status));
 }
 

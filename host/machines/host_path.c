@@ -109,7 +109,7 @@ int host_path_resolve_output(const char *path, const char *runtime_dir, const ch
         return r;
     const size_t used = strcmp(resolved, "/") == 0 ? 0 : strlen(resolved);
     if ((size_t)snprintf(resolved + used, PATH_MAX - used, "/%s", name) >= PATH_MAX - used)
-        return error_set_errno(err, ENAMETOOLONG, "'%s'", path);
+        return error_set_errno(err, ENAMETOOLONG, "cannot resolve '%s'", path);
     return 0;
 }
 
@@ -505,7 +505,7 @@ int host_path_open(struct host_path *place, const char *path, const struct machi
         length = (size_t)((const char *)memrchr(whole, '/', length) - whole);
         r = host_path_split(place, whole, length);
     }
-    return r ? error_set_errno(err, -r, "'%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot access '%s'", path) : 0;
 }
 
 static int host_path_refuse_link(const struct host_path *place, int dir, const char *name,
@@ -515,7 +515,7 @@ static int host_path_refuse_link(const struct host_path *place, int dir, const c
     if (fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || !S_ISLNK(st.st_mode))
         return 0;
     return place->is_shared ? error_set(err, ELOOP, GUESTS_LINK, name)
-                            : error_set_errno(err, ELOOP, "'%s'", name);
+                            : error_set_errno(err, ELOOP, "cannot access '%s'", name);
 }
 
 int host_path_open_parent(const struct host_path *place, bool creates, char name[NAME_MAX + 1],
@@ -526,8 +526,9 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
         const size_t length = strcspn(rest, "/");
         snprintf(name, NAME_MAX + 1, "%.*s", (int)length, rest);
         rest += length + strspn(rest + length, "/");
-        int r = length > NAME_MAX ? error_set_errno(err, ENAMETOOLONG, "'%s'", place->rest)
-                                  : host_path_refuse_link(place, dir, name, err);
+        int r = length > NAME_MAX
+                    ? error_set_errno(err, ENAMETOOLONG, "cannot access '%s'", place->rest)
+                    : host_path_refuse_link(place, dir, name, err);
         if (!r && !*rest)
             return dir;
         auto_close int above = dir;
@@ -537,9 +538,9 @@ int host_path_open_parent(const struct host_path *place, bool creates, char name
             return error_set_errno(err, errno, "cannot create '%s'", name);
         dir = openat(above, name, O_PATH | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC);
         if (dir < 0)
-            return error_set_errno(err, errno, "'%s'", place->rest);
+            return error_set_errno(err, errno, "cannot access '%s'", place->rest);
     }
-    return error_set_errno(err, errno, "'%s'", place->rest);
+    return error_set_errno(err, errno, "cannot access '%s'", place->rest);
 }
 
 static bool host_path_contains(const char *path, const char *pattern, const char *folder)
@@ -588,7 +589,7 @@ int host_path_check_tree(const char *path, const char *pattern, const char *runt
         return r;
     FTS *tree = fts_open((char *[]){top, NULL}, FTS_PHYSICAL | FTS_NOCHDIR, NULL);
     if (!tree)
-        return error_set_errno(err, errno, "'%s'", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     for (FTSENT *entry; !r && (entry = fts_read(tree));) {
         if (entry->fts_level == 1 && fnmatch(pattern, entry->fts_name, 0) != 0)
             fts_set(tree, entry, FTS_SKIP);

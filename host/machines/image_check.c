@@ -143,23 +143,23 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          struct error *err)
 {
     if (disk->base)
-        return error_set(
-            err, EINVAL,
-            "backing file '%s' must be raw, not %s. Convert it with `qemu-img convert -O raw`, or "
-            "boot a copy with `ferry run FILE`. To use it as raw data, add ',format=raw'",
-            disk->base, image_format_name(format));
+        return error_set(err, EINVAL,
+                         "backing file '%s' must be raw, not %s. Convert it with `qemu-img convert "
+                         "-O raw`, or boot a copy with `ferry run FILE`. To use it as raw data, "
+                         "add ',format=raw' to the --disk value",
+                         disk->base, image_format_name(format));
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
         return error_set(err, EINVAL,
-                         "'%s' is %s, not a disk image. Import it with `ferry run FILE`, or add "
-                         "',format=raw' to use it as raw data",
+                         "'%s' is %s, not a disk image. Import it with `ferry run FILE`. To use it "
+                         "as raw data, add ',format=raw' after its path",
                          disk->path,
                          format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a metadata file");
-    return error_set(
-        err, EINVAL,
-        "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img convert -O raw`, "
-        "or boot a copy with `ferry run FILE`. To use it as raw data, add ',format=raw'",
-        disk->path, image_format_name(format));
+    return error_set(err, EINVAL,
+                     "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img "
+                     "convert -O raw`, or boot a copy with `ferry run FILE`. To use it as raw "
+                     "data, add ',format=raw' after its path",
+                     disk->path, image_format_name(format));
 }
 
 // Even a disk in an unknown format must consist of whole sectors.
@@ -170,7 +170,7 @@ static int check_unknown(const struct disk_config *disk, int fd, struct error *e
                ? error_set(err, EINVAL,
                            "'%s' doesn't look like a disk image: it has no partition table or file "
                            "system, and its size isn't sector-aligned. To use it as raw data, add "
-                           "',format=raw'",
+                           "',format=raw' after its path",
                            disk->base ?: disk->path)
                : 0;
 }
@@ -189,15 +189,16 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     if (!is_raw && !disk->base && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)
-            return error_set(err, EINVAL,
-                             "disk image '%s' has a qcow2 header that a guest could have forged. "
-                             "Specify the format with ',format=qcow2' or ',format=raw'",
-                             disk->path);
+            return error_set(
+                err, EINVAL,
+                "disk image '%s' has a qcow2 header that a guest could have forged. Specify the "
+                "format by adding ',format=qcow2' or ',format=raw' after its path",
+                disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(err,
-                            "invalid disk image '%s' (add ',format=raw' to use it as raw data)",
-                            disk->base ?: disk->path);
+        return error_prefix(
+            err, "invalid disk image '%s' (add ',format=raw' after its path to use it as raw data)",
+            disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;
     if (r == -ENODATA && !is_raw)

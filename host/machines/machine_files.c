@@ -47,9 +47,9 @@ static int machine_files_check_disk(const struct disk_config *disk, struct error
                          "disk image '%s' not found. To set the root disk size, use --disk-size "
                          "%s. To add a disk, use --disk data.img,size=%s",
                          name, name, name);
-    return error_set(err, ENOENT, "cannot open disk image '%s': No such file or directory%s",
-                     disk->path,
-                     disk->read_only || disk->is_qcow2 ? "" : " (add ',size=20G' to create it)");
+    return error_set(
+        err, ENOENT, "cannot open disk image '%s': No such file or directory%s", disk->path,
+        disk->read_only || disk->is_qcow2 ? "" : ". To create it, add ',size=20G' after its path");
 }
 
 static int machine_files_check_net(const struct net_config *net, struct error *err)

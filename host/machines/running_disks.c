@@ -337,11 +337,10 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
         const struct disk_config *disk = &running->disks[i];
         if (!disk->read_only && running_disks_is_unlocked(disk) &&
             !running_disks_is_remounted(&files, disk->path))
-            return error_set(
-                err, ESTALE,
-                "'%s' is no longer the file the machine is writing to. Move the original back or, "
-                "if it was deleted, stop the machine to save its data",
-                disk->path);
+            return error_set(err, ESTALE,
+                             "'%s' is no longer the file the machine is writing to. Move the "
+                             "original back. If it was deleted, stop the machine to save its data",
+                             disk->path);
     }
     return 0;
 }

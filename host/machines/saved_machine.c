@@ -130,8 +130,8 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
                          "`ferry ps -a`). Choose another --name, or remove the copy: ferry rm %s",
                          name, name);
     return error_set(err, EEXIST,
-                     "machine '%s' already exists. Start it with `ferry start %s`, remove it with "
-                     "`ferry rm %s`, or choose another --name",
+                     "machine '%s' already exists. Choose another --name or, if it's stopped, "
+                     "start it with `ferry start %s` or remove it with `ferry rm %s`",
                      name, name, name);
 }
 

@@ -75,7 +75,7 @@ int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine,
     return error_set(
         err, EBUSY,
         "'%s' has saved memory that a disk change would invalidate. Start the machine first with "
-        "`ferry start %s` (or `virsh restore FILE` if you used `virsh save`)",
+        "`ferry start %s`. If you saved it with `virsh save`, use `virsh restore FILE` instead",
         machine, machine);
 }
 

@@ -171,7 +171,7 @@ static int read_network(const char *name, struct network *network, char director
     json_auto_t *object = json_load_file(path, 0, &fault);
     snprintf(network->name, sizeof(network->name), "%s", name);
     r = object ? from_json(network, object, err) : error_set(err, EINVAL, "%s", fault.text);
-    return r && err ? error_prefix(err, "'%s'", path) : r;
+    return r && err ? error_prefix(err, "cannot load '%s'", path) : r;
 }
 
 int network_read(struct network *network, const char *name, struct error *err)

@@ -155,7 +155,7 @@ static int let_others_pass(const char *directory, struct error *err)
         *slash = 0;
         bool is_own = (size_t)(slash - path) >= own_length;
         if (stat(path, &st) != 0)
-            return error_set_errno(err, errno, "'%s'", path);
+            return error_set_errno(err, errno, "cannot access '%s'", path);
         if (!(st.st_mode & S_IXOTH) && (!is_own || chmod(path, st.st_mode | S_IXOTH) != 0))
             return error_set(err, EACCES,
                              "the dnsmasq user can't access '%s'. To fix this, run: chmod o+x '%s'",
@@ -343,7 +343,8 @@ static int network_dns_spawn(const char *const *arguments, struct error *err)
     if (!status)
         return 0;
     program_read_reason(errors, reason, sizeof(reason));
-    return error_set(err, EIO, "dnsmasq failed: %s", *reason ? reason : "unknown error");
+    return error_set(err, EIO, "dnsmasq failed with the message \"%s\"",
+                     *reason ? reason : "unknown error");
 }
 
 static int networks_network_dns_start(const struct network *network, uint32_t router,

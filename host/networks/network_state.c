@@ -404,7 +404,7 @@ int network_apply(const struct network *network, const char *directory, unsigned
         r = error_set(
             err, EXDEV,
             "the network is up in the host's network namespace, but this command is running in a "
-            "different one. Run it without PrivateNetwork= or `ip netns exec`");
+            "different one. Run the command without PrivateNetwork= or `ip netns exec`");
     if (!r)
         r = network_watcher_start(err);
     if (r)

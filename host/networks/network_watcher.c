@@ -191,7 +191,7 @@ static int watcher_spawn(int lock, int *socket, struct error *err)
     if (r)
         return r;
     if (!realpath(relative, directory))
-        return error_set_errno(err, errno, "'%s'", relative);
+        return error_set_errno(err, errno, "cannot resolve '%s'", relative);
     const struct helper_request request = {.kind = &watcher_helper,
                                            .arguments = directory,
                                            .size = strlen(directory),

@@ -354,12 +354,12 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     uuid_format(&removal->machine, mark + strlen(mark));
     auto_close int fd = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC | O_NOFOLLOW, 0);
     if (fd < 0)
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot open '%s'", directory);
     // Use the open descriptor from here on, because a guest that can write to the pool could
     // replace the directory with a symbolic link.
     snprintf(opened, sizeof(opened), "/proc/self/fd/%d", fd);
     if (!pool_dir_has(opened, mark)) // an earlier machine with the same name created it
-        return errno == ENOENT ? 0 : error_set_errno(err, errno, "'%s'", directory);
+        return errno == ENOENT ? 0 : error_set_errno(err, errno, "cannot read '%s'", directory);
     int r = pool_dir_remove_disks(opened, removal, err);
     if (!r && pool_dir_has(opened, "/disk"))
         return 0; // the other files belong to the first disk
@@ -368,7 +368,7 @@ int pool_remove_directory(const char *directory, const struct pool_removal *remo
     for (size_t i = 0; i < sizeof(others) / sizeof(others[0]) && !r; i++)
         r = pool_dir_remove_file(opened, others[i], removal, err);
     if (r)
-        return error_prefix(err, "'%s'", directory);
+        return error_prefix(err, "cannot clean up '%s'", directory);
     // Files that users have put there are kept.
     r = path_remove_directory(directory);
     return !r || r == -ENOTEMPTY || r == -EEXIST

@@ -31,7 +31,7 @@ static int recognise_content(int fd, bool is_device, const char *path, enum boot
                          "system found. To attach it as a data disk, use --disk %s",
                          path, path);
     if (r)
-        return error_prefix(err, "'%s'", path);
+        return error_prefix(err, "cannot boot '%s'", path);
     *source = format == IMAGE_FORMAT_RAW      ? BOOT_SOURCE_DISK
               : format == IMAGE_FORMAT_CDROM  ? BOOT_SOURCE_CDROM
               : format == IMAGE_FORMAT_KERNEL ? BOOT_SOURCE_KERNEL
@@ -67,11 +67,11 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
             "file '%s' not found. To find an image, such as debian:12, run: ferry image search",
             text);
     if (fd < 0)
-        return error_set_errno(err, errno, "'%s'", text);
+        return error_set_errno(err, errno, "cannot open '%s'", text);
     struct stat st;
     int r = 0;
     if (fstat(fd, &st) != 0)
-        r = error_set_errno(err, errno, "'%s'", text);
+        r = error_set_errno(err, errno, "cannot read '%s'", text);
     else if (S_ISDIR(st.st_mode) && is_image_name(text))
         *source = BOOT_SOURCE_IMAGE; // a folder with this name, such as ferry's own "debian"
     else if (!S_ISREG(st.st_mode) && !S_ISBLK(st.st_mode))

@@ -147,7 +147,7 @@ static int rename_commit(struct renaming *n, struct error *err)
 {
     auto_close int directory = open(n->old_path, O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (directory < 0)
-        return error_set_errno(err, errno, "'%s'", n->old_path);
+        return error_set_errno(err, errno, "cannot open '%s'", n->old_path);
     auto_close int snapshots = openat(directory, "snapshots", O_RDONLY | O_DIRECTORY | O_CLOEXEC);
     if (snapshots >= 0 && flock(snapshots, LOCK_EX | LOCK_NB) != 0 && errno == EWOULDBLOCK)
         return error_set(err, EBUSY, "another command is using its snapshots. Try again later");

@@ -55,7 +55,7 @@ static int disk_move_choose_path(const char *from, const char *to, char path[PAT
         return error_set_errno(err, errno, "cannot access the parent directory of '%s'", to);
     if (snprintf(path, PATH_MAX, "%s%s%s", to, is_directory && to[1] ? "/" : "",
                  is_directory ? basename(from) : "") >= PATH_MAX)
-        return error_set_errno(err, ENAMETOOLONG, "'%s'", to);
+        return error_set_errno(err, ENAMETOOLONG, "cannot move the disk to '%s'", to);
     json_auto_t *utf8 = json_string(path);
     return utf8 ? 0 : error_set(err, EINVAL, "'%s' isn't valid UTF-8", path);
 }
@@ -145,8 +145,8 @@ static int disk_move_check(struct move *move, struct error *err)
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
         return error_set(err, EEXIST,
-                         "'%s' already exists. Choose another path or, if it's a copy you want to "
-                         "switch to, move '%s' aside first",
+                         "'%s' already exists. Choose another path. If that file is a copy of the "
+                         "disk and you want to switch to it, move the original '%s' aside first",
                          move->to, disk->path);
     if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
         return error_set(err, EINVAL,
@@ -207,7 +207,7 @@ static int disk_move_file(struct move *move, struct error *err)
     const char *from = move->disk->path;
     char map[PATH_MAX], new_map[PATH_MAX];
     if (block_overlay_map_path(from, map) || block_overlay_map_path(move->to, new_map))
-        return error_set_errno(err, ENAMETOOLONG, "'%s'", move->to);
+        return error_set_errno(err, ENAMETOOLONG, "cannot move the disk to '%s'", move->to);
     // A crash can leave a map or a backing record without its image.
     if (!move->is_there)
         disk_files_delete_moved(move->to, false, NULL);
@@ -334,10 +334,10 @@ static int disk_move_locked(struct move *move, struct error *err)
     if (r && disk_move_undo(move))
         return error_prefix(err, "cannot move the disk");
     if (r || snapshot_identify_disk(home, disk->path, &disk->identity, move->to, err) != 0)
-        return error_prefix(err,
-                            "moved the disk to '%s' but couldn't update its metadata (rerun the "
-                            "command if `ferry disk ls` still shows the old path)",
-                            move->to);
+        return error_set(err, err->code,
+                         "moved the disk to '%s' but couldn't update its metadata: %s. If `ferry "
+                         "disk ls` still shows the old path, rerun the command",
+                         move->to, err->message);
     return disk_files_delete_moved(disk->path, move->is_copied, err);
 }
 

@@ -187,8 +187,8 @@ static int receive_explain(const struct arriving_file *file, int result)
     struct error *err = &file->files->link->err;
     if (result == -EDQUOT)
         return error_set(err, EDQUOT,
-                         "the snapshot exceeds a quota, the tenant's --disk limit or this host's "
-                         "--new-disks limit");
+                         "the snapshot exceeds a storage limit. Check the destination's disk "
+                         "quotas, its --new-disks limit and the tenant's --disk limit");
     return result ? error_set_errno(err, -result, "cannot write its files") : 0;
 }
 

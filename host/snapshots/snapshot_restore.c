@@ -369,7 +369,7 @@ static int restore_write_record(const struct snapshot_restore *restore, const ch
         return r;
     auto_close int dir = path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
     if (dir < 0)
-        return error_set_errno(err, -dir, "'%s'", directory);
+        return error_set_errno(err, -dir, "cannot open '%s'", directory);
     snapshots_note_root(&restore->home, restore->record);
     r = snapshot_record_save(dir, name, restore->record);
     return r ? error_set_errno(err, -r, "cannot restore '%s'", restore->home.machine) : 0;

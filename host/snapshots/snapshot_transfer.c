@@ -50,7 +50,7 @@ void transfer_report(struct transfer_link *link)
 {
     char text[sizeof(link->err.message)];
     message_format(text, sizeof(text),
-                   "%s (to skip all snapshots, use `ferry migrate --no-snapshots`)",
+                   "%s. To skip all snapshots, use `ferry migrate --no-snapshots`",
                    link->err.message);
     transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
 }

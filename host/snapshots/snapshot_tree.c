@@ -246,7 +246,7 @@ int snapshot_tree_add_parents(int snapshots, json_t *top, const char *path, int 
         json_auto_t *child = record;
         record = tree_add_layer(snapshots, name, child, path, flags, layers, err);
         if (!record)
-            return error_prefix(err, "parent snapshot '%s'", name);
+            return error_prefix(err, "cannot read parent snapshot '%s'", name);
     }
     return 0;
 }

@@ -120,7 +120,7 @@ int snapshots_open(const struct snapshot_home *home, bool create, struct error *
     if (r && r != -EEXIST)
         return error_set_errno(err, -r, "cannot create '%s'", path);
     int fd = path_open(path, O_RDONLY | O_DIRECTORY | O_NOFOLLOW | O_CLOEXEC, 0);
-    return fd >= 0 ? fd : error_set_errno(err, -fd, "'%s'", path);
+    return fd >= 0 ? fd : error_set_errno(err, -fd, "cannot open '%s'", path);
 }
 
 int snapshots_lock(const struct snapshot_home *home, struct error *err)
@@ -490,7 +490,7 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
         r = fsync(copy->snapshots) != 0 ? -errno : 0;
     if (!r)
         r = snapshot_tree_set_present(copy->snapshots, copy->name);
-    return r ? error_set_errno(err, -r, "'%s'", copy->directory) : 0;
+    return r ? error_set_errno(err, -r, "cannot update '%s'", copy->directory) : 0;
 }
 
 int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)

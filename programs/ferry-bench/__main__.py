@@ -52,7 +52,8 @@ def publish(request, document, exports):
             # /dev/stdout, for one, leads to a link in /proc that stands for an open file.
             with resolved.open("w") if resolved.match("/proc/*/fd/*") else open_resolved(resolved, "w") as file:
                 file.write(make(document))
-    print(json.dumps(document) if request["format"] == "json" else tables.text(document), flush=True)
+    width = os.get_terminal_size().columns if sys.stdout.isatty() else None
+    print(json.dumps(document) if request["format"] == "json" else tables.text(document, width), flush=True)
 
 
 def bench(request):
@@ -75,6 +76,8 @@ def bench(request):
         write_whole(experiment.directory / name, make(document))
     publish(request, document, {"json": json.dumps, "csv": tables.summary_csv})
     experiment.save_state(finished_runs=request["runs"])
+    if len(request["arguments"]) > 2 and not all(map(results.good_runs, document["combinations"])):
+        print("note: each argument ran as a separate command. To run one command with arguments, put -- before it", file=sys.stderr)
     print(f"\nReport saved to {directory / 'report.html'}", file=sys.stderr)
     return int(any(row["failed"] or not row["values"] for row in document["rows"]))
 
@@ -100,7 +103,10 @@ def compare(request):
     if "regression" not in comparison:
         return 0
     for reason in comparison["regression"]["reasons"]:
-        complain(request, reason)
+        if comparison["regression"]["answer"] == regression.PASSED:
+            print(tables.printable(f"Regression check passed: {reason}"), file=sys.stderr)
+        else:
+            complain(request, reason)
     return regression.STATUSES[comparison["regression"]["answer"]]
 
 
@@ -125,7 +131,7 @@ def main():
             return request["usage-status"]
         return Failure.status
     except Exception as why:  # Python's own status would be 1, which means "worse"
-        complain(request, f"unexpected error (the benchmark's files may be corrupt): {why!r}")
+        complain(request, f"the benchmark's files may be corrupt. Python reported an unexpected error: {why!r}")
         return Failure.status
 
 

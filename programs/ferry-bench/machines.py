@@ -59,8 +59,9 @@ class Machines:
             for line in lines:
                 self.announce(line, stays=True)
         if process.returncode and check:
-            raise Failure(f"{what or f'`ferry {words[0]}`'} failed with status {process.returncode}: "
-                          + (last_words(errors or output) or "no output"))
+            printed = last_words(errors or output)
+            raise Failure(f"{what or f'`ferry {words[0]}`'} failed with status {process.returncode} and printed "
+                          + (f'"{printed}"' if printed else "nothing"))
         return output
 
     def ask(self, *words):

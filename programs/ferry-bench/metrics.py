@@ -67,7 +67,7 @@ def parse(option, text):
     if not pattern:
         require_jq(option)
     if not pattern and (trial := jq(source, "")).returncode == JQ_COMPILE_ERROR:
-        raise UsageError(f"--{option} {name}: {trial.stderr.splitlines()[0]}")
+        raise UsageError(f'the filter for --{option} {name} is invalid. jq reported "{trial.stderr.splitlines()[0]}"')
     return {"name": name, "better": better, "unit": "", "filter": source}
 
 

@@ -98,8 +98,8 @@ def read_parameters(request):
         if not re.fullmatch(r"[\w-]+", name) or name == "machine":
             raise UsageError(f"invalid parameter name '{name}'")
         if name not in request["run-options"] and not mentions(request, name):
-            raise UsageError(f"parameter '{name}' has no effect. Name it after a `ferry run` option that applies to clones, "
-                             f"or use {{{name}}} in the command")
+            raise UsageError(f"parameter '{name}' has no effect. Use {{{name}}} in the command, "
+                             "or name the parameter after a machine option such as 'cpus'")
     return dict(lists + [("command", list(scripts))] * (len(scripts) > 1))
 
 

@@ -86,7 +86,7 @@ def explain_undecided(row, limit, alpha, worse_alpha):
     found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for a confidence interval"
     advice = (f"About {runs} runs per benchmark would be needed to decide" if runs <= RUNS_LIMIT else
               f"Even {RUNS_LIMIT} runs wouldn't be enough, because the change is too close to the limit at this noise level")
-    return f"{row['metric']} for {row['label']} {found}. {advice}"
+    return f"metric '{row['metric']}' for {row['label']} {found}. {advice}"
 
 
 def decide(comparison, limit):
@@ -122,8 +122,7 @@ def decide(comparison, limit):
     if worse:
         return {"answer": WORSE, "reasons": worse}
     if not comparison["is_complete"]:
-        undecided.append("some runs failed, exited with a different status, started leaving processes behind or triggering kernel errors, "
-                         "or are missing from one of the benchmarks")
+        undecided.append("some runs failed or are missing, or the benchmarks differ in exit status, leftover processes or kernel errors")
     if undecided:
         return {"answer": UNDECIDED, "reasons": [f"the {limit * 100:g}% regression check is inconclusive: {each}" for each in undecided]}
     reason = f"no metric is worse by more than {limit * 100:g}%"

@@ -98,8 +98,8 @@ def judge(rows, alpha):
         if row["verdict"] in ("better", "no difference found") and (tail := regression.find_bad_runs(row, regression.WARNING_LIMIT)):
             warnings.append(regression.describe_bad_runs(row, tail))
         if difference.is_within_noise and (difference.noise or 0) > abs(difference.change or 0):
-            warnings.append(f"{row['metric']} for {row['label']}: the noise ({percent(difference.noise)}) is larger than "
-                            f"the difference ({percent(difference.change, '+')})")
+            warnings.append(f"{row['metric']} for {row['label']}: the spread between runs ({percent(difference.noise)} of the baseline) "
+                            f"is larger than the difference ({percent(difference.change, '+')})")
     for name in dict.fromkeys(row["metric"] for row in rows if not row["better"]):
         warnings.append(f"{name} has no verdict because ferry can't tell whether higher or lower is better. "
                         f"Use {name}:higher or {name}:lower in --metric")

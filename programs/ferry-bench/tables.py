@@ -98,7 +98,7 @@ def cells_of_row(document, row, headings):
         cells = estimate("median", "interval", summary)
     cells.update({kind: number(row[f"{kind}_time"]) for kind in ("user", "system") if f"{kind}_time" in row})
     cells.update(noise=percent(summary["noise"]) if len(row["values"]) > 1 else "",
-                 runs=str(len(row["values"])) + f", {row['failed']} failed" * bool(row["failed"]))
+                 runs=str(len(row["values"])) + f" ok, {row['failed']} failed" * bool(row["failed"]))
     if difference:
         cells["change"] = change(row, "change")
     if difference and difference["change_low"] is not None:
@@ -137,10 +137,14 @@ def baseline_note(document):
             f"To compare by another parameter, rerun the command with the same --out and add --baseline {others[0]}."]
 
 
-def text(document):
+def text(document, width=None):
+    """Tables wider than `width` omit their least important columns."""
     lines = []
     for metric in document["metrics"]:
         table = cells_of(document, metric)
+        for optional in (("user", "system"), ("p",), ("noise",)):
+            if width and sum(max(map(len, column)) + 2 for column in zip(*table)) > width:
+                table = list(zip(*(column for column in zip(*table) if column[0] not in optional)))
         formats = [f"{'<' if column[0] in ('', 'verdict') else '>'}{max(map(len, column))}" for column in zip(*table)]
         lines += [title_of(metric), *("  " + "  ".join(map(format, cells, formats)).rstrip() for cells in table), ""]
     return "\n".join(map(printable, [*lines, *baseline_note(document), *(f"warning: {warning}" for warning in document["warnings"])])).rstrip()

@@ -95,5 +95,7 @@ int user_become(const struct user *user, bool may_return, struct error *err)
     setenv("HOME", account->pw_dir, 1);
     setenv("USER", account->pw_name, 1);
     setenv("LOGNAME", account->pw_name, 1);
-    return chdir(account->pw_dir) == 0 || chdir("/") == 0 ? 0 : error_set_errno(err, errno, "'/'");
+    return chdir(account->pw_dir) == 0 || chdir("/") == 0
+               ? 0
+               : error_set_errno(err, errno, "cannot change to '/'");
 }

@@ -143,10 +143,11 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
                          sizeof(params->token) - 1);
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
     if (!params->token[0] && !params->tls && !receiver->insecure)
-        return error_set(err, EINVAL,
-                         "listening on '%s' would let anyone send a machine. Use a tls:// address, "
-                         "or pass --token auto or --insecure",
-                         receiver->listen);
+        return error_set(
+            err, EINVAL,
+            "listening on '%s' would let anyone send a machine. To authenticate senders, use a "
+            "tls:// address or --token auto. To accept the risk, pass --insecure",
+            receiver->listen);
     return 0;
 }
 
@@ -208,10 +209,11 @@ static int receiver_provide_boot_file(struct receiver *receiver, unsigned which,
         return -err->code;
     if (!is_unshared || access(path, F_OK) != 0 || machine_saving_is_same_image(image, path))
         return 0;
-    return error_set(err, EXDEV,
-                     "'%s' differs between the source and the destination. Replace or move the "
-                     "destination's copy, or restart the machine if you updated both",
-                     path);
+    return error_set(
+        err, EXDEV,
+        "'%s' differs between the source and the destination. Replace or move the destination's "
+        "copy. If you updated the file on both hosts, restart the machine instead",
+        path);
 }
 
 // Provides the read-only files of a cluster machine before anything opens them. A cloud-init seed

@@ -247,7 +247,7 @@ static void clone_report(const struct clone_batch *b)
         fprintf(
             stderr,
             "warning: ferry-guest isn't running, so the clones have the same addresses, hostname, "
-            "keys and RNG state as the original. Restart the clones, or use --disks-only\n");
+            "keys and entropy pool as the original. Restart the clones, or use --disks-only\n");
 }
 
 static int clone_from_template(struct clone_batch *b, struct error *err)

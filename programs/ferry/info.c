@@ -231,7 +231,7 @@ static void info_print_line(const char *label, const char *value)
 static void info_print(const json_t *machine, const struct machine_config *now)
 {
     static const struct table_column columns[] = {{.title = "DEVICE"},
-                                                  {.title = "KIND"},
+                                                  {.title = "TYPE"},
                                                   {.title = "SIZE", .right = true},
                                                   {.title = "DETAILS"},
                                                   {0}};

@@ -447,7 +447,7 @@ static int migrate_report_death(const char *name, int record, const struct commo
 {
     if (migration_record_read_state(record) != SAVED_MIGRATED)
         return machine_location_require(common->runtime_dir, name, NEED_GUEST, err)
-                   ?: error_prefix(err, "the machine stopped during migration");
+                   ?: error_prefix(err, "the machine stopped during the migration");
     output_stopped(name, "migrated", common->format);
     return 0;
 }
@@ -649,7 +649,7 @@ static int migrate_show_status(const struct runtime_dir *dir, const char *name, 
         r = control_client_call(client, "migrate.status", json_pack("{s:b}", "or_incoming", true),
                                 NULL, 0, ACCESS_TIMEOUT_MS, &status, err);
         if (r)
-            error_prefix(err, "'%s'", name);
+            error_prefix(err, "cannot show the migration status of '%s'", name);
     }
     control_client_close(client);
     // The machine's socket closes a moment before its process exits.

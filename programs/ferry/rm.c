@@ -39,7 +39,7 @@ static const struct option_spec options[] = {
                 "Remove all stopped machines that own no disks, except cluster machines",
                 .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("yes", struct rm_options, yes,
-                "Don't prompt before deleting snapshots or what may be the only copy of a disk",
+                "Skip the prompt for snapshots and for detached, diverged, shared or moved disks",
                 .letter = 'y'),
     FLAG_OPTION("force", struct rm_options, force,
                 "Kill running machines and ignore nonexistent ones", .letter = 'f'),
@@ -85,7 +85,7 @@ static int rm_ask(struct error *err)
 static void rm_print_snapshots(const char *machine, const json_t *names)
 {
     for (size_t i = 0; i < json_array_size(names); i++)
-        fprintf(stderr, "%s: deleting snapshot %s\n", machine,
+        fprintf(stderr, "%s: will delete snapshot %s\n", machine,
                 output_text(json_array_get(names, i)));
 }
 
@@ -97,14 +97,15 @@ static void rm_print_plan(const struct inventory_machine *machine)
         json_auto_t *path = json_string(disk->path);
         if (disk->is_forgotten || disk->is_missing || rm_is_out_of_reach(disk))
             continue;
-        const char *kept = disk->made_by_ferry ? "keeping shared disk" : "keeping your file";
+        const char *kept = disk->made_by_ferry ? "will keep shared disk" : "will keep your file";
+        const char *state = disk->state == DISK_STATE_CURRENT ? "" : disk_state_names[disk->state];
         // A user's file is only mentioned if it may be missing the guest's latest data.
         if (disk->made_by_ferry || disk_state_may_be_outdated(disk->state))
-            fprintf(stderr, "%s: %s %s (%s, %s)\n", machine->name,
-                    inventory_deletes_with(machine, disk) ? "deleting disk" : kept,
+            fprintf(stderr, "%s: %s %s (%s%s%s)\n", machine->name,
+                    inventory_deletes_with(machine, disk) ? "will delete disk" : kept,
                     output_text(path),
                     units_format_size(disk_stamp_read(disk->path).size, size, sizeof(size)),
-                    disk_state_names[disk->state]);
+                    *state ? ", " : "", state);
     }
     rm_print_snapshots(machine->name, machine->snapshots);
 }
@@ -117,10 +118,11 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
                          "may be deleted (see `ferry disk ls`). Pass --yes to continue",
                          name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
-        return error_set(err, EPERM,
-                         "'%s' holds the latest data for a disk you supplied or moved. Save it "
-                         "with `ferry disk export`, or pass --yes to delete it along with '%s'",
-                         disk->path, name);
+        return error_set(
+            err, EPERM,
+            "this would delete '%s', which holds the latest data of one of your own disks. Save "
+            "the disk with `ferry disk export`, or pass --yes to delete it along with '%s'",
+            disk->path, name);
     return error_set(err, EPERM,
                      "disk '%s' is in state '%s' and may be the only copy (see `ferry disk ls`). "
                      "Pass --yes to delete it along with '%s'",
@@ -303,7 +305,7 @@ static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
         const bool is_deleted = json_list_has_value(volumes, shown);
         if (!is_deleted && (config->disks[i].read_only || lost))
             continue;
-        fprintf(stderr, "%s: %s disk %s", name, is_deleted ? "deleting" : "keeping",
+        fprintf(stderr, "%s: %s disk %s", name, is_deleted ? "will delete" : "will keep",
                 output_text(shown));
         if (!is_deleted && json_string_length(host))
             fprintf(stderr, ", last used on host '%s'", output_text(host));
@@ -313,7 +315,7 @@ static void rm_print_cluster_disks(const struct rm_options *o, const char *name,
         fprintf(stderr, "warning: %s: removing the machine causes data loss. %s\n", name,
                 output_text(json_array_get(lost, i)));
     if (o->vm.all_disks)
-        fprintf(stderr, "%s: deleting all detached disks and diverged copies created by ferry\n",
+        fprintf(stderr, "%s: will delete all detached disks and diverged copies created by ferry\n",
                 name);
 }
 
@@ -495,7 +497,8 @@ const struct subcommand command_rm = {
     .name = "rm",
     .arguments = "NAME... | --all",
     .summary = "Remove stopped machines and the disks they own",
-    .details = "ferry lists the disks and snapshots it deletes. Files that you attached with "
+    .details = "The machine's own disks are normally deleted without a prompt, and ferry lists "
+               "what it deletes. Files that you attached with "
                "--disk are kept.",
     .examples = "# Remove a stopped machine\n"
                 "ferry rm web\n"

@@ -321,15 +321,16 @@ static int run_check_command(struct run_options *o, struct error *err)
     if (run_wants_shell(o) && o->new_machine.from_image)
         o->command.arguments = (char **)shell;
     else if (run_wants_shell(o))
-        return error_set(err, EINVAL,
-                         "-i and -t only apply to commands run in an image; the console is "
-                         "attached by default. For an initial RAM disk, use --initrd");
+        return error_set(
+            err, EINVAL,
+            "-i and -t only apply to commands run in an image. Omit both, because the console is "
+            "attached by default. If you meant an initial RAM disk, use --initrd");
     if (!o->command.arguments)
         return 0;
     if (!o->new_machine.from_image)
         return error_set(err, EINVAL,
-                         "cannot run '%s': commands require an image with cloud-init to start the "
-                         "guest agent. To create an image from a disk, use `ferry image import`%s",
+                         "cannot run '%s': commands require an image with cloud-init. To create an "
+                         "image from a disk, use `ferry image import`%s",
                          o->command.arguments[0],
                          o->command.options.interactive ? ". Note that -i isn't short for --initrd"
                                                         : "");
@@ -681,7 +682,7 @@ static int run_prepare_archive(struct run_options *o, const char *file, struct e
     // NOLINTNEXTLINE(clang-analyzer-core.NonNullParamChecker): the command has one argument
     snprintf(path, sizeof(path), "%s%s", strchr(file, '/') ? "" : "./", file);
     if (access(path, R_OK) != 0)
-        error_set_errno(err, errno, "'%s'", file);
+        error_set_errno(err, errno, "cannot read '%s'", file);
     else if (boot_source_recognise(path, &o->config, &source, err) != 0 ||
              source != BOOT_SOURCE_FORMAT)
         error_set(err, EINVAL, "'%s' is not an archive created by `ferry snapshot export`", file);

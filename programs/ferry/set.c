@@ -508,11 +508,11 @@ static void set_note_mounts(const struct change *change)
         for (unsigned k = 0; k < change->before.share_count; k++)
             is_new = is_new && strcmp(change->before.shares[k].tag, share->tag) != 0;
         if (is_new)
-            fprintf(stderr,
-                    "note: '%s' is mounted before the machine's command runs, or by `ferry wait "
-                    "--ready`. To mount it on every boot, add this to the guest's /etc/fstab: %s "
-                    "%s virtiofs nofail 0 0\n",
-                    share->path, share->tag, share->mount);
+            fprintf(
+                stderr,
+                "note: to mount '%s', run `ferry wait --ready %s` after the next start. To mount "
+                "it on every boot, add this to the guest's /etc/fstab: %s %s virtiofs nofail 0 0\n",
+                share->path, change->name, share->tag, share->mount);
     }
 }
 

@@ -73,8 +73,9 @@ static int await_server(const struct login_check *check, struct error *err)
                          name);
     if (!ssh_server_is_reachable(check->config))
         return error_set(err, ENETUNREACH,
-                         "'%s' isn't connected to a 'user' network or a network with DHCP (see "
-                         "`ferry net ls`). If you just added one, restart the machine",
+                         "'%s' isn't connected to a 'user' network or a network with DHCP, which "
+                         "`ferry ssh` requires. If you just added a NIC, restart the machine. To "
+                         "list networks, run: ferry net ls",
                          name);
     int r = login_check_await_server(check, err);
     if (!r && check->config->guest_program) // keeps the machine out of the cache of booted images
@@ -417,7 +418,8 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     for (size_t i = 0; i < count; i++) {
         if (ssh_split(arguments[i], name, &path) != from_machine)
             return options_usage_error(
-                command, "either all sources or the target must be a guest path, such as web:/srv");
+                command, "files can only be copied between the host and a guest, so either the "
+                         "source or the target must be a guest path, such as web:/srv");
         if (strcmp(arguments[from_machine ? count : i], "-") == 0)
             return options_usage_error(
                 command, "streaming an archive with '-' isn't supported. Use `ferry exec %s`",

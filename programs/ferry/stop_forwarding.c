@@ -38,7 +38,7 @@ static int stop_forwarding_in(const char *directory, char **names, int format, s
         if (!nic)
             return error_set(err, ENOENT,
                              "this host isn't forwarding traffic to '%s'. Check `ferry ps` on the "
-                             "host it migrated from",
+                             "machine's previous host",
                              *argument);
         stop_forwarding_choose(chosen, nic);
     }

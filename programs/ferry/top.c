@@ -215,7 +215,7 @@ static void top_print_table(const struct sample *sample, int sort, bool with_vcp
     size_t count = 0;
     char head[160];
     snprintf(head, sizeof(head), "%-24s %-8s %7s %7s %7s %9s %9s%s", "NAME", "STATE", "CPU%",
-             "SHARE%", "STEAL%", "EXITS/S", "WAKE99US", page->wide ? " BACKEND" : "");
+             "SHARE%", "STEAL%", "EXITS/S", "WAKE(us)", page->wide ? " BACKEND" : "");
     printf("%.*s%s", (int)page->columns, head, page->end);
     for (size_t i = 0; machines && i < sample->count; i++)
         if (sample->rows[i].vcpu < 0)
@@ -356,7 +356,8 @@ const struct subcommand command_top = {
     .name = "top",
     .arguments = "",
     .summary = "Show live CPU usage by machine and vCPU",
-    .details = "Press c, n, s or e to sort by CPU, name, steal time or exits. Press v to hide "
+    .details = "WAKE(us) is the 99th percentile of vCPU wake-up latency, in microseconds.\n\n"
+               "Press c, n, s or e to sort by CPU, name, steal time or exits. Press v to hide "
                "vCPUs and q to quit.",
     .examples = "# Print current CPU usage\nferry top --once\n",
     .options = options,

@@ -294,8 +294,9 @@ static const struct subcommand ferryd = {
 static int report_missing(const struct command_line *line, const char *name, const char *value)
 {
     if (line->file.path)
-        return options_usage_error(&ferryd, "--%s %s is required (or set `%s = ...` in '%s')", name,
-                                   value, name, line->file.path);
+        return options_usage_error(
+            &ferryd, "--%s %s is required. Pass it on the command line, or set `%s = ...` in '%s'",
+            name, value, name, line->file.path);
     return options_usage_error(&ferryd, "--%s %s is required", name, value);
 }
 

@@ -84,7 +84,7 @@ static int take_host_lock(struct host_daemon *daemon, struct error *err)
     daemon->lock_fd = openat(dir->fd, RUNTIME_DAEMON_LOCK,
                              O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, RUNTIME_SHARED_FILE_MODE);
     if (daemon->lock_fd < 0)
-        return error_set_errno(err, errno, "'%s/" RUNTIME_DAEMON_LOCK "'", dir->path);
+        return error_set_errno(err, errno, "cannot open '%s/" RUNTIME_DAEMON_LOCK "'", dir->path);
     if (fcntl(daemon->lock_fd, F_OFD_SETLK, &lock) != 0)
         return error_set(
             err, EBUSY,
@@ -101,7 +101,7 @@ static int lock_identity(struct host_daemon *daemon, const char *path, struct er
     struct stat file;
     daemon->identity_fd = open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW);
     if (daemon->identity_fd < 0 || fstat(daemon->identity_fd, &file))
-        return error_set_errno(err, errno, "'%s'", path);
+        return error_set_errno(err, errno, "cannot open '%s'", path);
     snprintf(daemon->lease.lock_id, sizeof(daemon->lease.lock_id), "%lx:%lx", file.st_dev,
              file.st_ino);
     if (fcntl(daemon->identity_fd, F_OFD_SETLK, &lock) != 0)

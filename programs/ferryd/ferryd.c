@@ -541,10 +541,9 @@ static int check_web(const struct daemon *daemon, const struct member_options *m
     if (!o->web && (o->web_certificate || o->web_key))
         return error_set(err, EINVAL, "--web-certificate and --web-key require --listen-web");
     if (o->web && !o->web_certificate && !member->tls_certificate)
-        return error_set(
-            err, EINVAL,
-            "--listen-web requires --web-certificate and --web-key because this host has no "
-            "certificate (it uses --insecure, or its cluster was created without certificates)");
+        return error_set(err, EINVAL,
+                         "--listen-web requires --web-certificate and --web-key because this host "
+                         "has no cluster certificate to use for HTTPS");
     return o->web ? front_check(&web, err) : 0;
 }
 

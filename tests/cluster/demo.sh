@@ -14,10 +14,14 @@ seconds_since() { # of date +%s%N
     awk "BEGIN { printf \"%.1f\", ($(date +%s%N) - $1) / 1e9 }"
 }
 
+shorten() { # to 100 columns, between words
+    sed -E '/.{101}/s/^(.{0,96}) .*/\1 .../'
+}
+
 table() {
-    on "$asked" cluster hosts 2>/dev/null | command cut -c1-100
+    on "$asked" cluster hosts 2>/dev/null | shorten
     echo
-    on "$asked" vm ls 2>/dev/null | command cut -c1-100
+    on "$asked" vm ls 2>/dev/null | shorten
 }
 
 paint() {
@@ -74,7 +78,8 @@ fi
 say "Cluster formed with three voters, so it can survive losing one host"
 
 new() {
-    on 1 vm create "$@" --kernel "$guest" --append "test=idle" --memory 64M --restart always
+    on 1 vm create "$@" --kernel "$guest" --append "test=idle" --memory 64M --restart always 2>"$work/output" ||
+        cat "$work/output" >&2
 }
 counter=$(new counter --with host:h2,soft=1000)
 new db-1 --label db --away label:db >/dev/null

@@ -45,7 +45,7 @@ ferryd_start 3 --role learner --join "$(token)"
 check "that is no report, unlike the return of a host" await missing_are h2
 check "which has ended its old machine" test -z "$(process_field "$late" 3 pid)"
 check "the status says what to do" status_warns "declare-dead h2"
-check "also about the other cluster" status_warns "(paris): copy clusters/"
+check "also about the other cluster" status_warns "(paris). Either copy clusters/"
 cp -a "$work/old1/clusters" "$work/data1"
 is_in_paris() { machine_field shop waits | grep -q "migrated to 'paris:' after the backup"; }
 check "which then says that it has a machine" await is_in_paris

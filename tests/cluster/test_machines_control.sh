@@ -48,13 +48,13 @@ check "and it runs" await machine_is web running
 weight() { # of the running process
     on "$1" vm stats web --format json | jq -r '.vcpus[0].weight'
 }
-check "the CPU weight changes while it runs" answers "^web: CPU time: now" on "$there" vm set web --cpu-weight 300
+check "the CPU weight changes while it runs" answers "^web: CPU time: effective now" on "$there" vm set web --cpu-weight 300
 check "in its process" test "$(weight "$there")" = 300
 check "and another setting doesn't reset it" eval 'on "$there" vm set web --cpu-cap 150% && test "$(weight "$there")" = 300'
 check "a setting that the running machine refuses is an error" refuses "invalid affinity 200" \
     on "$there" vm set web --cpu-affinity 200
 check "and isn't stored" test "$(on 1 vm show web --format json | jq -r '.description.cpu_time.affinity')" = null
-check "memory changes with the next start" answers "^web: memory 96 MiB: at the next start" \
+check "memory changes with the next start" answers "^web: memory 96 MiB: effective at the next start" \
     on "$there" vm set web --memory 96M
 sizes() {
     on "$1" vm show web --format json | jq -r '"\(.memory / 1048576) \((.next.memory // 0) / 1048576)"'
@@ -69,10 +69,10 @@ check "a path of this host alone is refused" refuses "absolute path" on "$there"
 
 # ---- devices while it runs ----
 disk=$shared/hot.img
-check "a disk is added at once" answers "^web: disk1 added: now" on "$there" set web --disk "$disk,size=16M"
+check "a disk is added at once" answers "^web: disk1 added: effective now" on "$there" set web --disk "$disk,size=16M"
 check "and the running machine has it" answers "^disk1 .*hot.img" on "$there" info web
 check "for its epoch" test -s "$disk.epoch"
-check "it is limited" answers "^web: disk1 I/O limits: now" on "$there" set web --disk disk1,iops=5000
+check "it is limited" answers "^web: disk1 I/O limits: effective now" on "$there" set web --disk disk1,iops=5000
 check "also after a migration or a new start" test "$(on 1 vm show web --format json |
     jq -c '[.description, .next | .disks[] | select(.id == "disk1").limits.operations_per_second]')" = "[5000,5000]"
 # On its host the machine's UUID leads to its process, which now has a limit that the record hasn't.
@@ -100,7 +100,7 @@ check "with its weight" test "$(weight "$here")" = 300
 check "and with its old size" test "$(sizes "$there")" = "64 96"
 check "and with its new disk" answers "^disk1 .*hot.img" on "$there" info web
 check "which info does not list as pending" eval 'on "$there" info web --format json | jq -e "all(.pending[]; .what + .value | test(\"^disk1|hot.img\") | not)"'
-check "which is removed at once" answers "^web: disk1 removed: now" on "$there" vm set web --remove disk1 --force
+check "which is removed at once" answers "^web: disk1 removed: effective now" on "$there" vm set web --remove disk1 --force
 without_disk() { # FILE
     on "$there" info web >"$work/output" && ! grep -q "$1" "$work/output"
 }
@@ -173,7 +173,7 @@ is_nowhere() {
 }
 check "the machine stops trying" await is_nowhere
 check "the wrong one isn't, and the others are named" refuses "'disk5' not found.*disk0" on "$there" vm set web --remove disk5
-check "a disk is removed" answers "^web: disk0 removed: at the next start" on "$there" vm set web --remove disk0
+check "a disk is removed" answers "^web: disk0 removed: effective at the next start" on "$there" vm set web --remove disk0
 on "$there" vm start web --wait >/dev/null
 check "then the machine starts without it" without_disk extra.img
 

@@ -49,7 +49,7 @@ check "which can't be left behind in another pool" refuses "'web' has snapshots 
 truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
 create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
 check "a restore doesn't part a user's shared file from its links" refuses "hard links" on 1 restore linked first --yes
-says "a deletion says what it does" 0 "*keeping disk all:mine.img, last used on host 'h1'*deleting snapshot first*" on 1 vm delete linked --wait
+says "a deletion says what it does" 0 "*will keep disk all:mine.img, last used on host 'h1'*will delete snapshot first*" on 1 vm delete linked --wait
 require "the first disk is removed" quiet on 1 vm set web --remove disk0
 check "and the snapshot is still restored on request" quiet on 1 restore web first --yes --force
 check "with the other disk's contents" has all/b.img "at the snapshot"
@@ -194,7 +194,7 @@ stop app
 quiet on 1 vm set app --remove disk1 --remove disk3
 check "a detached file with a hard link can be forgotten" await quiet on 1 disk rm own:hard.img --host h1
 check "and stays" has own1/hard.img news
-says "the machine is deleted" 0 "app: deleting disk own:$first*" on 1 vm delete app --wait
+says "the machine is deleted" 0 "app: will delete disk own:$first*" on 1 vm delete app --wait
 check "with its disk" await test ! -e "$work/own1/$first"
 check "but not with the diverged copy" has "own2/$first" "an edit"
 tap() { ip -n "$net-1" tuntap "$1" spare mode tap; }

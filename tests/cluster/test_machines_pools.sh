@@ -27,7 +27,7 @@ check "the disk is there" has_volumes "$work/pool" web 1
 check "it gets another one while it runs" on 1 vm set web --disk data:1M
 check "which is there, too" has_volumes "$work/pool" web 2
 touch "$work/pool/ferry-lockspace" # so the pool has leases of sanlock
-says "a disk with a lease waits for the next start" 0 "*disk2 added: at the next start*" on 1 vm set web --disk data:1M
+says "a disk with a lease waits for the next start" 0 "*disk2 added: effective at the next start*" on 1 vm set web --disk data:1M
 check "so none is made now" has_volumes "$work/pool" web 2
 rm "$work/pool/ferry-lockspace"
 check "it is deleted" on 1 vm delete web --wait

@@ -56,7 +56,7 @@ check "the whole cluster stops" quiet on 1 cluster stop
 check "its guests have seen their power buttons" console_says 2 "$db" "presses=1"
 says "no machine has started elsewhere" 0 "" eval 'on 1 ps -q; on 2 ps -q'
 check "the status says so" status_warns "'h2' is stuck: the cluster was stopped"
-check "and counts the machines" await eval 'on 1 cluster status | grep -q "^machines  2, 0 running, 2 without a host"'
+check "and counts the machines" await eval 'on 1 cluster status | grep -q "^machines  2 total, 0 running, 2 without a host"'
 "$ferry" restart web --runtime-dir "$work/run1" >"$work/waiting" 2>&1 &
 check "a restart says what it waits for" await grep -q "the cluster was stopped" "$work/waiting"
 kill $!

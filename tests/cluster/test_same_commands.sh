@@ -30,7 +30,7 @@ rows() {
 1|*is running. Stop it first*|running|rm M
 0|*|gone|rm M --force
 0|*|gone|kill M; rm M
-0|*deleting snapshot s*|gone|snapshot M s; kill M; rm M
+0|*will delete snapshot s*|gone|snapshot M s; kill M; rm M
 0|*M *running*|running|ps
 0|*M *|off|kill M; ps --all
 0|*"name": "M"*|running|top --once --interval 10ms --format json

@@ -110,7 +110,7 @@ if command -v restic >/dev/null; then
     quiet on 1 backup repository add "$work/backups"
     mv "$work/backups" "$work/unmounted"
     quiet on 1 backup schedule web --every hour --to "$work/backups"
-    check "a schedule whose backups fail is stuck" await all_say schedule "web to $work/backups" stuck "backup of 'web' failed"
+    check "a schedule whose backups fail is stuck" await all_say schedule "web to $work/backups" stuck "backup of .* failed: repository .* not found"
 else
     skip "a schedule whose backups fail" "restic is missing"
 fi

@@ -4,7 +4,7 @@
 
 # word TOKEN TEXT: replaces the word in all later blocks.
 word() {
-    sed -i "/|.b$1.b|/d" "$page/words"
+    sed -i "\\#|.b$1.b|#d" "$page/words"
     echo "/^word /!s|\b$1\b|$2|g" >>"$page/words"
 }
 last_output() { cat "$page/output"; }

@@ -228,7 +228,7 @@ await check('its machine runs again, on another host', async () => {
 await check('the events say so', async () => {
     await browser.go(page, 'events');
     await page.getByText('host lost').first().waitFor();
-    await page.getByText(/is stuck: .*it is dead/).first().waitFor();
+    await page.getByText(/stuck: .*it is dead/).first().waitFor();
 });
 await picture('events');
 await check('the graphs of the week have the other hosts', async () => {

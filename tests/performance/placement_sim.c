@@ -148,7 +148,7 @@ static void measure_capacity(const struct simulation *s, struct quality *q)
     struct placement *copy = placement_copy(s->placement);
     q->copy_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;
     if (!copy || capacity_anticipate(copy) ||
-        capacity_play_losses(copy, capacity_tally_loss, &tally))
+        capacity_simulate_losses(copy, capacity_tally_loss, &tally))
         exit(1);
     placement_destroy(copy);
     q->capacity_ms = (double)(clock_read_ns(CLOCK_THREAD_CPUTIME_ID) - start) / 1e6;

@@ -13,7 +13,7 @@ START_TEST(test_parameters)
     } cases[] = {
         {"vm.list", "{}", NULL},
         {"vm.list", "{\"limit\": 0}", "\"limit\" must be at least 1"},
-        {"vm.list", "{\"limit\": \"1\"}", "\"limit\" must be a whole number"},
+        {"vm.list", "{\"limit\": \"1\"}", "\"limit\" must be an integer"},
         {"vm.list", "{\"all\": 1}", "\"all\" must be true or false"},
         {"vm.list", "{\"sate\": \"running\"}",
          "vm.list: unknown parameter \"sate\" (valid parameters: all"},

@@ -75,8 +75,8 @@ static const char *stranded(void)
     struct placement *copy = placement_copy(p);
     text[0] = 0;
     ck_assert_int_eq(capacity_anticipate(copy), 0);
-    ck_assert_int_eq(capacity_play_losses(copy, note_loss, text), 0);
-    ck_assert_int_eq(capacity_play_losses(copy, note_loss, again), 0);
+    ck_assert_int_eq(capacity_simulate_losses(copy, note_loss, text), 0);
+    ck_assert_int_eq(capacity_simulate_losses(copy, note_loss, again), 0);
     ck_assert_str_eq(text, again);
     placement_destroy(copy);
     return text;
@@ -92,7 +92,7 @@ static int admit(struct placement_machine m)
     return r;
 }
 
-START_TEST(test_free_memory_in_pieces_is_no_capacity)
+START_TEST(test_fragmented_memory_does_not_count)
 {
     set(running("db", "a", 19));
     set(running("b1", "b", 10));
@@ -224,7 +224,7 @@ START_TEST(test_the_check_agrees_with_a_real_loss)
             m.rule_count = rand_r(&seed) % 4 == 0;
             set(m);
         }
-        ck_assert_int_eq(capacity_play_losses(p, note_first_loss, foreseen), 0);
+        ck_assert_int_eq(capacity_simulate_losses(p, note_first_loss, foreseen), 0);
         lose_for_real(host("0"), lost, real);
         ck_assert_str_eq(foreseen, real);
         with_stranded += real[0] != 0;
@@ -508,7 +508,7 @@ END_TEST
 int main(void)
 {
     const TTest *const tests[] = {
-        test_free_memory_in_pieces_is_no_capacity,
+        test_fragmented_memory_does_not_count,
         test_priority_then_size_decides_who_stays_down,
         test_a_loss_follows_rules_pools_and_the_next_start,
         test_machines_that_wait_count_for_admission,

@@ -350,7 +350,7 @@ static const struct refusal refusals[] = {
     {"invalid load address", BZIMAGE, 0x230, 4, 0x300000, 24},
     {"invalid load address", BZIMAGE, 0x258, 8, 0x1000001, 24},
     {"invalid load address", BZIMAGE, 0x258, 8, UINT64_C(0xfffffffffffff000), 24},
-    {"16 MiB of guest memory. Increase --memory", BZIMAGE, 0x234, 1, 0, 16},
+    {"guest memory (16 MiB). Increase --memory", BZIMAGE, 0x234, 1, 0, 16},
     {"must be loaded at", BZIMAGE, 0x260, 4, 0x7fffffff, 24},
     {"(19 characters); this kernel's limit is 4", BZIMAGE, 0x238, 4, 4, 24},
     {"not an x86 executable", ELF64_PVH, 18, 2, EM_AARCH64, 24},

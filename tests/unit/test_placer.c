@@ -159,7 +159,7 @@ START_TEST(test_machines_cannot_share_ports_or_taps)
                 &(struct owner_record){.stage = OWNER_STARTED, .host = "c", .incarnation = 2});
     ck_assert_str_eq(hosts_without(PLACEMENT_CLAIMED), claims[_i].conflict ? "ab" : "");
     struct capacity_fate fate;
-    ck_assert_int_eq(capacity_play_fate(placement, "new", &fate), 0);
+    ck_assert_int_eq(capacity_simulate_fate(placement, "new", &fate), 0);
     ck_assert_int_eq(fate.reason[0] != 0, claims[_i].conflict);
 }
 END_TEST
@@ -282,7 +282,7 @@ static const char *fate_of_new(void)
     placement = placement ?: placer_create(&view);
     ck_assert(placer_update(placement, &view));
     struct placement *copy = placement_copy(placement);
-    ck_assert_int_eq(capacity_play_fate(copy, "new", &fate), 0);
+    ck_assert_int_eq(capacity_simulate_fate(copy, "new", &fate), 0);
     placement_destroy(copy);
     return fate.reason;
 }

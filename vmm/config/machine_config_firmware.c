@@ -88,9 +88,10 @@ int config_check_firmware(const struct machine_config *config, struct error *err
             err, EINVAL,
             "a kernel and firmware cannot be used together, because firmware boots from a disk");
     if (!kernel && !config->firmware && !config->disk_count)
-        return error_set(err, EINVAL,
-                         "nothing to boot. Specify a kernel, a bootable disk (--disk FILE) or an "
-                         "image (`ferry run debian` or `ferry vm create NAME --image debian`)");
+        return error_set(
+            err, EINVAL,
+            "nothing to boot. Specify a kernel with --kernel, a bootable disk with --disk, or an "
+            "image. For example, run `ferry run debian` or `ferry vm create NAME --image debian`");
     if (!kernel && (config->initrd || *config->append))
         return error_set(err, EINVAL, "an initrd or kernel command line requires --kernel");
     if (config->firmware_vars && (kernel || config->firmware == FIRMWARE_BIOS))

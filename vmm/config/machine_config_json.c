@@ -624,7 +624,7 @@ int machine_config_from_file(struct machine_config *config, const char *path,
     if (!object && why.line < 1)
         return error_set(err, EINVAL, "%s", why.text);
     if (!object)
-        return error_set(err, EINVAL, "%s, line %d: %s", path, why.line, why.text);
+        return error_set(err, EINVAL, "invalid JSON in %s, line %d: %s", path, why.line, why.text);
     json_object_del(object, MACHINE_CONFIG_SAVED_IN);
     return machine_config_from_json(config, object, origin, err) ? error_prefix(err, "%s", path)
                                                                  : 0;

@@ -111,8 +111,8 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         text + (strncmp(text, "path=", 5) == 0 || strncmp(text, "file=", 5) == 0 ? 5 : 0);
     if (strncmp(text, "size=", 5) == 0)
         return error_set(err, EINVAL,
-                         "missing path in disk '%s': expected FILE,%s. For an image-based machine, "
-                         "use --disk-size",
+                         "missing path in disk '%s': expected FILE,%s. To size an image-based "
+                         "machine's disk, use --disk-size",
                          text, text);
     disk->path = config_take_text(&at);
     if (!disk->path)
@@ -151,10 +151,11 @@ int machine_config_add_disk(struct machine_config *config, const char *text, str
     struct disk_config disk = {.number = DEVICE_NUMBER_ANY};
     const size_t digits = strncmp(text, "disk", 4) == 0 ? strspn(text + 4, "0123456789") : 0;
     if (digits && text[4 + digits] == '=') // as other options name an existing device
-        return error_set(err, EINVAL,
-                         "invalid disk '%s': use FILE to add a disk, or diskN,OPTION with `ferry "
-                         "set` to change one. To move a disk file, use `ferry disk move`",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "invalid disk '%s'. To add a disk, use --disk FILE. To change one, use `ferry set NAME "
+            "--disk diskN,OPTION`. To move a disk file, use `ferry disk move`",
+            text);
     int r = parse_disk(&disk, text, err);
     if (r) {
         config_free_disk(&disk);
@@ -205,7 +206,7 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
         return error_set(err, EINVAL, "invalid %s port mapping '%s': expected HOSTPORT[:GUESTPORT]",
                          protocol, spec);
     if (port_forward_parse(spec, &forward, err) < 0)
-        return error_prefix(err, "%s", protocol);
+        return -err->code;
     if (net->kind == NET_NAMED &&
         (!forward.first || strchr(spec, '%') || strchr(forward.address, ':')))
         return error_set(err, EINVAL,
@@ -239,7 +240,7 @@ int config_add_allow(struct net_config *net, const char *entry, struct error *er
                                           : error_set(err, EINVAL, "invalid network '%s'", entry);
     if (r) {
         free(list);
-        return error_prefix(err, "allow");
+        return -err->code;
     }
     free(net->allow);
     net->allow = list;

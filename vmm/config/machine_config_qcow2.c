@@ -89,8 +89,9 @@ int disk_config_check_format(const struct disk_config *disk, struct error *err)
                          disk->path);
     if (disk->is_qcow2 && (disk->size || disk->base))
         return error_set(err, EINVAL,
-                         "disk '%s': size= and base= only apply to raw disks. Use a name such as "
-                         "NAME.img, or create and resize the qcow2 file with qemu-img",
+                         "cannot use size= or base= with qcow2 disk '%s': these options only apply "
+                         "to raw disks. For a raw disk, use a name such as NAME.img. To create or "
+                         "resize a qcow2 file, use qemu-img",
                          disk->path);
     return 0;
 }

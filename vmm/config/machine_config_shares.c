@@ -242,6 +242,7 @@ int machine_config_check_no_shares(const struct machine_config *config, const ch
 {
     if (!config->share_count)
         return 0;
-    return error_set(err, ENOTSUP, "%s: shared folder '%s' (--share) is tied to one host", what,
-                     config->shares[0].path);
+    return error_set(err, ENOTSUP,
+                     "%s: the state of shared folder '%s' (--share) can't be saved or migrated",
+                     what, config->shares[0].path);
 }

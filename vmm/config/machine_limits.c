@@ -10,7 +10,7 @@
 static int check_burst(uint64_t ns, struct error *err)
 {
     if (ns && (ns < RATE_LIMIT_BURST_LEAST_NS || ns > RATE_LIMIT_BURST_LIMIT_S * NSEC_PER_SEC))
-        return error_set(err, EINVAL, "burst: must be between 1ms and 1h");
+        return error_set(err, EINVAL, "burst must be between 1ms and 1h");
     return 0;
 }
 

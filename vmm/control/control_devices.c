@@ -160,11 +160,11 @@ static int begin_connecting(struct control_devices *d, struct control_request *r
     const int fd = files->fds[disk_config_socket_role(&c->one_disk.disks[0])];
     c->socket = rc < 0 ? -1 : fcntl(fd, F_DUPFD_CLOEXEC, 0);
     if (rc == 0 && c->socket < 0)
-        rc = error_set_errno(err, errno, "disk '%s'", c->one_disk.disks[0].path);
+        rc = error_set_errno(err, errno, "cannot attach disk '%s'", c->one_disk.disks[0].path);
     if (rc == 0) {
         rc = uv_async_init(d->loop, &c->done, on_connected);
         if (rc < 0)
-            rc = error_set_errno(err, -rc, "disk '%s'", c->one_disk.disks[0].path);
+            rc = error_set_errno(err, -rc, "cannot attach disk '%s'", c->one_disk.disks[0].path);
     }
     if (rc < 0) {
         cleanup_close(&c->socket);

@@ -58,7 +58,7 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     struct stat st;
     char name[PATH_MAX];
     if (image_fd >= 0 && fstat(image_fd, &st) < 0)
-        return error_set_errno(err, errno, "disk image '%s'", path);
+        return error_set_errno(err, errno, "cannot access disk image '%s'", path);
     if (image_fd >= 0 && !S_ISREG(st.st_mode))
         return error_set(err, ENOTSUP,
                          "disk '%s' is not a regular file. Cluster machines can only write to "
@@ -427,7 +427,7 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r < 0)
         return error_set_errno(err, -r, "cannot read '%s.epoch'", path);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "'%s.epoch' is empty, so the disk has no owner yet", path);
+        return error_set(err, EPERM, "the disk has no owner yet ('%s.epoch' is empty)", path);
     if (r > 0 && record.epoch > most)
         return error_set(err, ESTALE,
                          "disk image '%s' was claimed by a newer owner (disk epoch %" PRIu64

@@ -35,7 +35,7 @@ int foreign_file_open(const char *path, bool writes, struct error *err)
     const int fd =
         path_open(path, (writes ? O_RDWR : O_RDONLY) | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);
     if (fd < 0)
-        return error_set_errno(err, errno, "'%s'", path);
+        return error_set_errno(err, errno, "cannot open '%s'", path);
     const int r = foreign_file_check(fd, path, writes, err);
     if (r)
         close(fd);

@@ -409,5 +409,5 @@ int machine_disk_fingerprint(struct machine *m, unsigned index, bool flush, uint
     if (rc < 0)
         return rc;
     rc = machine_file_fingerprint(m->lock_fds[index], size, changed_ns);
-    return rc < 0 ? error_set_errno(err, -rc, "disk '%s'", disk->path) : 0;
+    return rc < 0 ? error_set_errno(err, -rc, "cannot read disk '%s'", disk->path) : 0;
 }

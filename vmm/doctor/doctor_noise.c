@@ -15,6 +15,7 @@ static const struct noise_source {
     const char *files; // a pattern: one matching file suffices
     enum noise_test test;
     const char *value;
+    // Benchmark results store these texts, and results.py compares them, so don't reword them.
     const char *fact; // if it ends with a space, the file's first word follows
     const char *remedy;
 } noise_sources[] = {

@@ -46,10 +46,11 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
         fits = !excludes && host_port_parse_range(colon + 1, 0, &guest_first, &guest_last) &&
                guest_last - guest_first == last - first;
     if (!fits)
-        return error_set(err, EINVAL,
-                         "invalid port mapping '%s': expected [ADDRESS/]HOSTPORT[:GUESTPORT], with "
-                         "ports from 1 to 65535 or two ranges of equal length",
-                         text);
+        return error_set(
+            err, EINVAL,
+            "invalid port mapping '%s': expected [ADDRESS/]HOSTPORT[:GUESTPORT]. Ports must be "
+            "from 1 to 65535, and port ranges must be ascending and of equal length",
+            text);
     if (!excludes) {
         forward->first = first;
         forward->last = last;
@@ -103,16 +104,16 @@ static int port_forward_explain(const struct port_forward *forward, unsigned por
     const char *protocol = tcp ? "TCP" : "UDP";
     if (code == EADDRINUSE)
         return error_set(err, code,
-                         "%s port %u is already in use on this host. To see whether ferry is "
-                         "publishing or forwarding it, run: ferry ps",
+                         "%s port %u is already in use on this host. To see which ports ferry is "
+                         "using, run: ferry ps",
                          protocol, port);
     if (code == EADDRNOTAVAIL)
         return error_set(err, code, "cannot publish port %u: %s isn't assigned to this host", port,
                          forward->address);
     if (code == EMFILE)
         return error_set(err, code,
-                         "too many published ports (limit reached at %s port %u). Specify an "
-                         "address such as 0.0.0.0/ to double the limit",
+                         "too many published ports (limit reached at %s port %u). To double the "
+                         "limit, start each port mapping with an address, such as 0.0.0.0/",
                          protocol, port);
     if (code == EACCES)
         return error_set(err, code, "publishing port %u requires root privileges", port);
@@ -304,8 +305,8 @@ int port_forwards_check_distinct(const char *forwards, struct error *err)
             const unsigned port = port_forwards_find_common(entry, other);
             if (port)
                 return error_set(err, EINVAL,
-                                 "host port %u would be published twice (%.*s and %.*s). Choose "
-                                 "another port, or unpublish this one first",
+                                 "host port %u would be published twice, by %.*s and %.*s. Use a "
+                                 "different host port for one of these mappings",
                                  port, (int)strcspn(entry, ","), entry, (int)strcspn(other, ","),
                                  other);
         }

@@ -90,13 +90,13 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     // Commits write in place.
     is_refilled &= layers[i].now.stamp.inode == layers[i].then.stamp.inode;
     if (!is_refilled && !backing_is_rebased(layers, i))
-        return error_set(err, ESTALE,
-                         "cannot use disk '%s': its backing file '%s' changed, which can corrupt "
-                         "the disk. Put the original back. If you only recompressed that file, or "
-                         "committed, rebased or recreated this disk itself, or are about to "
-                         "overwrite it, run: ferry disk accept-backing %s",
-                         basename(chain->layers[0].path), chain->layers[i].path,
-                         chain->layers[0].path);
+        return error_set(
+            err, ESTALE,
+            "cannot use disk '%s': its backing file '%s' changed, which can corrupt the disk. Put "
+            "the original back. The change is safe only if you recompressed the backing file, "
+            "updated the disk itself (commit, rebase or recreate), or are about to overwrite the "
+            "disk. In those cases, run: ferry disk accept-backing %s",
+            basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(
             stderr,
@@ -177,11 +177,12 @@ int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, 
     if (use == BACKING_INHERIT)
         return 0;
     if (fd < 0 || (first.is_known && file_range_read_all(fd, entries, sizeof(entries), 0) != 0))
-        return error_set(err, EBADMSG,
-                         "cannot check the backing files: '%s' is unreadable, corrupt or owned by "
-                         "another user. Change its owner to match the disk, or if the backing "
-                         "files haven't changed, run: ferry disk accept-backing %s",
-                         path, chain->layers[0].path);
+        return error_set(
+            err, EBADMSG,
+            "cannot check the backing files: '%s' is unreadable, corrupt or owned by another user. "
+            "Make sure it has the same owner as the disk. If you're sure the backing files haven't "
+            "changed, you can instead run: ferry disk accept-backing %s",
+            path, chain->layers[0].path);
     const int r = backing_examine(chain, use, entries, err);
     if (!r && use >= BACKING_UPDATE &&
         (file_range_write(fd, entries, sizeof(entries), 0) != 0 || fdatasync(fd) != 0))

@@ -80,7 +80,7 @@ int qcow2_chain_read_header(int fd, const char *path, struct qcow2_header *heade
     *backing = 0;
     int r = qcow2_header_read(fd, header, err);
     if (r)
-        error_prefix(err, "disk image '%s'", path);
+        error_prefix(err, "cannot read disk image '%s'", path);
     if (r || !*header->backing)
         return r;
     const int directory = *header->backing == '/' ? 0 : (int)(basename(path) - path);
@@ -131,11 +131,12 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
         if (stat(disk->backing[i], &allowed) == 0 && allowed.st_dev == named.st_dev &&
             allowed.st_ino == named.st_ino)
             return disk->backing[i];
-    error_set(err, EPERM,
-              "disk image '%s' refers to a backing file that isn't allowed. To let the guest read "
-              "it, add ,backing=%s alongside any other backing files (existing disk: ferry set "
-              "NAME --disk ID,backing=...; libvirt: <backingStore>)",
-              path, backing);
+    error_set(
+        err, EPERM,
+        "disk image '%s' refers to a backing file that isn't allowed. To let the guest read that "
+        "file, add ,backing=%s to --disk and keep any other backing= entries. For an attached "
+        "disk, use `ferry set NAME --disk ID,backing=...`. With libvirt, use <backingStore>",
+        path, backing);
     return NULL;
 }
 
@@ -171,10 +172,10 @@ int qcow2_chain_open(struct qcow2_chain *chain, const struct disk_config *disk, 
             return r;
         r = qcow2_chain_read_header(layer->fd, layer->path, &header, backing, err);
         if (r == -ENODATA && chain->count == 1)
-            return error_set(
-                err, EINVAL,
-                "disk image '%s' is not in qcow2 format. If it's a raw disk, add ,format=raw",
-                disk->path);
+            return error_set(err, EINVAL,
+                             "disk image '%s' is not in qcow2 format. If it's a raw disk, add "
+                             ",format=raw to its --disk option",
+                             disk->path);
         if (r)
             return r;
         r = qcow2_chain_check_header(layer->path, &header, err);

@@ -91,7 +91,7 @@ static void survey_add_loss(void *opaque, const struct capacity_loss *loss)
 static json_t *survey_capacity(struct survey *survey)
 {
     struct survey_capacity capacity = {.hosts = json_array()};
-    if (capacity_play_losses(survey->placement, survey_add_loss, &capacity) == 0)
+    if (capacity_simulate_losses(survey->placement, survey_add_loss, &capacity) == 0)
         return capacity.hosts;
     json_decref(capacity.hosts);
     return NULL;
@@ -392,7 +392,7 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
     started.machine.desired = DESIRED_RUNNING;
     whereabouts_of_next(&where, &call->view, entry);
     if (survey_begin(&survey, call, &started) ||
-        capacity_play_fate(survey.placement, started.uuid, &fate))
+        capacity_simulate_fate(survey.placement, started.uuid, &fate))
         return survey_no_memory(call);
     if (!fate.reason[0] && strstr(entry->state.reason, MISSING_FILE_REASON))
         snprintf(fate.reason, sizeof(fate.reason), "%s", entry->state.reason);

@@ -29,7 +29,7 @@ static int front_resolve(const char *text, struct resolved *found, struct error 
     if (!host_port_parse(text, &parsed))
         return error_set(err, EINVAL, "invalid address '%s': expected ADDRESS:PORT", text);
     if (!resolve_host(parsed.host, parsed.port, RESOLVE_LISTEN, found))
-        return error_set(err, EINVAL, "'%s': %s", text, found->failure);
+        return error_set(err, EINVAL, "cannot resolve '%s': %s", text, found->failure);
     return 0;
 }
 

@@ -193,7 +193,7 @@ static int api_clone_plan(struct cloning *cloning, struct copy_plan *plan, const
         json_array_append_new(
             cloning->notes,
             json_string("without ferry's guest agent, a clone keeps the original's addresses, "
-                        "hostname, keys and RNG state until it reboots"));
+                        "hostname, keys and entropy pool until it reboots"));
     return copy_plan_renew(plan, name, seed, cloning->notes, err);
 }
 

@@ -132,8 +132,8 @@ static int api_storage_require_unused(struct api_call *call, const char *host, c
                 strcmp(storage_key_of(pool).text, key) == 0)
                 return error_set(
                     &call->err, EBUSY,
-                    "cannot adopt new storage while '%s' is still using the original. Stop the "
-                    "pool's machines, copy their disks to the new storage, then try again",
+                    "cannot adopt new storage while '%s' is still using the original storage. Stop "
+                    "the pool's machines, copy their disks to the new storage, then try again",
                     entry->machine.name);
         }
     }

@@ -793,7 +793,7 @@ static int listen_tcp(uv_tcp_t *tcp, const char *address, struct error *err)
         return error_set(err, EINVAL, "invalid address '%s': expected HOST:PORT or unix:PATH",
                          address);
     if (!resolve_host(endpoint.host, endpoint.port, RESOLVE_LISTEN, &found))
-        return error_set(err, EINVAL, "'%s': %s", address, found.failure);
+        return error_set(err, EINVAL, "cannot listen on '%s': %s", address, found.failure);
     int code = uv_tcp_bind(tcp, &found.addresses[0].any, 0);
     if (code)
         return error_set(err, -code, "cannot bind to '%s': %s", address, uv_strerror(code));
@@ -824,7 +824,7 @@ int connection_listen(uv_loop_t *loop, const char *address, uv_connection_cb cal
                        : uv_tcp_init(loop, (uv_tcp_t *)stream);
     if (code) {
         free(stream);
-        return error_set(err, -code, "'%s': %s", address, uv_strerror(code));
+        return error_set(err, -code, "cannot listen on '%s': %s", address, uv_strerror(code));
     }
     stream->data = data;
     int r = is_unix ? listen_unix((uv_pipe_t *)stream, address + 5, err)

@@ -85,11 +85,11 @@ struct segment {
 static int wal_recover_damaged(struct error *err, const struct segment *segment, uint64_t offset,
                                const char *what)
 {
-    return error_set(
-        err, EBADMSG,
-        "write-ahead log file '%s' is corrupt at offset %" PRIu64
-        ": %s. This wasn't caused by an interrupted write. Remove this member and add a new one",
-        segment->name, offset, what);
+    return error_set(err, EBADMSG,
+                     "write-ahead log file '%s' is corrupt at offset %" PRIu64
+                     ": %s. An interrupted write can't explain the damage, so it can't be "
+                     "repaired. Remove this member from the cluster and add a new one",
+                     segment->name, offset, what);
 }
 
 static int segment_load(struct wal *wal, struct segment *segment, struct error *err)
@@ -146,7 +146,8 @@ static int segment_continues(struct wal *wal, const struct segment *segment,
         header->identity.member != wal->identity.member)
         return wal_recover_damaged(err, segment, 0, "it belongs to another member");
     if (header->previous_end != previous->end)
-        return wal_recover_damaged(err, previous, previous->end, "records are missing or corrupt");
+        return wal_recover_damaged(err, previous, previous->end,
+                                   "records are missing or unreadable");
     uint64_t last = wal_log_last(log);
     if (header->last.index != last || header->last.term != wal_log_term_at(log, last) ||
         header->hard_state.term != log->hard_state.term ||

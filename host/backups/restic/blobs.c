@@ -117,7 +117,7 @@ static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
     return error_set(
         err, EBADMSG,
         "data/%s is corrupt and will be replaced by the next backup. If the storage doesn't allow "
-        "that, move the file out of the repository and run: restic rebuild-index",
+        "replacing files, move the file out of the repository and run: restic rebuild-index",
         restic_id_format(&pack->id, name));
 }
 

@@ -12,8 +12,8 @@ enum { RESTIC_LOCK_RENEWAL_SECONDS = 300 };
 enum { RESTIC_LOCK_HOST_SIZE = 64 };
 
 #define RESTIC_LOCK_ADVICE                                                                         \
-    "Try again later; ferry removes a lock after seeing no refresh for 30 minutes. If you're "     \
-    "sure the repository isn't in use, run: restic unlock --remove-all"
+    "Try again later, because abandoned locks expire after 30 minutes. If you're sure the "        \
+    "repository isn't in use, run: restic unlock --remove-all"
 
 struct restic_lock {
     const char *host;      // from stale_locks_name_host()

@@ -288,8 +288,9 @@ int image_store_import(const struct image_store *store, const char *file, const 
         snprintf(path, sizeof(path), "%s", resolved);
     else if (path_links_resolve(file, path, NULL, err) != 0)
         return -err->code;
-    int r = resolved || access(path, F_OK) == 0 ? import_describe(whole_name, &target.record, err)
-                                                : error_set_errno(err, errno, "'%s'", file);
+    int r = resolved || access(path, F_OK) == 0
+                ? import_describe(whole_name, &target.record, err)
+                : error_set_errno(err, errno, "cannot import '%s'", file);
     if (r)
         return r;
     json_auto_t *added = store->added ? json_incref(store->added) : json_array();

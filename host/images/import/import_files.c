@@ -149,7 +149,7 @@ int import_files_peek(const struct import_files *files, const char *path, struct
     if (!files->members)
         return foreign_file_open(path, false, err);
     int fd = regular_file_open(files->directory, json_field_text(files->members, path));
-    return fd < 0 ? error_set_errno(err, -fd, "'%s'", path) : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot open '%s'", path) : fd;
 }
 
 static int import_files_verify(const struct import_files *files, const char *path, int fd,

@@ -99,7 +99,7 @@ groups:
         annotations:
           summary: Machine {{ $labels.machine }} should be running but isn't
           description: >-
-            To see why each host can't run it, run: ferry vm explain {{ $labels.machine }}
+            To see why no host is eligible, run: ferry vm explain {{ $labels.machine }}
 
       - alert: FerryStuck
         expr: max by (kind, name) (ferry_verdict{verdict=~"stuck|unknown"}) == 1

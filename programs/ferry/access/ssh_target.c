@@ -101,7 +101,7 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
     if (prefix)
         reason = prefix + strlen(own);
     else if (*line)
-        reason = line;
+        reason = line + (strncmp(line, "ssh: ", strlen("ssh: ")) == 0 ? strlen("ssh: ") : 0);
     if (status == STATUS_NO_PROGRAM)
         return error_set(err, ENOENT,
                          "ferry not found on '%s'. Install it there, or specify its location with "
@@ -109,8 +109,8 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
                          host, host, t->login.program);
     if (status == STATUS_NO_LOGIN)
         return error_set(err, ECONNREFUSED,
-                         "cannot log in to '%s' over SSH: %s. Non-interactive use requires "
-                         "passwordless login. To test it, run: ssh %s true",
+                         "cannot log in to '%s' over SSH. The ssh client reported \"%s\". To check "
+                         "that passwordless login works, run: ssh %s true",
                          host, reason, host);
     return error_set(err, EPROTO, "host '%s' can't receive the machine: %s", host, reason);
 }
@@ -136,11 +136,11 @@ static json_t *ssh_target_find_answer(char *text, size_t *length)
 
 static int ssh_target_report_timeout(const struct ssh_login *login, struct error *err)
 {
-    return error_set(
-        err, ETIMEDOUT,
-        "timed out waiting for ferry on '%s'. Make sure the remote shell's startup files don't "
-        "read input or start another shell. To check, run: ssh %s %s version",
-        login->host, login->host, login->program);
+    return error_set(err, ETIMEDOUT,
+                     "timed out waiting for ferry to start on host '%s'. A shell startup file on "
+                     "that host, such as .bashrc, may be blocking it. Check that this command "
+                     "finishes without prompting: ssh %s %s version",
+                     login->host, login->host, login->program);
 }
 
 // Sends and receives at the same time, because a login may print much before ferry reads.

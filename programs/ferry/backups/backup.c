@@ -131,8 +131,8 @@ void backups_print_made(const json_t *summary, int format)
              units_format_size(json_field_number(summary, "read_bytes"), read, sizeof(read)),
              units_format_size(json_field_number(summary, "added_bytes"), added, sizeof(added)));
     if (cycle > 1)
-        text_list_add(text, sizeof(text), "; ", "spot checks cover all data every %llu backups",
-                      cycle);
+        text_list_add(text, sizeof(text), "; ",
+                      "unchanged data is rechecked gradually, over %llu backups", cycle);
     backups_print(summary, text, format);
 }
 
@@ -233,6 +233,7 @@ int backups_run_group(const struct subcommand *command, int argc, char **argv)
         bool all;
         if (!options_is_help(argv[1], &all))
             return command_execute(&create, argc, argv);
+        create.examples = NULL; // the group's examples follow
         options_print_help(&create, all);
         putchar('\n');
     }

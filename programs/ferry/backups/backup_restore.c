@@ -155,8 +155,8 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     if (o->restore.is_original_dead && json_array_size(summaries) &&
         !backups_confirm_dead(o, summaries))
         return error_set(err, ECANCELED,
-                         "cannot restore without confirmation. Pass --yes if none of these "
-                         "machines is running elsewhere");
+                         "cannot restore without confirmation. Make sure the machines listed above "
+                         "aren't running on any other host, then pass --yes");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);

@@ -96,7 +96,7 @@ static int schedule_walk(struct schedule_walk *walk, struct error *err)
 
 static void schedule_report(struct schedule_walk *walk, const char *what, const char *failure)
 {
-    fprintf(stderr, "ferry: backup schedule run: %s: %s\n", what, failure);
+    fprintf(stderr, "ferry: backup schedule run: %s%s%s\n", what, *what ? ": " : "", failure);
     walk->failures++;
 }
 
@@ -166,8 +166,9 @@ static void schedule_remove_old(struct schedule_walk *walk, const char *location
     }
     if (backups_find_target(walk->options, location, &target, &err) ||
         backup_remove_old(&target, rules, true, &err)) {
+        const bool names_location = strstr(err.message, location);
         error_prefix(&err, "cannot remove old backups");
-        schedule_report(walk, location, err.message);
+        schedule_report(walk, names_location ? "" : location, err.message);
     }
     backup_histories_add(walk->runtime_dir, &retention_subject, location, err.code ? NULL : begun,
                          err.message, &(struct error){0});
@@ -277,13 +278,13 @@ static int schedule_ls(const struct subcommand *command, void *values, struct er
     static const struct table_column columns[] = {
         {.title = "MACHINE"},
         {.title = "SCOPE"},
-        {.title = "EVERY", .right = true},
+        {.title = "INTERVAL", .right = true},
         {.title = "NEXT"},
         {.title = "KEEP"},
         {.title = "DUE", .right = true},
         {.title = "REPOSITORY", .least = 16},
-        {.title = "ZONE", .wide = true},
-        {.title = "FAILURE", .optional = true, .least = 24},
+        {.title = "TIME ZONE", .wide = true},
+        {.title = "ERROR", .optional = true, .least = 24},
         {0},
     };
     struct common_options *common = values;

@@ -73,10 +73,11 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
             return error_set(err, EINTR, "interrupted");
         if (has_stopped || clock_monotonic_ns() > deadline)
             return error_set(err, ETIMEDOUT,
-                             "the backup is intact, but %s before the guest printed '%s'%s. Last "
-                             "console output: %s",
+                             "the backup is intact, but the boot test failed: %s before the guest "
+                             "printed '%s'.%s The console output ended with \"%s\"",
                              has_stopped ? "the machine stopped" : "--timeout expired", trial->text,
-                             trial->options->expect ? "" : " (see --expect) or its agent responded",
+                             trial->options->expect ? ""
+                                                    : " To wait for different text, use --expect.",
                              trial->tail + strspn(trial->tail, " "));
     }
 }
@@ -113,8 +114,8 @@ static int backups_verify_boot(const struct backup_options *o, struct backup *ba
     r = backup_restore_machine(backup, &restore, err);
     if (r == -EEXIST)
         error_set(err, EEXIST,
-                  "another boot test of this backup is running or was interrupted. Wait for it, or "
-                  "clean up with `ferry kill` and `ferry rm %s`",
+                  "another boot test of this backup is running or was interrupted. If it was "
+                  "interrupted, clean up with `ferry kill` and `ferry rm %s`",
                   trial.name);
     if (!r) {
         backup_observer_note(trial.observer, "booting the backup as '%s' without networking",

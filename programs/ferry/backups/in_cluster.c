@@ -29,7 +29,7 @@ int backups_choose_cluster(const struct subcommand *command, struct common_optio
     if (!r || r == -ENOENT || error_is(&why, "wrong-state"))
         return 0;
     return error_set(err, why.code,
-                     "the cluster isn't responding (for local machines, use --cluster none): %s",
+                     "the cluster isn't responding: %s. For local machines, use --cluster none",
                      why.message);
 }
 

@@ -100,10 +100,10 @@ static void cluster_print_status(const json_t *result)
     uint64_t all = output_number_of(result, "hosts"),
              alive = output_number_of(result, "hosts_alive");
     enum style style = alive < all ? STYLE_BAD : STYLE_PLAIN;
-    printf("hosts     %" PRIu64 ", %s%" PRIu64 " alive%s\n", all, style_begin(style, stdout), alive,
-           style_end(style, stdout));
+    printf("hosts     %" PRIu64 " total, %s%" PRIu64 " alive%s\n", all, style_begin(style, stdout),
+           alive, style_end(style, stdout));
     print_copies(result);
-    printf("machines  %" PRIu64 ", %" PRIu64 " running", output_number_of(result, "machines"),
+    printf("machines  %" PRIu64 " total, %" PRIu64 " running", output_number_of(result, "machines"),
            output_number_of(result, "machines_running"));
     if (output_number_of(result, "machines_pending"))
         printf(", %s%" PRIu64 " without a host%s (`ferry vm ls`)", style_begin(STYLE_BAD, stdout),
@@ -122,7 +122,7 @@ static void cluster_print_status(const json_t *result)
     cluster_print_balance(result);
     if (json_field_flag(settings, "held"))
         print_hold(result);
-    printf("lease     %.1f s, machines stop after %.1f s\n",
+    printf("lease     %.1f s, an isolated host stops its machines after %.1f s\n",
            (double)output_number_of(settings, "lease_ns") / 1e9,
            (double)output_number_of(settings, "deadline_ns") / 1e9);
     if (output_number_of(settings, "next_lease_ns"))
@@ -227,7 +227,7 @@ static const struct table_column host_columns[] = {
     {.title = "MACHINES", .right = true, .optional = true},
     {.title = "VERSION", .wide = true},
     {.title = "ADDRESS", .wide = true},
-    {.title = "HAS", .wide = true},
+    {.title = "RESOURCES", .wide = true},
     {.title = "PROBLEM", .optional = true},
     {0},
 };

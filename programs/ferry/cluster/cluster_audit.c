@@ -36,13 +36,13 @@ static void cluster_audit_add_entry(struct table *table, const json_t *entry)
 }
 
 static const struct table_column columns[] = {{.title = "TIME (UTC)"},
-                                              {.title = "WHO", .least = 10},
-                                              {.title = "FROM", .wide = true},
+                                              {.title = "USER", .least = 10},
+                                              {.title = "SOURCE", .wide = true},
                                               {.title = "TENANT", .optional = true},
-                                              {.title = "WHAT"},
-                                              {.title = "OF", .optional = true, .least = 8},
+                                              {.title = "ACTION"},
+                                              {.title = "TARGET", .optional = true, .least = 8},
                                               {.title = "RESULT"},
-                                              {.title = "WHY", .optional = true, .least = 12},
+                                              {.title = "REASON", .optional = true, .least = 12},
                                               {.title = "HOST", .wide = true},
                                               {0}};
 

@@ -134,8 +134,8 @@ static void add_client(struct table *table, const json_t *client)
 static const struct table_column columns[] = {{.title = "NAME"},
                                               {.title = "TENANT", .optional = true},
                                               {.title = "STATE"},
-                                              {.title = "MAY"},
-                                              {.title = "UNTIL (UTC)"},
+                                              {.title = "ACCESS"},
+                                              {.title = "EXPIRES (UTC)"},
                                               {.title = "ID"},
                                               {0}};
 

@@ -238,7 +238,7 @@ static void peers_print(const json_t *result)
                                                   {.title = "PIECES", .right = true},
                                                   {.title = "RATE", .right = true},
                                                   {.title = "SENT", .right = true},
-                                                  {.title = "FROM", .least = 20},
+                                                  {.title = "SOURCES", .least = 20},
                                                   {0}};
     const json_t *peers = json_object_get(result, "peers"), *peer, *other;
     struct table *table = table_create(columns, false);

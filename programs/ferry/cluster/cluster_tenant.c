@@ -55,9 +55,9 @@ static void add_tenant(struct table *table, const json_t *tenant)
 }
 
 static const struct table_column columns[] = {{.title = "TENANT", .least = 8},
-                                              {.title = "LIMIT", .least = 8},
+                                              {.title = "RESOURCE", .least = 8},
                                               {.title = "USED", .right = true},
-                                              {.title = "MAY USE", .right = true},
+                                              {.title = "LIMIT", .right = true},
                                               {0}};
 static const struct method_command list_tenants = {
     .method = "cluster.tenants", .list = "tenants", .columns = columns, .add_row = add_tenant};

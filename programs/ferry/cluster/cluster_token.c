@@ -47,7 +47,7 @@ static void cluster_token_add_token(struct table *table, const json_t *token)
 
 static const struct table_column columns[] = {
     {.title = "NAME", .least = 12}, {.title = "ROLE"}, {.title = "TENANT", .optional = true},
-    {.title = "UNTIL (UTC)"},       {.title = "ID"},   {0}};
+    {.title = "EXPIRES (UTC)"},     {.title = "ID"},   {0}};
 
 static const struct subcommand token_ls = {
     .name = "cluster token ls",

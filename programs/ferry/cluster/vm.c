@@ -40,7 +40,7 @@ static const struct table_column columns[] = {
     {.title = "HOST", .least = 8},
     {.title = "CPUS", .right = true},
     {.title = "MEMORY", .right = true},
-    {.title = "WHY", .optional = true, .least = 20},
+    {.title = "REASON", .optional = true, .least = 20},
     {.title = "UUID", .wide = true},
     {0},
 };
@@ -341,7 +341,7 @@ static void vm_print_explanation(const json_t *result)
     if (output_text_of(result, "protection")[0])
         printf("it is %s\n", output_text_of(result, "protection"));
     if (json_array_size(json_object_get(result, "hosts")))
-        printf("%-16s %8s  %s\n", "HOST", "SCORE", "WHY");
+        printf("%-16s %8s  %s\n", "HOST", "SCORE", "REASON");
     json_array_foreach (json_object_get(result, "hosts"), i, host) {
         bool fits = strcmp(output_text_of(host, "reason"), "fits") == 0;
         char score[24] = "-";

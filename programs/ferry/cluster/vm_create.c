@@ -205,7 +205,7 @@ const struct subcommand vm_create = {
         "networks. For image-based machines, --wait allows up to 15 minutes." DEVICE_SYNTAX_HELP,
     .examples = "# Create a machine and wait for it to start\n"
                 "ferry vm create web --image debian --memory 2G --wait\n"
-                "# Choose the pool and host\n"
+                "# Choose the host and a pool listed by `ferry cluster storage`\n"
                 "ferry vm create db --image debian --pool data --host host2\n",
     .options = create_options,
     .hints = hints,

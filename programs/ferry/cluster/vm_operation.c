@@ -79,8 +79,11 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
         vm_show_status(awaited, err);
     bool is_given_up =
         strcmp(state, "failed") == 0 && strcmp(output_text_of(machine, "desired"), "stopped") == 0;
-    if (is_given_up || is_hopeless(awaited, machine))
+    if (is_given_up || is_hopeless(awaited, machine)) {
+        if (why[0])
+            error_set(err, EAGAIN, "%s", why);
         return -EIO;
+    }
     return strcmp(state, "running") != 0 && strcmp(state, "paused") != 0;
 }
 

@@ -87,7 +87,7 @@ int command_option_add_variables(void *options, const char *path, struct error *
     int r = fstat(fd, &st) != 0 ? -errno : bounded_read(fd, GUEST_MESSAGE_LIMIT, &contents, NULL);
     char *text = r ? NULL : options_keep(contents, "", ""); // `environment` will point into it
     if (!text)
-        return error_set_errno(err, r ? -r : ENOMEM, "'%s'", path);
+        return error_set_errno(err, r ? -r : ENOMEM, "cannot read '%s'", path);
     o->variable_paths[o->variable_file_count] = path;
     o->variable_inodes[o->variable_file_count++] = st.st_ino;
     if (strncmp(text, BYTE_ORDER_MARK, strlen(BYTE_ORDER_MARK)) == 0)

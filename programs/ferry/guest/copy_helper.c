@@ -49,7 +49,7 @@ static int copy_helper_transfer(struct copy_job *job, struct guest_channel *sess
     if (dir < 0)
         return dir;
     if (fchdir(dir) != 0)
-        return error_set_errno(err, errno, "'%s'", job->place.rest);
+        return error_set_errno(err, errno, "cannot access '%s'", job->place.rest);
     const struct file_tree_target target = {.path = name,
                                             .is_untrusted = true,
                                             .size_limit = job->size_limit,
@@ -118,7 +118,7 @@ int copy_helper_open_source(struct copy_helper *helper, const char *path,
     if (dir < 0)
         return dir;
     if (fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) != 0 || faccessat(dir, name, R_OK, 0) != 0)
-        return error_set_errno(err, errno, "'%s'", path);
+        return error_set_errno(err, errno, "cannot read '%s'", path);
     helper->is_directory = S_ISDIR(st.st_mode);
     return copy_helper_start(helper, &job, anchor, err);
 }
@@ -151,7 +151,7 @@ static int copy_helper_open_stream(struct copy_job *job, const char *path, struc
     }
     if (!job->is_stream)
         fd = fcntl(job->place.anchor, F_DUPFD_CLOEXEC, 0);
-    return fd < 0 ? error_set_errno(err, errno, "'%s'", path) : fd;
+    return fd < 0 ? error_set_errno(err, errno, "cannot write to '%s'", path) : fd;
 }
 
 // A result that can't be written should fail before the command, not after it.
@@ -164,7 +164,7 @@ static int copy_helper_check_target(const struct copy_job *job, const char *path
     auto_close int dir = host_path_open_parent(&job->place, makes_directory, name, &why);
     if (dir == -ENOENT && job->creates_parents && !makes_directory)
         return faccessat(job->place.anchor, ".", W_OK, 0)
-                   ? error_set_errno(err, errno, "'%s'", path)
+                   ? error_set_errno(err, errno, "cannot write to '%s'", path)
                    : 0;
     if (dir < 0)
         return error_set(err, why.code, "%s", why.message);
@@ -173,9 +173,9 @@ static int copy_helper_check_target(const struct copy_job *job, const char *path
     const bool is_directory =
         fstatat(dir, name, &st, AT_SYMLINK_NOFOLLOW) == 0 && S_ISDIR(st.st_mode);
     if (makes_directory && !is_directory)
-        return error_set_errno(err, ENOTDIR, "'%s'", path);
+        return error_set_errno(err, ENOTDIR, "cannot write to '%s'", path);
     return faccessat(dir, is_directory ? name : ".", W_OK, 0)
-               ? error_set_errno(err, errno, "'%s'", path)
+               ? error_set_errno(err, errno, "cannot write to '%s'", path)
                : 0;
 }
 
@@ -238,8 +238,8 @@ static int copy_helper_carry(void *opaque, struct guest_channel *session, struct
     }
     const ssize_t n = recv(helper->socket, &result, sizeof(result), 0);
     if (n != sizeof(result)) // the text says why the helper couldn't start
-        return error_set(err, EIO, "ferry-copy exited unexpectedly: %.*s", n > 0 ? (int)n : 0,
-                         (const char *)&result);
+        return error_set(err, EIO, "ferry-copy exited unexpectedly with the output \"%.*s\"",
+                         n > 0 ? (int)n : 0, (const char *)&result);
     if (!result.code)
         return 0;
     return error_set(err, result.code > 0 ? result.code : EIO, "%.*s",

@@ -169,9 +169,9 @@ int login_check_in_guest(const struct login_check *check, enum start_phase first
         login_check_try(check, user, &attempt) == -EACCES &&
         (strstr(attempt.message, "Host key") || strstr(attempt.message, "Permission denied")))
         return error_set(err, EACCES,
-                         "cannot log in to '%s' as %s: \"%s\": the guest didn't apply ferry's "
-                         "settings. The image "
-                         "needs cloud-init, and the user data must not disable `vendor_data`",
+                         "cannot log in to '%s' as %s: ssh reported \"%s\", because the guest "
+                         "didn't apply ferry's settings. The image needs cloud-init, and the user "
+                         "data must not disable `vendor_data`",
                          name, user, attempt.message);
     if (!r && has_ssh) // the guest may have rebooted
         r = login_check_await_greeting(*check, START_CLOUD_INIT, &why);

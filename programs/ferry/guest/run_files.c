@@ -125,10 +125,10 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
         struct run_file other;
         run_file_parse(&other, options, inputs->texts[i]);
         if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
-            return error_set(
-                err, EINVAL,
-                "'%s' would overwrite '%s' in the guest. Use PATH:GUESTPATH to rename it",
-                file->host, other.host);
+            return error_set(err, EINVAL,
+                             "'%s' would overwrite '%s' in the guest. To choose a different name, "
+                             "use --in PATH:GUESTPATH",
+                             file->host, other.host);
     }
     return 0;
 }
@@ -281,7 +281,7 @@ static int run_files_copy_input(struct copy_helper *helper, struct guest_client 
     int r = is_into ? guest_make_directory(client, options->user, file.guest, err) : 0;
     if (!r)
         r = copy_helper_copy(helper, client, &copy, err);
-    return r ? error_prefix(err, "--in %s", text) : 0;
+    return r ? error_prefix(err, "cannot copy --in '%s'", text) : 0;
 }
 
 int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
@@ -315,7 +315,8 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         // Another attempt wouldn't help with a missing file, or with unsafe entries.
         const bool is_missing = err.code == EREMOTEIO && strstr(err.message, "No such file");
         files->is_unstored |= !is_missing && err.code != FILE_TREE_SKIPPED;
-        error_prefix(&err, "--out %s", *files->results ? file.guest : files->outputs.texts[i]);
+        error_prefix(&err, "cannot copy --out '%s'",
+                     *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;
     }

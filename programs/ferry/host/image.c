@@ -71,8 +71,9 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
         return cluster_image_list(&o->common, err);
     // In other commands, the word after --cluster names another cluster.
     if (o->common.arguments[1])
-        return options_usage_error(command, "expected a single image (--cluster takes no value "
-                                            "here). To use a remote cluster, set FERRY_CLUSTER");
+        return options_usage_error(command,
+                                   "expected a single image name. This command's --cluster option "
+                                   "takes no value, so set FERRY_CLUSTER to use a remote cluster");
     return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 
@@ -97,7 +98,7 @@ static int image_collect(const struct image *image, void *opaque)
 static const struct table_column columns[] = {{.title = "NAME"},
                                               {.title = "DIGEST"},
                                               {.title = "SIZE", .right = true},
-                                              {.title = "STORED", .right = true},
+                                              {.title = "ON DISK", .right = true},
                                               {.title = "ADDED"},
                                               {.title = "MACHINES", .right = true},
                                               {0}};
@@ -146,9 +147,9 @@ static const struct subcommand image_ls = {
     .name = "image ls",
     .arguments = "",
     .summary = "List images on this host",
-    .details =
-        "STORED is an image's size on disk, and MACHINES counts the machines whose disks are based "
-        "on it. An image with several names is listed under each but stored only once.",
+    .details = "ON DISK is the space an image uses, and MACHINES counts the machines whose disks "
+               "are based "
+               "on it. An image with several names is listed under each but stored only once.",
     .examples = "# List the cluster's images\n"
                 "ferry image ls --cluster\n",
     .options = ls_options,
@@ -197,8 +198,8 @@ static void image_print_found(const json_t *found)
     json_t *entry, *alias;
     size_t i;
     static const char format[] = "%-16s %-28s %-10s %-10s ";
-    printf(format, "NAME", "TITLE", "NEEDS", "TRIED");
-    puts("ALSO");
+    printf(format, "NAME", "DESCRIPTION", "MIN CPU", "TESTED");
+    puts("ALIASES");
     json_object_foreach ((json_t *)(uintptr_t)found, name, entry) {
         printf(format, name, output_text_of(entry, "title"), output_text_of(entry, "cpu"),
                output_text_of(entry, "tried"));
@@ -230,7 +231,7 @@ static const struct subcommand image_search = {
     .name = "image search",
     .arguments = "[TEXT]",
     .summary = "List images available for download",
-    .details = "NEEDS is the oldest CPU type the image can boot on. TRIED shows whether ferry's "
+    .details = "MIN CPU is the oldest CPU type the image can boot on. TESTED shows whether ferry's "
                "authors have booted it; \"a rebuild\" means they booted their own build of the "
                "same packages. To test images on this host, run `ferry image check --boot`.",
     .examples = "# Find Debian images\n"

@@ -227,7 +227,7 @@ static void trial_print(const json_t *report)
 {
     static const struct table_column columns[] = {{.title = "NAME"},
                                                   {.title = "VERIFIED BY"},
-                                                  {.title = "ADDRESSES"},
+                                                  {.title = "URLS"},
                                                   {.title = "DOWNLOAD", .optional = true},
                                                   {.title = "BOOT", .optional = true},
                                                   {.title = "LOGIN", .optional = true},

@@ -210,10 +210,11 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
     struct network *network = &o->network;
     const char *name = o->common.arguments[0];
     if (!network_name_is_valid(name))
-        return options_usage_error(command,
-                                   "invalid network name '%s': expected up to %d lowercase "
-                                   "letters, digits and hyphens (--net keywords are reserved)",
-                                   name, NETWORK_NAME_LIMIT);
+        return options_usage_error(
+            command,
+            "invalid network name '%s': expected up to %d lowercase letters, digits and hyphens. "
+            "Names such as 'user' and 'none' are reserved",
+            name, NETWORK_NAME_LIMIT);
     if (o->in_cluster)
         return net_create_in_cluster(command, o, err);
     if (o->tenant || o->uplink || o->vlan || o->mtu || o->no_encryption)

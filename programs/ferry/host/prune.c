@@ -150,7 +150,7 @@ static int prune_delete(const struct prune_options *o, struct prune_list *list, 
 static int prune_run(const struct subcommand *command, void *values, struct error *err)
 {
     static const struct table_column columns[] = {
-        {.title = "KIND"}, {.title = "SIZE", .right = true}, {.title = "NAME"}, {0}};
+        {.title = "TYPE"}, {.title = "SIZE", .right = true}, {.title = "NAME"}, {0}};
     struct prune_options *o = values;
     if (!prune_includes(o, "images") && !prune_includes(o, "disks") &&
         !prune_includes(o, "templates"))

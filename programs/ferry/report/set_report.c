@@ -75,7 +75,7 @@ static void set_report_print_entry(const json_t *entry, const char *name)
 {
     const char *id = output_text_of(entry, "id");
     const bool is_now = strcmp(output_text_of(entry, "when"), "now") == 0;
-    printf("%s: %s: %s%s\n", name, output_text_of(entry, "change"),
+    printf("%s: %s: effective %s%s\n", name, output_text_of(entry, "change"),
            is_now ? "now" : "at the next start",
            json_is_true(json_object_get(entry, "saved")) ? "" : " (not saved)");
     if (json_object_get(entry, "created_file"))

@@ -178,7 +178,7 @@ int snapshots_clone(const struct subcommand *command, const struct common_option
 
 static const struct table_column columns[] = {
     {.title = "SNAPSHOT"}, {.title = "CREATED"}, {.title = "SIZE", .right = true},
-    {.title = "MEMORY"},   {.title = "AFTER"},   {0},
+    {.title = "MEMORY"},   {.title = "PARENT"},  {0},
 };
 
 static void snapshots_add_row(struct table *table, const json_t *snapshot)
@@ -216,7 +216,7 @@ static const struct subcommand snapshot_ls = {
     .name = "snapshot ls",
     .arguments = "MACHINE",
     .summary = "List a machine's snapshots",
-    .details = "AFTER shows the parent snapshot, and * marks the one that the current disks are "
+    .details = "An asterisk (*) marks the snapshot that the current disks are "
                "based on. SIZE includes memory plus disk changes since the parent.",
     .examples = "# List a machine's snapshots\n"
                 "ferry snapshot ls db\n",

@@ -44,7 +44,7 @@ static const struct table_column member_columns[] = {
     {.title = "ROLE"},
     {.title = "PEERS"},
     {.title = "CLIENTS"},
-    {.title = "STORED", .right = true},
+    {.title = "LOG INDEX", .right = true},
     {0},
 };
 
@@ -310,9 +310,10 @@ static int check_main(const struct subcommand *command, void *values, struct err
     struct files files;
     json_t *report = NULL;
     int r = files_posix_open(&files, directory);
+    if (r == -EWOULDBLOCK)
+        return error_set(err, -r, "'%s' is in use by a store member. Stop ferryd first", directory);
     if (r)
-        return error_set_errno(err, -r, "cannot open '%s'%s", directory,
-                               r == -EWOULDBLOCK ? " (in use by a store member)" : "");
+        return error_set_errno(err, -r, "cannot open '%s'", directory);
     r = check_log(&files, err, &report);
     files_posix_close(&files);
     if (!r)

@@ -145,7 +145,7 @@ static void lease_print_list(const json_t *answer)
 {
     const json_t *lease;
     size_t i;
-    printf("%-20s %10s %10s %6s\n", "LEASE", "TTL", "LEFT", "KEYS");
+    printf("%-20s %10s %10s %6s\n", "LEASE", "TTL", "REMAINING", "KEYS");
     json_array_foreach (json_object_get(answer, "leases"), i, lease)
         printf("%-20" PRIu64 " %10" PRIu64 " %10.1f %6" PRIu64 "\n",
                hex_parse_id(output_text_of(lease, "id")), output_number_of(lease, "ttl"),

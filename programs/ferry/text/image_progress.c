@@ -98,7 +98,7 @@ void image_progress_show(const struct image_progress *p, void *opaque)
     if (d->quiet || !p->what)
         return;
     if (p->step != d->step || !d->begin) {
-        status_line_keep(&d->line);
+        status_line_erase(&d->line);
         d->step = p->step;
         d->begin = clock_monotonic_ns();
         d->begun = false;
@@ -111,7 +111,7 @@ void image_progress_show(const struct image_progress *p, void *opaque)
 
 void image_progress_end(struct image_progress_display *d)
 {
-    status_line_keep(&d->line);
+    status_line_erase(&d->line);
 }
 
 void image_progress_note(const char *text, void *display)

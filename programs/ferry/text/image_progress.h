@@ -21,7 +21,7 @@ struct image_progress_display {
 // image_store_pull(), and call image_progress_end() afterwards.
 void image_progress_begin(struct image_progress_display *display);
 void image_progress_show(const struct image_progress *progress, void *display);
-// Ends the line on the terminal, so that other output can follow.
+// Erases the line on the terminal, so that other output can follow.
 void image_progress_end(struct image_progress_display *display);
 // For the member `note` of struct image_pull_options. Also prints if the display is quiet.
 void image_progress_note(const char *text, void *display);

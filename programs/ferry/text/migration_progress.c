@@ -4,6 +4,7 @@
 #include <stdarg.h>
 #include <stdio.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/units.h"
@@ -152,8 +153,12 @@ static void progress_print_disks(struct migration_progress_display *display, con
     size_t i;
     json_array_foreach (disks, i, disk) {
         fprintf(stderr, "%s (%s) ", output_text_of(disk, "id"), progress_size(disk, "size", text));
+        // The amount to send is rounded up to whole blocks, so it can exceed the size.
+        const uint64_t bytes =
+            MIN(output_number_of(disk, "to_send"), output_number_of(disk, "size"));
         if (json_is_true(json_object_get(disk, "copied")))
-            fprintf(stderr, "will be copied: %s to send\n", progress_size(disk, "to_send", text));
+            fprintf(stderr, "will be copied: %s to send\n",
+                    units_format_size(bytes, text, sizeof(text)));
         else
             fprintf(stderr, "is shared by both hosts\n");
         display->has_disks = true;
@@ -243,12 +248,14 @@ void migration_progress_print_result(FILE *out, const char *name, const json_t *
     const char *target = output_text_of(status, "target");
     const char *new_name = output_text_of(status, "new_name");
     char text[TEXT_SIZE];
-    fprintf(out, "%s migrated to %s%s%s: %s in %.3f s, downtime %.3f ms, %" PRIu64 " rounds", name,
-            target[0] ? target : "this host", *new_name ? " as " : "", new_name,
+    fprintf(out, "%s migrated to %s%s%s: %s in %.3f s", name, target[0] ? target : "this host",
+            *new_name ? " as " : "", new_name,
             units_format_size(bytes + snapshots, text, sizeof(text)),
-            (double)output_number_of(status, "elapsed_ms") / 1000,
-            (double)output_number_of(status, "downtime_us") / 1000,
-            output_number_of(status, "round"));
+            (double)output_number_of(status, "elapsed_ms") / 1000);
+    if (output_number_of(status, "downtime_us")) // a guest that wasn't running has none
+        fprintf(out, ", downtime %.3f ms, %" PRIu64 " rounds",
+                (double)output_number_of(status, "downtime_us") / 1000,
+                output_number_of(status, "round"));
     if (plain > bytes + bytes / 10)
         fprintf(out, ", compressed from %s",
                 units_format_size(plain + snapshots, text, sizeof(text)));

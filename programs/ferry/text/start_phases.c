@@ -264,7 +264,7 @@ static int start_phases_fail(struct view *v, int code, const char *what, struct 
 {
     status_line_keep(&v->line);
     print_last_lines(&v->phases, FEW_LINES);
-    return error_set(err, code, "'%s' %s (phase: %s)", v->name, what,
+    return error_set(err, code, "'%s' %s (last boot phase: %s)", v->name, what,
                      start_phase_names[v->phases.phase]);
 }
 

@@ -305,7 +305,7 @@ static int transfer_await(struct libvirt_call *call, const struct domain *domain
     for (;;) {
         json_auto_t *event = NULL;
         if (control_client_next_event(domain->client, -1, &event, call->err))
-            return error_prefix(call->err, "the machine stopped during migration");
+            return error_prefix(call->err, "the machine stopped during the migration");
         const json_t *status = json_object_get(event, "data");
         if (strcmp(json_field_text(event, "event"), "migration") != 0)
             continue;

@@ -36,17 +36,17 @@ export async function signIn(token) {
 // Without an answer the browser still has its cookie, so the user must hear of the error.
 export async function signOut() {
     await request('DELETE', '/v1/session').catch((error) => {
-        if (error.status !== 401) throw error; // the session has closed already
+        if (error.status !== 401) throw error; // the session already expired
     });
     location.replace('/'); // so that nothing of the session stays in memory
 }
 
-let closed = false; // by the server, or in another tab
+let signedOut = false; // by the server, or in another tab
 
-export const hasClosed = () => closed;
+export const wasSignedOut = () => signedOut;
 
 onSignedOut(() => {
-    closed = true;
+    signedOut = true;
     stop();
     session.set(null);
 });

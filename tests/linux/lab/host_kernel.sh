@@ -15,7 +15,7 @@ console() { grep -q "ferry-guest: $2" "$work/$1/linux/console.log"; }
 check "stock Linux starts" at a ferry run --name linux --detach --kernel build/linux/vmlinuz \
     --initrd build/linux/initramfs.cpio.gz --memory 256M --cpus 2 --append "console=ttyS0 quiet ferry.mode=wait"
 check "it boots" await console a ready
-says "a snapshot" 0 "*written*" at a ferry snapshot linux "$work/snap"
+says "a snapshot" 0 "*written (disks not included)" at a ferry snapshot linux "$work/snap"
 # A stopped machine would keep its name, and the one that migrates here would be refused.
 at a ferry kill linux >/dev/null
 check "the original is removed" at a ferry rm linux

@@ -11,7 +11,7 @@ truncate -s 64M "$work/disk" # four times what the spot checks of one backup rea
 require "a machine runs" run web idle --disk "$work/disk"
 require "it is backed up" back_up web
 ferry pause web && ferry resume web
-says "a pause keeps the map of changes" 0 "*: 0 B read*spot checks cover*every 4 backups" back_up web
+says "a pause keeps the map of changes" 0 "*: 0 B read*rechecked* 4 backups" back_up web
 ferry pause web && scribble "$work/disk" 1 && ferry resume web
 says "a write during a pause doesn't" 0 "*modified while the machine was paused*" back_up web
 ferry pause web && scribble "$work/disk" 1
@@ -49,7 +49,7 @@ random_disk "$work/cd" && cp "$work/cd" "$work/cd.kept" && random_disk "$work/sc
 require "a machine has three disks" ferry run "$work/kernel" --name cd --detach --append test=idle --memory 32M \
     --disk "$work/system,format=raw" --disk "$work/cd,ro,format=raw" --disk "$work/scratch,format=raw,backup=off"
 rm "$work/cd" && mv "$work/kernel" "$work/moved"
-check "backup=off leaves a disk out" json_is '.omitted | index({what: "disk2", reason: "it has backup=off"})' back_up cd
+check "backup=off leaves a disk out" json_is '.omitted | any(.what == "disk2" and (.reason | endswith("backup=off")))' back_up cd
 if [ "$(id -u)" = 0 ] || [ "$(cat /proc/sys/kernel/yama/ptrace_scope 2>/dev/null || echo 0)" = 0 ]; then
     check "a deleted disk comes from the machine's process" eval 'restic dump latest /disk1/disk1.raw | cmp - "$work/cd.kept"'
     check "and so does its kernel" eval 'restic dump latest /kernel | cmp - "$GUEST"'

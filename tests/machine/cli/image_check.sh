@@ -13,7 +13,7 @@ for name in good page gone unlisted; do
 done
 
 # ---- addresses ----
-says "a good image" 0 "*ferry * on Linux *ADDRESSES?good *checksum *ok" ferry image check good
+says "a good image" 0 "*ferry * on Linux *URLS?good *checksum *ok" ferry image check good
 check "isn't downloaded" [ "$(images)" = 0 ]
 says "a failure doesn't end the check" 1 \
     "*gone *failed*page *failed*unlisted *failed*good *ok*HTTP 404*checksum mismatch*has no checksum for 'unlisted.qcow2'" \

@@ -19,7 +19,7 @@ says "an unknown kind is rejected" 2 "*images, disks or templates*" ferry prune 
 pull unused && import custom && import before && pull before && pull after && import after && pull legacy
 sed -i '/"origin"/d' "$(dirname "$(path_of legacy)")/image.json"
 pull legacy
-says "--dry-run lists the download and its size" 0 "KIND*image*unused?Deleting these items will free *" ferry prune --dry-run --yes
+says "--dry-run lists the download and its size" 0 "TYPE*image*unused?Deleting these items will free *" ferry prune --dry-run --yes
 says "without a terminal, --yes is required" 1 "*unused*nothing was deleted*--yes*" sh -c 'echo y | ferry prune'
 says "the user can decline" 1 "*nothing was deleted*" sh -c 'echo n | script -qec "ferry prune" /dev/null'
 says "another kind excludes images" 0 "Nothing to prune" ferry prune disks --yes

@@ -9,22 +9,22 @@ ends() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
 
 run web "hotplug rounds=3" --balloon --disk "$work/first,size=1M" >/dev/null
 check "a guest waits for devices" await sh -c 'ferry logs web | grep -q "hotplug ready"'
-says "CPUs wait for the next start" 0 "web: 2 CPUs: at the next start" ferry set web --cpus 2
+says "CPUs wait for the next start" 0 "web: 2 CPUs: effective at the next start" ferry set web --cpus 2
 check "so the machine still has one" has web '.cpus == 1'
-says "and so does less memory, without a driver for the balloon" 0 "web: memory 24 MiB: at the next start" ferry set web --memory 24M
+says "and so does less memory, without a driver for the balloon" 0 "web: memory 24 MiB: effective at the next start" ferry set web --memory 24M
 run small "balloon size=8M" --balloon >/dev/null
 await sh -c 'ferry balloon small --format json | jq -e .driver'
-says "with a driver, it comes at once" 0 "small: memory 28 MiB: now" ferry set small --memory 28M
+says "with a driver, it comes at once" 0 "small: memory 28 MiB: effective now" ferry set small --memory 28M
 ferry rm --force small >/dev/null
-says "more than at the start doesn't" 0 "web: memory 48 MiB: at the next start" ferry set web --memory 48M
+says "more than at the start doesn't" 0 "web: memory 48 MiB: effective at the next start" ferry set web --memory 48M
 says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" ferry balloon web
-says "CPU time" 0 "web: CPU time: now" ferry set web --cpu-weight 200 --cpu-cap 50%
+says "CPU time" 0 "web: CPU time: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     says "settings that the machine refuses" 1 "*'web': *invalid affinity 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
-says "a disk" 0 "web: disk1 added: now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
+says "a disk" 0 "web: disk1 added: effective now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
 check "is there" has web '.disks[1].id == "disk1"'
 says "a disk that doesn't exist" 1 "*nowhere*No such file*" ferry set web --disk "$work/nowhere"
 check "changes nothing" has web '.disks | length == 2'
@@ -34,12 +34,12 @@ check "doesn't change the next start" jq -e '.cpus == 2 and (.disks | length) ==
 says "if a second disk fails" 1 "*first*in use*" ferry set holder --disk "$work/extra,size=1M" --disk "$work/first"
 check "the first one is taken back" has holder '.disks | length == 1'
 check "with its new file" [ ! -e "$work/extra" ]
-says "the guest releases it" 0 "web: disk1 removed: now" ferry set web --remove disk1
+says "the guest releases it" 0 "web: disk1 removed: effective now" ferry set web --remove disk1
 says "another one" 0 '*"change": "disk1 added"*"when": "now"*' ferry set web --disk "$work/second" --format json
 ends web
 check "the ended machine has all changes" has web \
     ".cpus == 2 and .memory == 50331648 and .cpu_time.weight == 200 and .disks[1].path == \"$work/second\""
-says "an ended machine changes, too" 0 "web: disk1 removed: at the next start" ferry set web --remove disk1
+says "an ended machine changes, too" 0 "web: disk1 removed: effective at the next start" ferry set web --remove disk1
 check "it starts" ferry start web
 check "with them" has web '.cpus == 2 and (.disks | length) == 1'
 ends web
@@ -66,7 +66,7 @@ removed=$(tag_of 0)
 says "a folder takes another's place" 0 "* /data virtiofs*" ferry set web --remove /srv --share "$work/site:/data"
 check "but not its tag, which the guest would mount at the old path" test "$(tag_of 1)" != "$removed"
 check "folders are removed" ferry set web --remove "$tag" --remove /data
-says "a port" 0 "web: port 8080:80 published: at the next start" ferry set web -p 8080:80
+says "a port" 0 "web: port 8080:80 published: effective at the next start" ferry set web -p 8080:80
 mac=$(ferry inspect web | jq -r '.nets[0].mac')
 check "ports change" ferry set web -p 8080:81 -p 5353:53/udp -p 127.0.0.1:20001:22
 check "on the same card" has web ".nets[0].mac == \"$mac\" and .nets[0].forward[0:2] == [\"tcp=8080:81\", \"udp=5353:53\"]"
@@ -110,9 +110,9 @@ check "concurrent commands wait for each other" sh -c "seq 4 | xargs -P 4 -I % f
 check "and all take effect" has holder '.disks | length == 4'
 
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=disks --memory 32M 2>/dev/null)
-says "an unnamed machine is changed live" 0 "*CPU time: now (not saved)*disk0 added: now (not saved)*" \
+says "an unnamed machine is changed live" 0 "*CPU time: effective now (not saved)*disk0 added: effective now (not saved)*" \
     ferry set "$unnamed" --cpu-weight 50 --disk "$work/loose,size=1M"
-says "and so are its disks" 0 "*disk0 size 2 MiB: now (not saved)*" ferry set "$unnamed" --disk-size +1M
+says "and so are its disks" 0 "*disk0 size 2 MiB: effective now (not saved)*" ferry set "$unnamed" --disk-size +1M
 says "but it has no next start" 1 "*2 CPUs*requires a restart*" ferry set "$unnamed" --cpus 2 --remove disk0
 check "so that command changes nothing" has "$unnamed" '(.disks | length) == 1 and .cpu_time.weight == 50'
 

@@ -126,7 +126,7 @@ says "but not if the server hangs" 1 "*'served'*left running*isn't responding to
 kill -CONT "$server"
 says "and again when it has recovered" 0 "note: skipped in the trial start*disk0*served" ferry restart served --timeout 1ms
 mv "$work/nbd" "$work/nbd.gone"
-says "nor if the server refuses" 1 "*'served'*left running*server is unreachable*" ferry restart served --timeout 1ms
+says "nor if the server refuses" 1 "*'served'*left running*reach the server*" ferry restart served --timeout 1ms
 ferry rm --force served >/dev/null
 
 require "a machine that will boot with UEFI" run uefi idle --disk "$work/uefi,size=1M"

@@ -53,6 +53,8 @@ says "which is explained in words" 2 "*expected 1 to 40 lowercase letters*" ferr
 says "QEMU's single dash" 2 "ferry: run: unknown option -name; did you mean --name?*" ferry run -name web
 says "docker's -it without an image" 2 "ferry: run: -i and -t only apply to commands run in an image*" ferry run -it "$GUEST"
 says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
+says "Docker's default tag" 1 "*did you mean 'ubuntu'?*" ferry run ubuntu:latest
+says "a version alone" 1 "*did you mean 'ubuntu:24.04'?*" ferry run 24.04
 says "a timeout without a unit is in seconds" 1 "*machine 'nobody' not found*" ferry stop --timeout 10 nobody
 says "bad size" 2 "ferry: run: --memory: invalid size '12Q'*" ferry run --kernel x --memory 12Q
 says "too little memory" 2 "ferry: run: invalid memory size 1 MiB*" ferry run --kernel x --memory 1M

@@ -67,7 +67,7 @@ has_failed() { [ "$(wc -l <"$guest_home/flaky")" -ge "$1" ]; }
 await has_failed 5
 ferry wait --timeout 2s flaky >/dev/null 2>&1
 says "wait --ready outlasts the pause before a restart" 0 "*flaky: ready" ferry wait --ready flaky
-says "the policy can go at once" 0 "*restart no: now" ferry set flaky --restart no
+says "the policy can go at once" 0 "*restart no: effective now" ferry set flaky --restart no
 kill -KILL "$(ferry ps --format json | jq '.[] | select(.name == "flaky") | .pid')"
 ferry wait flaky >/dev/null 2>&1
 says "then no restart follows" 1 "*" ferry wait --ready flaky

@@ -20,7 +20,7 @@ says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
 says "-u chooses the user" 125 "*user 'anna' not found*" $once -u anna -- true
 says "a missing command" 127 "*cannot run 'missing'*" $once -- missing
 says "a crashed guest" 123 "*the guest crashed*" $once --append "test=crash mode=triple" -- true
-says "a failure of ferry" 125 "*--in: 'missing'*" $once --in missing -- true
+says "a failure of ferry" 125 "*--in: cannot read 'missing'*" $once --in missing -- true
 says "a kernel alone is refused" 125 "*require an image with cloud-init*" ferry run "$GUEST" -- true
 says "options of commands need one" 2 "*--out requires a command*" $once --out x
 says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
@@ -33,8 +33,8 @@ mkdir jobs && echo job >jobs/a
 printf '#!/bin/sh\ncat jobs/a /var/b/a >results/both; echo log >/var/log; exit 5\n' >test.sh && chmod +x test.sh
 says "./PROGRAM and --in arrive" 5 "" $once --in jobs/a --in jobs/a:/var/b/ --out results/ --out new/log:/var/log -- ./test.sh
 says "--out also works after a failure" 0 "job?job?log" cat results/both new/log
-says "a missing result is a failure" 125 "*--out absent: in the guest*No such file*" $once --out absent -- true
-says "a result that can't be written fails early" 125 "*--out: 'input/x'*" $once --out input/x -- true
+says "a missing result is a failure" 125 "*--out 'absent': in the guest*No such file*" $once --out absent -- true
+says "a result that can't be written fails early" 125 "*--out: cannot access 'input/x'*" $once --out input/x -- true
 says "a directory of results can hold the report, and stays a directory" 125 "*Is a directory" \
     $once --out both/ --report both/run.json -- sh -c 'rmdir both; : >both'
 

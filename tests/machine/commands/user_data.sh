@@ -45,7 +45,7 @@ ferry rm -f closed >/dev/null 2>&1
 ssh-keygen -q -t ed25519 -N '' -f host_key
 config 'groups: [team]' 'users: [deploy, {name: db, uid: 1001}, {name: anna, shell: /bin/sh, sudo: null, lock_passwd: false}]' 'password: secret' \
     "ssh_keys: {ed25519_private: $(jq -Rs . host_key), ed25519_public: $(cat host_key.pub)}"
-says "a host key and an expired password don't fail the start" 0 "*note: anna's password has expired*" start --name own -d
+says "a host key and an expired password don't fail the start" 0 "*note: the password for anna has expired*" start --name own -d
 ferry exec own chage -d -1 anna
 says "the login user has ID 1000 and the settings from the user data" 0 "*uid=1000(anna) gid=1000(anna) groups=1000(anna)?/bin/sh?1002" \
     ferry ssh own 'id; echo $SHELL; id -u deploy; ! sudo -n true 2>/dev/null'

@@ -34,7 +34,7 @@ truncate -s 8M "$work/a.img" "$work/b.img"
 run plug "hotplug rounds=3" --debug-exit >/dev/null
 check "a guest waits for devices" await says_console plug "hotplug ready"
 before=$(threads plug)
-says "a disk is added, and gets an id" 0 "*: disk0 added: now*" ferry set plug --disk "$work/a.img"
+says "a disk is added, and gets an id" 0 "*: disk0 added: effective now*" ferry set plug --disk "$work/a.img"
 check "the guest uses it" await says_console plug "hotplug inserted slot=[0-9]* sectors=16384"
 check "it is in the list" json info plug '.devices[] | select(.id == "disk0") | .removable and .size_bytes == 8388608'
 check "and in the description, with its slot" json inspect plug '.disks[0].id == "disk0" and .disks[0].slot > 0'
@@ -46,22 +46,22 @@ says "but not smaller" 1 "*shrinking isn't supported*" ferry set plug --disk dis
 truncate -s 24M "$work/a.img"
 says "a size that was changed outside is read" 0 "plug: disk0 size 24 MiB*" ferry set plug --disk disk0,size=auto
 check "the guest hears of that too" await says_console plug "hotplug sectors=49152"
-says "it is removed when the guest has given it up" 0 "*: disk0 removed: now*" ferry set plug --remove disk0
+says "it is removed when the guest has given it up" 0 "*: disk0 removed: effective now*" ferry set plug --remove disk0
 check "nothing is left: no slot in the guest" await says_console plug "hotplug ejected slot=[0-9]* id=0xffffffff"
 check "no thread" [ "$(threads plug)" = "$before" ]
 check "no device" json info plug '[.devices[] | select(.id == "disk0")] == []'
 check "no lock" ferry run --name other --kernel "$GUEST" --disk "$work/a.img" --memory 32M --append test=hello --debug-exit --detach
 ferry wait other >/dev/null 2>&1
 
-says "another one comes" 0 "*: disk0 added: now*" ferry set plug --disk "$work/b.img,cache=unsafe"
+says "another one comes" 0 "*: disk0 added: effective now*" ferry set plug --disk "$work/b.img,cache=unsafe"
 check "and is used" await says_console plug "sectors=16384"
 second() { [ "$(ferry logs plug | grep -c 'hotplug inserted')" = "$1" ]; }
 check "by the guest" await second 2
 check "a snapshot with it" ferry snapshot plug "$work/snap"
-says "it goes again" 0 "*: disk0 removed: now*" ferry set plug --remove disk0
-says "a third one" 0 "*: disk0 added: now*" ferry set plug --disk "$work/b.img"
+says "it goes again" 0 "*: disk0 removed: effective now*" ferry set plug --remove disk0
+says "a third one" 0 "*: disk0 added: effective now*" ferry set plug --disk "$work/b.img"
 check "comes" await second 3
-says "and is taken away without asking" 0 "*: disk0 removed: now*" ferry set plug --remove disk0 --force
+says "and is taken away without asking" 0 "*: disk0 removed: effective now*" ferry set plug --remove disk0 --force
 says "console, entropy and unknown ones stay" 0 "*isn't hot-pluggable*" \
     ask plug '{"id": 1, "method": "device.remove", "params": {"id": "rng0"}}'
 says "what isn't there can't go" 1 "*device 'disk7' not found*" ferry set plug --remove disk7
@@ -70,18 +70,18 @@ check "the machine lives on" json info plug '.devices | length == 2'
 ferry kill plug >/dev/null
 
 check "the snapshot has the disk in its place" ferry restore "$work/snap" plug --detach --force --allow-dir "$work"
-says "where it can be removed" 0 "*: disk0 removed: now*" ferry set plug --remove disk0
+says "where it can be removed" 0 "*: disk0 removed: effective now*" ferry set plug --remove disk0
 ferry kill plug >/dev/null
 
 run late "hotplug late=1" --debug-exit >/dev/null
 check "a guest that is slow" await says_console late "hotplug ready"
-says "gets a disk" 0 "*: disk0 added: now*" ferry set late --disk "$work/a.img"
+says "gets a disk" 0 "*: disk0 added: effective now*" ferry set late --disk "$work/a.img"
 check "and takes it" await says_console late "hotplug inserted"
 says "a guest that doesn't answer" 1 "*hasn't released 'disk0'*--force*" ferry set late --remove disk0 --timeout 300ms
 check "has heard" await says_console late "hotplug asked=1"
 check "and keeps the disk" json info late '.devices[] | select(.id == "disk0")'
 check "but the removal is saved" sh -c 'ferry inspect late --next | jq -e ".disks == []"'
-says "asked again, it gives it up" 0 "*: disk0 removed: now*" ferry set late --remove disk0
+says "asked again, it gives it up" 0 "*: disk0 removed: effective now*" ferry set late --remove disk0
 ferry wait late >/dev/null 2>&1
 check "and passes" says_console late "test=hotplug rounds=1 result=pass"
 

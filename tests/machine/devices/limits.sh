@@ -59,7 +59,7 @@ listener=$!
 await sh -c 'ferry stats --format json m | jq -e ".devices[] | select(.id == \"disk0\") | .throttled > 2"'
 check "the description has it" sh -c 'ferry inspect m | jq -e ".disks[0].limits == {bytes_per_second: 0,
     operations_per_second: 20, burst_ns: 0}"'
-says "another limit" 0 "m: disk0 I/O limits: now" ferry set m --disk disk0,iops=10,bps=1M,burst=50ms
+says "another limit" 0 "m: disk0 I/O limits: effective now" ferry set m --disk disk0,iops=10,bps=1M,burst=50ms
 from=$(now) before=$(requests)
 sleep 2
 after=$(requests) until=$(now)
@@ -82,7 +82,7 @@ says "a disk that isn't there" 1 "*device 'disk9' not found*" ferry set m --disk
 says "a device that has no limits" 0 "*disk or NIC 'rng0' not found*" ask m '{"id": 1, "method": "device.set", "params": {"id": "rng0"}}'
 says "something else than a limit" 2 "*cannot change 'speed' on disk0*" ferry set m --disk disk0,speed=9
 says "a limit that is no number" 2 "*invalid iops value 'many'*" ferry run --name x --disk "$work/disk,iops=many"
-says "a burst that is too short" 2 "*burst: must be between 1ms*" ferry run --name x --disk "$work/disk,burst=1us"
+says "a burst that is too short" 2 "*burst must be between 1ms*" ferry run --name x --disk "$work/disk,burst=1us"
 kill $listener
 check "each change is an event" sh -c '[ "$(grep -c device-changed "$0")" = 2 ]' "$work/events"
 ferry kill m >/dev/null

@@ -41,7 +41,7 @@ heard() { grep -c device-changed "$work/events"; }
 listens() { ferry set far --net net0,iops=0 >/dev/null && [ "$(heard)" -gt 0 ]; }
 check "a client follows the events" await listens
 before=$(heard)
-says "the cable is pulled" 0 "far: net0 link down: now" ferry set far --net net0,link=down
+says "the cable is pulled" 0 "far: net0 link down: effective now" ferry set far --net net0,link=down
 check "which is known" [ "$(link)" = down ]
 says "and shown" 0 "*net0 *link down*" ferry info far
 net near "mode=rtt ip=10.9.0.1 peer=10.9.0.2 gateway=10.9.0.2 seconds=1" "socket=$work/wire" >/dev/null
@@ -50,7 +50,7 @@ ferry kill near >/dev/null
 check "a reset leaves it so" ferry reset far
 check "so it's still out" [ "$(link)" = down ]
 check "and a snapshot" ferry snapshot far "$work/snapshot"
-says "it is plugged in, with a limit at once" 0 "far: net0 I/O limits: now*link up: now" ferry set far --net net0,link=up,iops=100000
+says "it is plugged in, with a limit at once" 0 "far: net0 I/O limits: effective now*link up: effective now" ferry set far --net net0,link=up,iops=100000
 changes() { [ "$(heard)" -ge $((before + 3)) ]; }
 check "each change is an event" await changes
 kill $listener

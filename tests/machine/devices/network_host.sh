@@ -86,7 +86,7 @@ nft 'table inet own { chain in { type filter hook input priority 0; policy drop;
 nft list table inet own >"$work/rules"
 says "ferry names the chains that drop" 0 "*DHCP requests*'inet own in'*outbound*'inet own on'*" ferry net create lan --nat --subnet 10.5.0.0/24
 check "and changes none" test "$(nft list table inet own)" = "$(cat "$work/rules")"
-says "doctor knows them" "$(ferry doctor >/dev/null 2>&1; echo $?)" "*network *'lan'*allow the traffic*'inet own on'*" ferry doctor
+says "doctor knows them" "$(ferry doctor >/dev/null 2>&1; echo $?)" "*network *'lan'*firewall may be dropping*'inet own on'*insert rule inet own on *" ferry doctor
 says "the check fails" 1 "*the host is dropping*" ferry net check lan
 ferry net ls --format json | jq -r '.[] | select(.name == "lan") | .differences[].action' >"$work/lines"
 check "the lines that ferry prints" sh -e "$work/lines"

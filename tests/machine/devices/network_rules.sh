@@ -41,7 +41,7 @@ says "rules close the others" 0 "tcp22 tcp-answer udp53" sends ports lan evil cl
 says "and can name a source" 0 "tcp22 tcp-answer" sends ports lan shop_db closed
 says "generated packets arrive as the rules say" 0 "" \
     sends received lan router closed tcp:20-22 udp:53@10.5.0.9 tcp:443@10.6.0.0/23 udp:50000-50001@10.5.0.9
-says "open ports change while the machine runs" 0 "shop_db: net0 open ports: now" ferry set shop_db --net net0,open=tcp:80
+says "open ports change while the machine runs" 0 "shop_db: net0 open ports: effective now" ferry set shop_db --net net0,open=tcp:80
 says "and apply immediately" 0 "tcp80 tcp-answer" sends ports lan evil shop_db
 check "open=all removes the rules" ferry set shop_db --net net0,open=all
 says "immediately, too" 0 "tcp22 tcp80 tcp-answer udp53 udp123" sends ports lan evil shop_db

@@ -60,14 +60,14 @@ check "two machines share a base" sh -c 'ferry ps --format json | jq -e "length 
 says "their locks keep writers away from the base" 1 "*in use*" at b ferry run "$GUEST" --name x --disk base.img
 check "both work" sh -c 'ferry ps --format json | jq -e "all(.[]; .state == \"running\")"'
 check "the first one's guest finds what it has written" await loops a one
-says "a disk with a base is added" 0 "one: disk1 added: now*" ferry set one --disk added.img,base=base.img
+says "a disk with a base is added" 0 "one: disk1 added: effective now*" ferry set one --disk added.img,base=base.img
 check "with its base" sh -c 'ferry inspect one --format json | jq -e ".disks[1].base | endswith(\"/base.img\")"'
 says "and made larger" 0 "one: disk1 size 16 MiB*" ferry set one --disk disk1,size=16M
 ferry set one --remove disk1 --force >/dev/null
 
 # ---- snapshots and migrations ----
 ferry pause one >/dev/null # so that the disk stays as it is in the snapshot
-says "a snapshot" 0 "*written*" ferry snapshot one "$work/snap"
+says "a snapshot" 0 "*written (disks not included)" ferry snapshot one "$work/snap"
 ferry kill one >/dev/null
 says "may use the base only if the user allows it" 1 "*--disk disk0=*one.img,base=*base.img*" ferry restore --detach "$work/snap"
 says "is restored with disk and base" 0 one ferry restore --detach --disk "disk0=$work/one.img,base=$work/base.img" "$work/snap"

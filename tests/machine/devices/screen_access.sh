@@ -27,8 +27,8 @@ no_servers() { [ -z "$(servers)" ]; }
 # ---- a screen that comes later ----
 run pc agent >/dev/null
 ferry wait pc >/dev/null 2>&1 # the guest finds no port
-says "ferry set adds a screen" 0 "pc: screen on: at the next start" ferry set pc --screen
-says "and removes it" 0 "pc: screen off: at the next start" ferry set pc --no-screen
+says "ferry set adds a screen" 0 "pc: screen on: effective at the next start" ferry set pc --screen
+says "and removes it" 0 "pc: screen off: effective at the next start" ferry set pc --no-screen
 check "from the description" [ "$(ferry inspect pc | jq 'has("screen")')" = false ]
 says "but not both at once" 2 "*--no-screen and --screen cannot be used together*" ferry set pc --screen --no-screen
 ferry set pc --screen >/dev/null

@@ -21,14 +21,14 @@ makes_no_devices() {
 }
 has_exited() { ! serves; }
 
-says "a missing folder" 1 "*shared folder '/nowhere': *No such file*" run missing hello --share /nowhere
+says "a missing folder" 1 "*cannot share '/nowhere': *No such file*" run missing hello --share /nowhere
 says "an unknown option" 2 "*unknown option 'rw'*" run missing hello --share "$work/folder,rw"
 check "a machine with a folder starts" run sh idle --share "$work/folder:/srv,ro"
 check "its description has the folder" has_share sh
 check "virtiofsd runs" serves
 check "without the right to make device files" await makes_no_devices
-says "a snapshot is refused" 1 "*snapshot the machine*shared folder '$work/folder'*" ferry snapshot sh "$work/snapshot"
-says "and a migration" 1 "*migrate the machine: shared folder '$work/folder'*" ferry migrate sh "tcp://127.0.0.1:9"
+says "a snapshot is refused" 1 "*snapshot the machine*shared folder '$work/folder'*ferry stop sh" ferry snapshot sh "$work/snapshot"
+says "and a migration" 1 "*migrate the machine: the state of shared folder '$work/folder'*" ferry migrate sh "tcp://127.0.0.1:9"
 check "the machine ends" ferry kill sh
 check "and virtiofsd with it" await has_exited
 finish

@@ -49,7 +49,7 @@ check "at its new size" sees_expected web
 says "a running overlay can't outgrow its map" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
 truncate -s 300K top
 says "growing it behind a running machine's back leads to size=auto" 1 "*size=auto*" ferry restart web --timeout 1ms
-says "which adopts the size" 0 "web: disk0 size 300 KiB: now*" ferry set web --disk disk0,size=auto
+says "which adopts the size" 0 "web: disk0 size 300 KiB: effective now*" ferry set web --disk disk0,size=auto
 ferry kill web >/dev/null
 says "a stopped overlay can't outgrow its map either" 1 "*smaller than 4 TiB*" ferry set web --disk-size 5T
 

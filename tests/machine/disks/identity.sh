@@ -25,7 +25,7 @@ says "with its UUID" 0 "$uuid" field web '.disks[0].uuid'
 stop web >/dev/null && ferry set web --remove disk1 --remove disk2 >/dev/null
 says "and with its ID, although a lower one is free" 0 "*disk2 added*" ferry set web --disk "$work/more"
 ferry start web >/dev/null && live_change web --remove disk0 --force
-says "also by hot plug" 0 "web: disk1 added: now*" ferry set web --disk "$work/log"
+says "also by hot plug" 0 "web: disk1 added: effective now*" ferry set web --disk "$work/log"
 
 # ---- ferry disk move ----
 says "a running machine's disk doesn't move" 1 "*ferry stop web*" ferry disk move web/disk0 "$work/moved"
@@ -62,22 +62,22 @@ await grep -q "disks ready" "$FERRY_RUNTIME_DIR/plug/console.log"
 live_change plug --disk "$work/plugged,size=1M" >/dev/null
 live_change plug --net "socket=$work/net1,listen" >/dev/null
 uuid=$(field plug '.disks[1].uuid')
-says "new devices get IDs that are free now" 0 "*disk2 added: now*net1 added: now" \
+says "new devices get IDs that are free now" 0 "*disk2 added: effective now*net1 added: effective now" \
     ferry set plug --disk "$work/saved,size=1M" --net "socket=$work/net2,listen"
 touch -d yesterday "$work/plugged"
-says "a plugged disk becomes permanent" 0 "*disk1 added: at the next start" ferry set plug --disk "$work/plugged"
+says "a plugged disk becomes permanent" 0 "*disk1 added: effective at the next start" ferry set plug --disk "$work/plugged"
 live_change plug --remove disk2 && live_change plug --disk "$work/another,size=1M" >/dev/null
-says "an ID means the running machine's disk" 0 "plug: disk2 I/O limits: now (not saved)" ferry set plug --disk disk2,iops=9
+says "an ID means the running machine's disk" 0 "plug: disk2 I/O limits: effective now (not saved)" ferry set plug --disk disk2,iops=9
 says "which has no next start" 1 "*disk2 isn't in the saved configuration*" ferry set plug --disk disk2,cache=none
 says "the saved disk2 returns under another ID" 0 disk3 live_change plug --disk "$work/saved"
-says "and is changed by that ID" 0 "plug: disk3 I/O limits: now" ferry set plug --disk disk3,iops=7
+says "and is changed by that ID" 0 "plug: disk3 I/O limits: effective now" ferry set plug --disk disk3,iops=7
 saved_limits() { ferry inspect plug --next | jq -r '[.disks[] | "\(.id)=\(.limits.operations_per_second // 0)"] | join(" ")'; }
-says "a live-only disk is removed" 0 "plug: disk2 removed: now (not saved)" ferry set plug --remove disk2
+says "a live-only disk is removed" 0 "plug: disk2 removed: effective now (not saved)" ferry set plug --remove disk2
 says "only the matching saved disk changed" 0 "disk0=0 disk1=0 disk2=7" saved_limits
 says "its saved ID doesn't address it" 1 "*device 'disk2' not found*" ferry set plug --remove disk2
 live_change plug --remove disk3
-says "until it is unplugged" 0 "plug: disk2 removed: at the next start" ferry set plug --remove disk2
-says "a live-only NIC is changed" 0 "plug: net0 link down: now (not saved)" ferry set plug --net net0,link=down
+says "until it is unplugged" 0 "plug: disk2 removed: effective at the next start" ferry set plug --remove disk2
+says "a live-only NIC is changed" 0 "plug: net0 link down: effective now (not saved)" ferry set plug --net net0,link=down
 stop plug >/dev/null && ferry start plug >/dev/null
 says "the next start has the others in their slots" 0 "* disk0@3 disk1@4 net1@7" slots plug
 says "with their UUIDs" 0 "$uuid" field plug '.disks[1].uuid'
@@ -99,7 +99,7 @@ says "a base can't become another disk" 1 "*'thin' depends on*" ferry disk move 
 mv "$work/aside" "$work/ssd"
 cp "$work/c" "$work/copy"
 says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
-says "and is no image" 1 "*only changed blocks*" ferry image import "$work/copy"
+says "and is no image" 1 "*is an overlay*ferry disk export*" ferry image import "$work/copy"
 cp "$work/b" "$work/c"
 says "another overlay in its place is refused" 1 "*map file*different disks*" ferry start thin
 cp "$work/then" "$work/c"

@@ -140,7 +140,7 @@ says "so does a snapshot" 1 "*snapshot 'reader@first' depends on*" at b ferry rm
 echo damaged >"$b/reader/snapshots/first/snapshot.json"
 says "also one that can't be read" 1 "*determine which files*'reader'*" at b ferry rm db --yes
 answer() { echo "$1" | at b script -qc "ferry rm reader" /dev/null; }
-says "a terminal is asked about snapshots" 0 "*deleting snapshot first*Continue?*nothing was deleted*" answer n
+says "a terminal is asked about snapshots" 0 "*will delete snapshot first*Continue?*nothing was deleted*" answer n
 says "and can agree" 0 "*Continue?*" answer y
 at b ferry set db --disk "$b/db/disk1" >/dev/null
 says "a disk that is added again is the same disk" 0 "$uuid" field b db/disk1 uuid
@@ -151,8 +151,8 @@ tar -C "$work/b" -c .machines | tar -C "$work/c" -x
 check "a machine starts from a copy of the data directory" at c ferry start db
 says "with the disks there" 0 "*\"$work/c/.machines/db/disk\"*" at c ferry inspect db
 ends c db
-says "a disk that has migrated from a user's file doesn't go unasked" 1 "*newer data*--yes*" at c ferry rm db
-says "ferry rm says what it deletes" 0 "db: deleting disk $work/c/.machines/db/disk (1 MiB, current)*" at c ferry rm db --yes
+says "a disk that has migrated from a user's file doesn't go unasked" 1 "*latest data*--yes*" at c ferry rm db
+says "ferry rm says what it deletes" 0 "db: will delete disk $work/c/.machines/db/disk (1 MiB)*" at c ferry rm db --yes
 check "and leaves the original" [ -e "$b/db/disk" ]
 
 # ---- a number that is used again ----
@@ -174,7 +174,7 @@ cp "$b/db/description.json" "$work/description.json"
 says "nothing is pruned while a description is damaged" 1 "*determine which files*" at b ferry prune disks --yes --old
 cp "$work/description.json" "$b/db/description.json"
 says "the old copy is pruned when nobody needs it" 0 "*db/disk?Deleting*Freed*" at b ferry prune disks --yes
-says "ferry's disks are removed wherever they are" 0 "*deleting*new/db-disk.img*keeping your file*scratch.img*" at a ferry rm db --yes
+says "ferry's disks are removed wherever they are" 0 "*will delete*new/db-disk.img*will keep your file*scratch.img*" at a ferry rm db --yes
 check "so nothing is left" rmdir "$work/new"
 
 # ---- a file that both hosts reach ----

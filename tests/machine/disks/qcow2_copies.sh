@@ -69,7 +69,7 @@ says "to its file" 0 "qcow2 $work/web.qcow2" disk_on a
 says "with the new contents" 0 "$away" seen a
 
 # ---- shared storage ----
-says "a target that takes the file for raw is refused" 1 "*qcow2 header*,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
+says "a target that takes the file for raw is refused" 1 "*disk0 is qcow2*add ,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
 check "the machine continues" write a 300 7
 shared=$(seen a)
 require "it migrates on shared storage" move a c shared

@@ -95,7 +95,7 @@ else
 fi
 
 virsh -q "define $(domain_xml first idle); start first; migrate --live first $b $to --dname renamed"
-says "a host has one domain with each UUID" 1 "*'first' has the same UUID*" virsh -c "$b" migrate --live renamed "$a" $to
+says "a host has one domain with each UUID" 1 "*'first' on the destination has the same UUID*" virsh -c "$b" migrate --live renamed "$a" $to
 virsh -q -c "$b" destroy renamed
 
 virsh create "$(domain_xml brief idle)" >/dev/null

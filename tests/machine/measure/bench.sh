@@ -15,9 +15,9 @@ is_clean() {
 }
 
 says "a parameter without effect is refused" 2 "*'cpu_s' has no effect*" bench -L cpu_s 1,2 -- true
-says "so is one without values" 2 "*-L needs NAME VALUES*" bench -L cpus -- true
+says "so is one without values" 2 "*-L requires NAME VALUES*" bench -L cpus -- true
 says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
-says "a failed set-up says why" 125 "*--setup failed with status 3: no luck*" bench --out one --setup 'echo no luck; exit 3' -- true
+says "a failed set-up says why" 125 "*--setup failed with status 3 and printed \"no luck\"*" bench --out one --setup 'echo no luck; exit 3' -- true
 says "--user applies to the commands" 125 "*user 'anna' not found*" bench --out one --user anna -- true
 says "a failed boot shows the console" 125 "*start boot=*unknown result=fail*boot*cpus=1 failed*" \
     ferry bench tiny --kernel "$root/$GUEST" --append test=none --memory 32M --disk-size 1M --net none --out one -L cpus 1,2 -- true
@@ -47,7 +47,7 @@ says "several commands share one --prepare, or have one each" 2 "*--prepare*3 ti
 says "several commands are compared within each group" 0 "*cpus=2  command=old  *18 *baseline*command=new  *12 *-33.3%*" matrix
 says "a file of each run is kept" 0 "9 6 18 12" sh -c 'cat matrix/runs/[1-4].1/files/result | xargs'
 says "the same runs can have another baseline" 0 "*command=new  cpus=2 *baseline*cpus=1 *-50.0%*" matrix --baseline cpus=2
-says "which must exist" 2 "*value '3'*'cpus'*1, 2" matrix --baseline cpus=3
+says "which must exist" 2 "*value '3'*'cpus'*: 1, 2)" matrix --baseline cpus=3
 says "compare names what differs" 0 "*command changed*SHA-256 of job changed*" \
     sh -c 'jq ".combinations[0].command = [\"other\"] | .digests.job = \"0\"" matrix/results.json >changed.json; ferry bench compare matrix changed.json'
 

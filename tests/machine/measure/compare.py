@@ -160,7 +160,7 @@ check_command("and none are not", benchmark(lambda: 0), benchmark(lambda: 0), 0,
 check_command("a regression fails", same, benchmark(factor=1.2), 1, "worse by more than 3%")
 check_command("unless it is tolerated", same, benchmark(factor=1.2), 0, "worse", "30%")
 check_command("an export to - is printed", same, same, 0, "| --- |", "10%", options=["--export-markdown", "-"])
-check_command("exactly the limit is not more", benchmark(lambda: 100), benchmark(lambda: 103), 0, "no metric is worse")
+check_command("exactly the limit is not more", benchmark(lambda: 100), benchmark(lambda: 103), 0, "passed: no metric is worse")
 check_command("more can be better", benchmark(better="higher"), benchmark(factor=1.2, better="higher"), 0, "  better")
 check_command("noise is named", same, benchmark(lambda: chance.gauss(100, 30), runs=50), 0, "is larger than the difference", "50%")
 check_command("too few runs don't pass", benchmark(runs=3), benchmark(factor=2, runs=3), 125, "too few runs")

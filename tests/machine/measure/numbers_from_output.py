@@ -208,6 +208,7 @@ expect("ordinary words aren't units", regression.PASSED, gate, benchmark(runs_of
 
 for count, heading in ((3, "75% interval"), (10, "98% interval")):
     expect(f"{count} runs have a {heading}", heading, tables.text, benchmark(runs_of("5", count)))
+expect("a narrow table omits columns", "interval  runs", lambda document: tables.text(document, 20), benchmark(runs_of("5")))
 expect("different levels appear in the cells", "5 to 5 (97%)", tables.text, benchmark(runs_of("5", 3), runs_of("5")))
 for new, shown in (("150", "+50.0%"), ("12.2k", "122× higher"), ("8", "12.5× lower"), ("0", "-100.0%")):
     expect(f"the change from 100 to {new}", shown, tables.text, benchmark(runs_of("100"), runs_of(new)))

@@ -75,7 +75,7 @@ for streams in 1 4 1 4; do
     check "and goes on there" churns "$there"
     here=$there
 done
-says "a snapshot of it" 0 "*written*" at a ferry snapshot churn "$work/churn.snap"
+says "a snapshot of it" 0 "*written (disks not included)" at a ferry snapshot churn "$work/churn.snap"
 check "it goes on" churns a
 at a ferry balloon churn 64M >/dev/null
 check "no page was lost or old" passed a churn
@@ -86,7 +86,7 @@ check "and no page was lost or old" passed b churn
 
 check "one that takes old contents for good as well" start churn "size=8M churn=1 stale=1"
 await says_console a churn 'balloon churn passes'
-says "a snapshot of that" 0 "*written*" at a ferry snapshot churn "$work/churn.snap"
+says "a snapshot of that" 0 "*written (disks not included)" at a ferry snapshot churn "$work/churn.snap"
 at a ferry kill churn >/dev/null
 at a ferry rm churn >/dev/null 2>&1
 at b ferry rm churn >/dev/null 2>&1

@@ -124,9 +124,9 @@ says "a taken port also stops a migration without SSH" 1 "*TCP port 8081*" move 
 ferry snapshot small --file "$work/state" >/dev/null
 restore() { on b ferry restore --file "$work/state" --name copy -d "$@"; }
 says "and a restore" 1 "*TCP port 8081*" restore --net net0=user,tcp=8081:80
-for option in --net=net1=user "--disk=disk0=$work/state" "--vsock=cid=7,socket=$work/vsock"; do
-    says "${option%%=*} needs such a device" 1 "*${option%%=*}: the machine has no*" restore --net net0=user "$option"
-done
+says "--net needs such a device" 1 "*--net: NIC net1 not found*" restore --net net0=user --net=net1=user
+says "--disk needs such a device" 1 "*--disk: disk0 not found*" restore --net net0=user "--disk=disk0=$work/state"
+says "--vsock needs such a device" 1 "*--vsock: the machine has no vsock*" restore --net net0=user "--vsock=cid=7,socket=$work/vsock"
 
 # ---- devices that were changed for one run ----
 run plugged idle --disk "$work/first,size=64K" --disk "$work/second,size=64K" --net user >/dev/null
@@ -150,7 +150,7 @@ for change in "set small --cpu-weight 50" "set small --net net0,iops=50" "set sm
         env LOGIN="on a ferry $change </dev/null" ferry migrate small b
 done
 says "the wait for a login ends" 1 "*timed out waiting for ferry*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms
-says "messages of ssh are quoted as plain text" 1 "*over SSH: No route. Non-interactive*" \
+says "messages of ssh are quoted as plain text" 1 "*over SSH. The ssh client reported \"No route\". To check*" \
     env LOGIN='printf "\033[31mNo route.\033[0m\r\n" >&2; exit 255' ferry migrate small b
 says "an old target doesn't ignore options" 1 "*too old*" \
     env LOGIN='echo "{\"to\": \"tls://127.0.0.1:1\"}"; exit' ferry migrate small b --net net0=lan

@@ -6,6 +6,8 @@
 require "a machine runs" at a run web "pattern size=256K fill=random rate=1"
 await grep -q 'pattern ready' "$work/a/web/console.log"
 require "it is paused, so that one round is enough" at a ferry pause web
+# Acknowledgments queue behind the data on loopback. A small window keeps them from being delayed for seconds.
+echo 4096 32768 32768 >/proc/sys/net/ipv4/tcp_rmem
 receive b
 echo 4096 4194304 4194304 >/proc/sys/net/ipv4/tcp_wmem
 require "the link is slow" sh -c 'ip link set lo mtu 1500 && tc qdisc add dev lo root tbf rate 400kbit burst 4k limit 1m'

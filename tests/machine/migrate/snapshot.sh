@@ -19,13 +19,13 @@ subtests build/tests/machine/migrate/registers
 at a run clock "gap seconds=0" --memory 32M >/dev/null
 check "a guest that watches its clock" await grep -q 'gap cpu=0 ' "$work/a/clock/console.log"
 original=$(generation a clock)
-says "its snapshot" 0 "*written*" at a ferry snapshot clock "$work/clock"
+says "its snapshot" 0 "*written (disks not included)" at a ferry snapshot clock "$work/clock"
 taken=$(date +%s)
 at a ferry kill clock >/dev/null
 
 at a run p "pattern size=2M seconds=3000" --memory 64M --cpus 2 --disk "$disk" >/dev/null
 find_parts a p
-says "a snapshot of a running machine" 0 "*snap: * written*" at a ferry snapshot p "$snap"
+says "a snapshot of a running machine" 0 "*snap: * written (disks not included)" at a ferry snapshot p "$snap"
 check "zero pages are holes" sh -c '[ "$(du -k "$1" | cut -f 1)" -lt 32768 ]' sh "$snap"
 check "nothing is left of the way" [ ! -e "$snap.partial" ]
 check "the machine goes on" moves_on a p
@@ -91,7 +91,7 @@ if mount -t tmpfs -o size=1M none "$work/small" 2>/dev/null; then
     check "leaves no file" sh -c '[ -z "$(ls -A "$1")" ]' sh "$work/small"
     check "and the machine running" moves_on a r
     umount "$work/small"
-    says "and the next snapshot is whole" 0 "*written*" at a ferry snapshot r "$work/snap3"
+    says "and the next snapshot is whole" 0 "*written (disks not included)" at a ferry snapshot r "$work/snap3"
     at a ferry kill r >/dev/null
     says "as its restore shows" 0 "r" at a ferry restore --allow-dir "$work" --detach "$work/snap3"
     at a ferry pause r >/dev/null

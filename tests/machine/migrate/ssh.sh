@@ -123,7 +123,7 @@ check "it comes back" at b ferry migrate web host-a --disks copy
 
 # ---- failures: the machine keeps running, and nothing is left on the other host ----
 says "a host without ferry" 1 "*ferry not found on 'host-bare'*" at a ferry migrate web host-bare
-says "a login that is refused" 1 "*log in to 'stranger' over SSH: *Permission denied*). Non-interactive*ssh stranger true*" \
+says "a login that is refused" 1 "*log in to 'stranger' over SSH. *Permission denied*)\". To check*ssh stranger true*" \
     at a ferry migrate web stranger
 says "an option instead of a host" 1 "*invalid SSH host '-oProxyCommand=x'*" at a ferry migrate web -- -oProxyCommand=x
 check "the machine goes on" works_on a

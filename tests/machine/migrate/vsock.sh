@@ -58,7 +58,7 @@ check "and again" echoed
 exec 7>&-
 connect
 check "a client has a connection there" talks third
-says "a snapshot" 0 "*written*" at b ferry snapshot vs "$work/snap"
+says "a snapshot" 0 "*written (disks not included)" at b ferry snapshot vs "$work/snap"
 check "leaves it" talks fourth
 at b ferry kill vs >/dev/null
 check "the machine's end ends it" hung_up

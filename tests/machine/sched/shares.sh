@@ -95,7 +95,7 @@ else
     not_ok "the guest knows, and KVM's steal time has it" "$(ferry logs w100 | tail -n 3)"
 fi
 
-check "a group of a running machine, where the host has any" sh -c 'ferry set w100 --cpu-group own 2>&1 | grep -q "requires core scheduling\|: now"'
+check "a group of a running machine, where the host has any" sh -c 'ferry set w100 --cpu-group own 2>&1 | grep -q "requires core scheduling\|: effective now"'
 check "which doesn't end it" sh -c 'ferry ps --format json | jq -e ".[] | select(.name == \"w100\") | .state == \"running\""'
 says "top prints once where there's no terminal" 0 "NAME*w100 *own*vcpu0*" ferry top --wide --interval 200ms
 check "and as JSON" sh -c 'ferry top --format json --interval 200ms --sort name | jq -e "map(select(.vcpu == 0 and .share_percent > 0)) | length > 0"'
@@ -103,12 +103,12 @@ says "doctor knows the backends" 0 "*cpu time*own scheduler (own)*" ferry doctor
 says "and what KVM does with halts and spinning" 0 "*halts *before a halted vCPU sleeps*spinning *[Pp][Aa][Uu][Ss][Ee]?loop*" ferry doctor
 
 # ---- changes ----
-says "shares of a running machine" 0 "*: CPU time: now" ferry set w100 --cpu-weight 400
+says "shares of a running machine" 0 "*: CPU time: effective now" ferry set w100 --cpu-weight 400
 begin w100 w200 w400
 await_use w200 300
 share w100 w400 90 110 "count from then on"
 share w200 w400 45 55 "also for machines that had theirs before"
-says "and back" 0 "*: CPU time: now" ferry set w100 --cpu-weight 100
+says "and back" 0 "*: CPU time: effective now" ferry set w100 --cpu-weight 100
 own late --cpu-weight 300
 begin w100 w200 w400 late
 await_use w100 300
@@ -195,7 +195,7 @@ ferry kill alone >/dev/null
 
 # ---- a machine without settings ----
 spin plain
-says "can get a cap later" 0 "*: CPU time: now" ferry set plain --cpu-cap 20%
+says "can get a cap later" 0 "*: CPU time: effective now" ferry set plain --cpu-cap 20%
 begin plain
 capped plain 20
 ferry kill plain >/dev/null

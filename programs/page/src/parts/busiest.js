@@ -12,9 +12,9 @@ const share = (value) => percent(value / 1000);
 
 // `of` takes a machine's last sample. Less than `least` is as good as nothing.
 export const USES = [
-    { key: 'cpu', name: 'CPU use', order: 'Sort by CPU usage', most: 'CPU usage', of: (now) => now.cpu, format: share, least: 10 },
+    { key: 'cpu', name: 'CPU usage', order: 'Sort by CPU usage', most: 'CPU usage', of: (now) => now.cpu, format: share, least: 10 },
     { key: 'waiting', name: 'CPU wait', order: 'Sort by CPU wait', most: 'CPU wait', of: (now) => now.cpu_steal, format: share, least: 10 },
-    { key: 'memory', name: 'Memory use', order: 'Sort by memory usage', of: (now) => now.memory_used, format: bytes },
+    { key: 'memory', name: 'Memory usage', order: 'Sort by memory usage', of: (now) => now.memory_used, format: bytes },
     { key: 'disk', name: 'Disk', order: 'Sort by disk I/O', most: 'Disk I/O', of: (now) => now.disk, format: rate, least: 1024 },
     { key: 'network', name: 'Network', order: 'Sort by network traffic', most: 'Network traffic', of: (now) => now.net_received + now.net_sent, format: rate, least: 1024 },
 ];

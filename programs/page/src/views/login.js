@@ -1,5 +1,5 @@
 import { html, useEffect, useRef, useState } from '../html.js';
-import { hasClosed, signIn } from '../session.js';
+import { wasSignedOut, signIn } from '../session.js';
 import { Field } from '../parts/ui.js';
 
 export function Login() {
@@ -27,7 +27,7 @@ export function Login() {
     return html`<main class="alone">
         <form class="card login" onSubmit=${submit}>
             <h1><img src="icon.svg" alt="" width="32" height="32" />Sign in to ferry</h1>
-            ${hasClosed() && html`<p role="status">You’ve been signed out. Sign in again to continue.</p>`}
+            ${wasSignedOut() && html`<p role="status">You’ve been signed out. Sign in again to continue.</p>`}
             <${Field} label="Token" error=${error}>
                 ${(field) => html`<input ...${field} ref=${input} type="password" autocomplete="current-password" required
                     spellcheck="false" value=${token} onInput=${(event) => setToken(event.target.value)} />`}
