@@ -65,6 +65,24 @@ errors_before_reboot() {
         END { if (reboots == 1) printf "%s", failed }' /var/log/cloud-init.log
 }
 
+# cloud-init drops user data that isn't valid YAML, and only logs a warning. That's an error in the boot that sets up the accounts,
+# but not in later boots or in clones. The warning spans several lines, and the indented ones give positions and quote the input.
+yaml_errors() {
+    [ -e $result ] || return 0
+    awk -v prefix="the user data wasn't applied because it isn't valid YAML: " '
+        / running .init-local. / { is_first_boot = 0; failed = "" }
+        /Writing to .*\/sem\/config_users.groups / { is_first_boot = 1 }
+        sub(/.*\[WARNING\]: Failed loading yaml blob\. (Invalid format at )?/, "") { sub(/: "/, ": "); reason = $0; next }
+        reason == "" { next }
+        /Failed at merging in cloud config part/ { failed = prefix reason }
+        /\[(DEBUG|INFO|WARNING|ERROR)\]: / { reason = ""; next }
+        /^[^ ]/ { reason = reason ", " $0; next }
+        /^  in / && match($0, /line [0-9]+/) && index(reason, substr($0, RSTART, RLENGTH) " ") != 1 {
+            reason = reason " on " substr($0, RSTART, RLENGTH)
+        }
+        END { if (is_first_boot && failed != "") print failed }' /var/log/cloud-init.log
+}
+
 # While a program such as unattended-upgrades delays a shutdown, only logind knows about it.
 is_stopping() {
     busctl --auto-start=no --timeout=5 call org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.DBus.Properties \
@@ -123,6 +141,8 @@ if [ -n "$errors" ]; then
     grep -Ev '^(ci-info: |<14>|-----|ssh-|ecdsa-)' /var/log/cloud-init-output.log | tail -n 20 | cut -c 1-200 | sed 's/^/  | /'
     exit $FAILED
 fi
+
+yaml_errors | cut -c 1-300 | sed 's/^/cloud-init: error: /' | grep . && exit $FAILED
 
 if will_stop || will_reboot_soon; then exit $ASK_AGAIN; fi
 # The remaining steps can take seconds, so check for a shutdown after them.

@@ -282,6 +282,12 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
         r = guest_access_confine(&o->common, 0, err);
     if (!r)
         r = copy_helper_copy(&helper, access.client, &copy, err);
+    if (r && !o->user && strstr(err->message, "in the guest") &&
+        strstr(err->message, strerror(EACCES))) {
+        const struct error why = *err;
+        error_set(err, why.code, "%s. To copy as root, use 'root@%s:' with an absolute path",
+                  why.message, name);
+    }
     copy_helper_close(&helper);
     guest_access_close(&access);
     return r == -EINTR ? stop_signals_status() : r;
