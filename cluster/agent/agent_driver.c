@@ -594,10 +594,19 @@ static void forget_unseen(struct agent_driver *driver)
         if (slot->known && !record_view_machine(&driver->view, slot->uuid) &&
             !atomic_load(&driver->thread.stop))
             local_forget(&driver->local, slot->uuid);
-        *at = slot->next;
         local_link_close(&driver->local, slot->uuid);
         arbiter_listener_stop(&slot->listener);
         outbound_stop(&slot->outbound);
+        // A machine that has left its logs here keeps a blank slot, so its deletion is noticed.
+        const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
+        if (entry && !driver->shared->is_filtered && !atomic_load(&driver->thread.stop) &&
+            runtime_dir_is_alive(&driver->local.dir, slot->uuid) == 0) {
+            *slot = (struct agent_slot){.next = slot->next, .known = true};
+            snprintf(slot->uuid, sizeof(slot->uuid), "%s", entry->uuid);
+            at = &slot->next;
+            continue;
+        }
+        *at = slot->next;
         free(slot);
     }
 }

@@ -79,6 +79,18 @@ on "$ask" vm delete f --wait >/dev/null
 check "when it is deleted, another one can have the disk" create_with_disk g
 on "$ask" vm delete g --wait >/dev/null
 
+# A former host isn't asked to clean up, but it still has the machine's logs.
+lists() { on "$1" ps --all --format json | grep -q "$uuid"; }
+for name in m10 m9 m2 m1; do create $name; done
+says "vm ls sorts by name" 0 "m1?m2?m9?m10" on "$ask" vm ls -q
+find_home m1 "$ask"
+quiet on "$ask" vm stop m1 --wait
+quiet on "$ask" vm set m1 --host "h$ask"
+check "a stopped machine starts on another host" quiet on "$ask" vm start m1 --wait
+check "its former host still lists it" lists "$home"
+for name in m1 m2 m9 m10; do quiet on "$ask" vm delete $name --wait; done
+check "until it's deleted" await eval '! lists "$home"'
+
 # Taken elsewhere before it was deleted; and its first host never comes back.
 create e
 find_home e "$ask"

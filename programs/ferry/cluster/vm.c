@@ -59,8 +59,12 @@ enum {
 };
 
 // Prints only the name if `table` is NULL.
-static void vm_add_row(struct table *table, const char *own_tenant, const char *const *fields)
+static void vm_add_row(struct table *table, const char *own_tenant, char *line)
 {
+    const char *fields[ROW_WHY + 1];
+    for (int i = 0; i < ROW_WHY; i++)
+        fields[i] = line ? strsep(&line, " ") : "";
+    fields[ROW_WHY] = line ? line : "";
     const char *tenant = strcmp(fields[ROW_TENANT], own_tenant) == 0 ? "" : fields[ROW_TENANT];
     json_auto_t *name = json_sprintf("%s%s%s", tenant, *tenant ? "/" : "", fields[ROW_NAME]);
     if (!table)
@@ -73,32 +77,56 @@ static void vm_add_row(struct table *table, const char *own_tenant, const char *
     table_add(table, "%s", fields[ROW_UUID]);
 }
 
-static void vm_add_rows(void *table, json_t *answer)
+struct vm_rows {
+    char **lines;
+    size_t count;
+    bool is_incomplete; // out of memory
+    char own_tenant[NAME_LIMIT + 1];
+};
+
+static void vm_collect_rows(void *opaque, json_t *answer)
 {
-    const char *tenant = output_text_of(answer, "tenant");
+    struct vm_rows *rows = opaque;
+    snprintf(rows->own_tenant, sizeof(rows->own_tenant), "%s", output_text_of(answer, "tenant"));
     const char *text = json_string_value(json_object_get(answer, "rows"));
-    auto_free char *rows = text ? strdup(text) : NULL;
-    for (char *lines = rows; lines && *lines;) {
-        const char *fields[ROW_WHY + 1];
-        char *rest = strsep(&lines, "\n");
-        for (int i = 0; i < ROW_WHY; i++)
-            fields[i] = rest ? strsep(&rest, " ") : "";
-        fields[ROW_WHY] = rest ? rest : "";
-        vm_add_row(table, tenant, fields);
+    while (text && *text && !rows->is_incomplete) {
+        const size_t length = strcspn(text, "\n");
+        char **lines = reallocarray(rows->lines, rows->count + 1, sizeof(*lines));
+        if (lines) {
+            rows->lines = lines;
+            lines[rows->count++] = strndup(text, length);
+        }
+        rows->is_incomplete = !lines || !lines[rows->count - 1];
+        text += length + (text[length] == '\n');
     }
 }
 
-// Each page is freed before the next one comes. That is quicker than keeping thousands of objects.
+// Orders rows by tenant and name, which follow the UUID.
+static int vm_compare_rows(const void *a, const void *b)
+{
+    return strverscmp(strchrnul(*(char *const *)a, ' '), strchrnul(*(char *const *)b, ' '));
+}
+
+// Asks for lines of text, which is quicker than thousands of objects.
 static int vm_print_table(const struct vm_options *o, json_t *params, struct error *err)
 {
-    struct table *table = o->quiet ? NULL : table_create(columns, o->common.wide);
+    struct vm_rows rows = {0};
     json_t *for_rows = json_copy(params);
     json_object_set_new(for_rows, "rows", json_string(o->common.wide ? "wide" : "short"));
-    int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_add_rows, table, err);
-    if (r)
-        table_free(table);
-    else
+    int r = daemon_visit_pages(&o->common, "vm.list", for_rows, vm_collect_rows, &rows, err);
+    if (!r && rows.is_incomplete)
+        r = error_set_errno(err, ENOMEM, "cannot list the machines");
+    if (!r) {
+        struct table *table = o->quiet ? NULL : table_create(columns, o->common.wide);
+        if (rows.count)
+            qsort(rows.lines, rows.count, sizeof(*rows.lines), vm_compare_rows);
+        for (size_t i = 0; i < rows.count; i++)
+            vm_add_row(table, rows.own_tenant, rows.lines[i]);
         table_print(table);
+    }
+    for (size_t i = 0; i < rows.count; i++)
+        free(rows.lines[i]);
+    free(rows.lines);
     return r;
 }
 
