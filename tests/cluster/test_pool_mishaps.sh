@@ -39,7 +39,7 @@ fi
 power_off 3
 has_reason() { # the status is 0, or has a warning
     on 1 cluster status >"$work/status" || grep -q "^warning" "$work/status" || cp "$work/status" "$work/no_reason"
-    grep -q "is dead" "$work/status"
+    grep -q "it lost its lease" "$work/status"
 }
 await has_reason
 check "the status says at each moment why it isn't 0" test ! -e "$work/no_reason"
@@ -119,7 +119,7 @@ check "with the pool, the warning is gone" await eval 'quiet on 1 cluster status
 
 # ---- drains of hosts that can't be asked ----
 ferryd_kill 2
-await status_warns "'files' is unknown"
+await status_warns "'files' is in an unknown state"
 says "a drain says why it waits for an unmanaged host" 1 "*files: cannot migrate yet: ferryd on host*" \
     on 1 cluster drain h2 --timeout 2s
 power_off 2

@@ -26,7 +26,9 @@ listed() { # KIND NAME
     esac
 }
 all_say() { # KIND NAME VERDICT WORDS
-    [ "$(listed "$1" "$2")" = "$3" ] && status_is 3 && grep -q "$1 '$2' is $3: .*$4" "$work/status" &&
+    phrase=$3
+    [ "$3" != unknown ] || phrase="in an unknown state"
+    [ "$(listed "$1" "$2")" = "$3" ] && status_is 3 && grep -q "$1 '$2' is $phrase: .*$4" "$work/status" &&
         metrics | grep -qxF "ferry_verdict{kind=\"$1\",name=\"$2\",verdict=\"$3\"} 1" && last_event_is "$@"
 }
 all_is_fine() { status_is 0 && ! metrics | grep -q '^ferry_verdict' && last_event_is "$1" "$2" fine; }

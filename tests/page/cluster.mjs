@@ -218,7 +218,7 @@ await picture('migrated');
 
 await browser.go(page, '');
 writeSync(3, `${target}\n`);
-await check('a lost host is a problem on the overview', () => page.locator('.problems').getByText(/is stuck: .*it is dead/).waitFor());
+await check('a lost host is a problem on the overview', () => page.locator('.problems').getByText(/is stuck: .*it lost its lease/).waitFor());
 await picture('lost');
 await check('its machine runs again, on another host', async () => {
     await browser.go(page, `machines/${NAME}`);
@@ -228,7 +228,7 @@ await check('its machine runs again, on another host', async () => {
 await check('the events say so', async () => {
     await browser.go(page, 'events');
     await page.getByText('host lost').first().waitFor();
-    await page.getByText(/stuck: .*it is dead/).first().waitFor();
+    await page.getByText(/stuck: .*it lost its lease/).first().waitFor();
 });
 await picture('events');
 await check('the graphs of the week have the other hosts', async () => {

@@ -112,14 +112,14 @@ static const struct {
     {VERDICT_FINE, "", .host = {.host.draining = true}},
     {VERDICT_FINE, "", .host = {.renewal = {.time_ms = 1000, .common_ms = 2000}}},
     {VERDICT_UNKNOWN, "revoke-lease a", .host = {.host.silent = true}},
-    {VERDICT_STUCK, "unmanaged", .host = {.host.unattended = true}},
+    {VERDICT_STUCK, "can't be monitored", .host = {.host.unattended = true}},
     {VERDICT_STUCK, "degraded", .host = {.host.failed_pools = "nfs"}},
     {VERDICT_STUCK, "no metrics", .host = {.host.problems = "no metrics"}},
     {VERDICT_STUCK, "9 days ahead",
      .host = {.renewal = {.time_ms = 9 * BACKUP_DAY_MS + 1, .common_ms = 1}}},
     {VERDICT_STUCK, "60 minutes behind",
      .host = {.renewal = {.time_ms = 1, .common_ms = BACKUP_HOUR_MS + 1}}},
-    {VERDICT_STUCK, "expired. Also, it is dead", .host = {.status.fenced = true}, "expired"},
+    {VERDICT_STUCK, "expired. Also, it lost its lease", .host = {.status.fenced = true}, "expired"},
 };
 
 START_TEST(test_hosts)

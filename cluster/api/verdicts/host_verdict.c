@@ -53,7 +53,7 @@ static struct verdict host_verdict_of_failsafe(const struct record_view *view,
         return verdict_make(
             VERDICT_STUCK,
             "while it is offline, an etcd outage would pause machines on the other hosts. If "
-            "you're sure it's powered off, run: ferry cluster declare-dead %s",
+            "you're sure the host is powered off, run: ferry cluster declare-dead %s",
             host->name);
     if (host->status.fenced || !record_view_renewal_is_old(view, host) ||
         !renewal_relies_on_failsafe(&host->renewal, &view->settings))
@@ -116,7 +116,7 @@ static struct verdict host_verdict_of_health(const struct record_view *view,
     if (condition == HOST_DEAD)
         return verdict_make(
             VERDICT_STUCK,
-            "it is dead. Start the host and its ferryd, or run: ferry cluster remove %s",
+            "it lost its lease. Start the host and its ferryd, or run: ferry cluster remove %s",
             host->name);
     if (condition == HOST_DEGRADED)
         return verdict_make(VERDICT_STUCK, "it is degraded, so other hosts are preferred: %s",
@@ -134,7 +134,7 @@ static struct verdict host_verdict_of_health(const struct record_view *view,
                             host->name);
     return verdict_make(
         VERDICT_STUCK,
-        "it is unmanaged: %s. Its machines can't be monitored or managed, and it won't receive new "
+        "%s. Its machines can't be monitored or managed, and it won't receive new "
         "ones%s. Restart its ferryd, or restart the machines elsewhere with: ferry cluster "
         "revoke-lease %s",
         problem,

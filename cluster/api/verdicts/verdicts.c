@@ -169,8 +169,9 @@ static json_t *verdicts_write_sentence(const json_t *entry)
     const char *reason = json_field_text(entry, "verdict_reason");
     if (!name[0])
         return json_string(reason);
+    const char *verdict = json_field_text(entry, "verdict");
     return json_sprintf("%s '%s' is %s: %s", strcmp(kind, "schedule") ? kind : "backup schedule",
-                        name, json_field_text(entry, "verdict"), reason);
+                        name, strcmp(verdict, "unknown") ? verdict : "in an unknown state", reason);
 }
 
 void verdicts_add_to_status(json_t *status, json_t *verdicts)
