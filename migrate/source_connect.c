@@ -337,11 +337,10 @@ int source_prepare(struct migration_source *s, struct error *err)
                        "blocking the port",
                        s->params.target.text);
     else if (rc == -ECONNREFUSED)
-        rc = error_set(
-            err, ECONNREFUSED,
-            "nothing is listening on %s. Run `ferry receive` on the destination. Without --keep, "
-            "it accepts only one migration, even if that one fails or is canceled",
-            s->params.target.text);
+        rc = error_set(err, ECONNREFUSED,
+                       "nothing is listening on %s. Run `ferry receive` on the destination. It "
+                       "accepts only one migration attempt unless you pass --keep",
+                       s->params.target.text);
     if (rc == 0) {
         rc = source_expect(s, MIGRATE_WELCOME, &frame, err);
         // In TLS 1.3 the source finishes its handshake before the target has checked the

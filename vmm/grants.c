@@ -337,7 +337,7 @@ static int grants_apply_format(const struct grants *grants, const struct disk_co
 {
     if (granted && granted->is_qcow2 != is_qcow2)
         return error_set(err, EINVAL,
-                         "disk%u is %s, but '%s' was specified with a different format. If that "
+                         "disk%u is %s, but you specified a different format for '%s'. If that "
                          "file is the same disk, add ,format=%s to its --disk option",
                          disk->number, is_qcow2 ? "qcow2" : "raw", granted->path,
                          is_qcow2 ? "qcow2" : "raw");
@@ -445,11 +445,11 @@ static int apply_net(const struct grants *grants, const struct offered_nic *offe
     // An option that only changes a NIC's ports must not let the guest reach more than before.
     if (granted && !grants->config && granted->kind == NET_USER && !granted->allow &&
         offered->allow.unchecked && *offered->allow.unchecked)
-        return error_set(err, EACCES,
-                         "net%u has allow rules, but --net net%u=user doesn't specify any. Add a "
-                         "rule such as ,allow=none to that option. To lift the restrictions, add "
-                         ",allow=internet,allow=private",
-                         net->number, net->number);
+        return error_set(
+            err, EACCES,
+            "net%u has allow rules, so --net net%u=user must include a rule too, such as "
+            "',allow=none'. To lift the restrictions, add ',allow=internet,allow=private'",
+            net->number, net->number);
     if (!granted && offered->kind == NET_SOCKET &&
         is_allowed(grants, offered->interface.unchecked, true, path))
         granted = &allowed;

@@ -748,8 +748,8 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             "cannot resume: the machine is temporarily frozen for a migration or snapshot");
     if (m->guest_has_stopped)
         return error_set(err, EBUSY,
-                         "cannot resume: the guest has stopped, and the machine is only paused to "
-                         "preserve a deleted disk. Use `ferry stop` to save the disk");
+                         "cannot resume: the guest has stopped. The machine stays paused so that a "
+                         "deleted disk's data isn't lost. Use `ferry stop` to save that disk");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,

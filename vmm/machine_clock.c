@@ -117,11 +117,12 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
             ioctl(vcpus->list[i].fd, KVM_SET_TSC_KHZ, khz) == 0)
             continue;
         if (!tsc_frequencies_match(khz, present))
-            return error_set(err, ENOTSUP,
-                             "TSC frequency mismatch (guest: %u kHz, host: %u kHz), and this CPU "
-                             "doesn't support TSC scaling. Boot the machine here, or add "
-                             ",tsc-khz=%u to its CPU model and boot it on a host with TSC scaling",
-                             khz, present, present);
+            return error_set(
+                err, ENOTSUP,
+                "TSC frequency mismatch (guest: %u kHz, host: %u kHz), and this CPU doesn't "
+                "support TSC scaling. Boot the machine from scratch here, or add ',tsc-khz=%u' to "
+                "its CPU model and boot it on a host with TSC scaling",
+                khz, present, present);
     }
     return 0;
 }

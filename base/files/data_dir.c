@@ -172,8 +172,8 @@ int data_dir_check_owner(const char *path, struct error *err)
                    : error_set_errno(err, errno, "cannot access data directory '%s'", path);
     if (st.st_uid != geteuid())
         return error_set(err, EPERM,
-                         "data directory '%s' is owned by another user (UID %u), who could tamper "
-                         "with it. Set FERRY_DATA_DIR to a different directory",
+                         "data directory '%s' is owned by another user (UID %u), so it isn't safe "
+                         "to use. Set FERRY_DATA_DIR to a different directory",
                          path, (unsigned)st.st_uid);
     if (st.st_mode & 022)
         return error_set(err, EPERM,

@@ -187,8 +187,8 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
                   entry->name);
     else if (t->is_untrusted && tree_has_way_out(t))
         error_set(&t->skipped, EPERM,
-                  "symbolic link '%s' could escape through another link in the destination (use an "
-                  "empty directory)",
+                  "symbolic link '%s' could escape the destination through an existing link. Copy "
+                  "into an empty directory instead",
                   entry->name);
     else if (symlinkat(entry->link, dir, t->unfinished) != 0)
         return tree_fail(t, errno, entry);

@@ -96,8 +96,8 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
         error_set_errno(err, -r, "TLS handshake with %s:%s failed", host, port);
     else if (!tls_session_speaks(stream->session, protocol))
         r = error_set(err, EPROTO,
-                      "%s:%s doesn't support protocol '%s'. Either it isn't a ferryd client "
-                      "address (see `ferry cluster hosts`) or ferryd is too old",
+                      "%s:%s doesn't support protocol '%s'. Either the address is wrong or ferryd "
+                      "is too old. To list client addresses, run: ferry cluster hosts",
                       host, port, protocol);
     if (r)
         tls_stream_close(stream);

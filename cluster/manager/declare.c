@@ -15,7 +15,7 @@ static int check_machine(const struct record_view *view, const struct owner_reco
         return error_set(err, EBUSY, "cannot declare '%s' dead: it isn't assigned to a host", name);
     if (!record_view_owner_is_over(view, owner) && !owner->unseen)
         return error_set(err, EBUSY,
-                         "host '%s', which runs '%s', is alive or hasn't been unresponsive long "
+                         "host '%s' runs '%s'. That host is alive or hasn't been unresponsive long "
                          "enough to be declared dead (see `ferry cluster hosts`)",
                          owner->host, name);
     if (!owner->unbounded)

@@ -81,8 +81,8 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
         return 1;
     if (host_health_of(host).takes_machines)
         return error_set(err, EBUSY,
-                         "ferryd on host '%s' is responding, so you don't need to stop its "
-                         "machines. To migrate them, run: ferry cluster drain %s",
+                         "refusing to stop the machines because ferryd on host '%s' is responding. "
+                         "To migrate them instead, run: ferry cluster drain %s",
                          host->name, host->name);
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
     struct host_status_record *status =

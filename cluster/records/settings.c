@@ -75,12 +75,12 @@ int settings_check_failsafe(const struct settings_record *s, struct error *err)
     uint64_t deadline = s->deadline_ns / million, renew = s->renew_ns / million;
     if (3 * renew + answers <= deadline)
         return 0;
-    return error_set(err, EINVAL,
-                     "machines would stop before failsafe mode could confirm their host. Either "
-                     "keep the %lu ms deadline and lower the renewal interval to %lu ms or less, "
-                     "or keep the %lu ms interval and raise the deadline to at least %lu ms",
-                     deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew,
-                     3 * renew + answers);
+    return error_set(
+        err, EINVAL,
+        "the deadline is too short for failsafe mode, so machines would stop before their host is "
+        "confirmed alive. Either keep the %lu ms deadline and lower the renewal interval to %lu ms "
+        "or less, or keep the %lu ms interval and raise the deadline to at least %lu ms",
+        deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew, 3 * renew + answers);
 }
 
 int settings_check_new(const struct settings_record *s, uint64_t election_max_ns, struct error *err)

@@ -123,8 +123,8 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
             if (name && type && wanted && strcmp(name, wanted) == 0)
                 error_refuse(err, "invalid-params", EINVAL,
                              "--pool: '%s' is of type '%s', but an image-based machine's system "
-                             "disk requires a directory pool. You can still use it for other "
-                             "disks: --disk %s:20G",
+                             "disk requires a directory pool. You can still use this pool for "
+                             "other disks: --disk %s:20G",
                              name, type, name);
             if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))

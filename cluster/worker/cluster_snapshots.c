@@ -73,8 +73,8 @@ static int snapshot_dir_find(struct snapshot_dir *location, const struct machine
             return snapshot_dir_name(config->disks[i].path, &config->uuid, location->directory,
                                      err);
     return error_set(err, ENOTSUP,
-                     "cluster snapshots are stored next to a disk file, but '%s' doesn't have one. "
-                     "To save its memory to a file, run: ferry snapshot %s ./FILE",
+                     "cluster snapshots are stored next to a disk file, but '%s' has no writable "
+                     "disk file. To save its memory to a file, run: ferry snapshot %s ./FILE",
                      machine, machine);
 }
 
@@ -407,8 +407,8 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
             if (!managed_disk_is_unused(now->path) &&
                 disk_epoch_read(now->path, &home->config->uuid, &epoch, &(struct error){0}) != 0)
                 r = error_set(err, EINVAL,
-                              "'%s' wasn't disk%u when the snapshot was taken. Use `ferry set` to "
-                              "reattach the original file or remove the disk",
+                              "'%s' wasn't attached as disk%u when the snapshot was taken. Use "
+                              "`ferry set` to reattach the original file or remove the disk",
                               now->path, then->number);
         } else if (!may_be_partial) {
             r = error_set(err, ENODEV,

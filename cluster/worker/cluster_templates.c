@@ -148,8 +148,8 @@ int cluster_templates_ask(struct snapshot_op *op, json_t **result, struct error 
         return error_set(err, EINVAL, "invalid template ID '%.40s'", id);
     if (!op->location.directory[0])
         return error_set(err, ENOTSUP,
-                         "in a cluster, clone templates are stored next to a disk file, but '%s' "
-                         "doesn't have one",
+                         "cannot clone '%s' because it has no writable disk file. A cluster stores "
+                         "clone templates next to that file",
                          op->location.home.machine);
     if (strcmp(action, "show") == 0)
         return cluster_template_show(op, result, err);

@@ -174,8 +174,8 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
 static int base_refuse(const char *base, const char *path, const char *how, struct error *err)
 {
     return error_set(err, ESTALE,
-                     "backing file '%s' has %s since disk '%s' was created, so using it would "
-                     "corrupt the disk. Restore the original backing file",
+                     "cannot use backing file '%s' because it has %s since disk '%s' was created. "
+                     "Using it would corrupt the disk. Restore the original backing file",
                      base, how, path);
 }
 

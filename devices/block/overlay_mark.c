@@ -130,9 +130,9 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     if (found == -ENODATA)
         return error_set(err, ENODATA,
                          "overlay '%s' was truncated or replaced by another program. If you "
-                         "overwrote it with a standalone image, delete its .map file. Otherwise, "
-                         "keep the .map file and restore a snapshot or backup. To recover the "
-                         "remaining data, run: ferry disk export --salvage %s recovered.img",
+                         "overwrote it with a standalone image, delete its .map file. If you "
+                         "didn't, keep the .map file and restore a snapshot or backup. To recover "
+                         "the remaining data, run: ferry disk export --salvage %s recovered.img",
                          path, path);
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);

@@ -76,8 +76,8 @@ static int rbd_image_open_image(struct rbd_image *i, struct error *err)
         r = rbd_library.rbd_get_features(i->image, &features);
     if (r == 0 && !i->read_only && !(features & RBD_FEATURE_EXCLUSIVE_LOCK))
         return error_set(err, ENOTSUP,
-                         "locking is disabled for the image. To enable it, run: rbd feature enable "
-                         "%s/%s exclusive-lock",
+                         "locking is required but is disabled for the image. To enable it, run: "
+                         "rbd feature enable %s/%s exclusive-lock",
                          i->address.pool, i->address.image);
     return r < 0 ? error_set_errno(err, -r, "cannot read the image features") : 0;
 }

@@ -80,11 +80,12 @@ static int making_refuse_twin(const struct making *m, const json_t *newest, stru
         machine_lineage_compare(&twin.lineage, &m->config->lineage) != 0 ||
         saved_migration_read(home->runtime_dir, owner) == SAVED_MIGRATED)
         return 0;
-    return error_set(err, ESTALE,
-                     "'%s' has the same UUID as '%s', so its backups would supersede that "
-                     "machine's. Use a different repository, or run `ferry clone %s` and back up "
-                     "the clone. You can also remove '%s' if you no longer need it",
-                     name, owner, name, owner);
+    return error_set(
+        err, ESTALE,
+        "refusing to back up '%s' because it has the same UUID as '%s' and would supersede that "
+        "machine's backups. Use a different repository, or run `ferry clone %s` and back up the "
+        "clone. You can also remove '%s' if you no longer need it",
+        name, owner, name, owner);
 }
 
 // The repository is locked, so the backup that this finds can't be pruned meanwhile.
@@ -178,8 +179,8 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
     if (!source->size && json_field_number(m->last.files, disk->file))
         return error_set(
             err, ENODATA,
-            "disk%u ('%s') is empty but contained data in the previous backup. Restore the disk "
-            "with `ferry backup restore`, or remove it from the machine",
+            "refusing to back up disk%u ('%s') because it is empty. It wasn't empty at the last "
+            "backup. Restore the disk with `ferry backup restore`, or remove it from the machine",
             number, m->config->disks[index].path);
     const char *why = making_why_everything(m, disk->file, source->size);
     const char *since = json_field_text(json_object_get(m->last.record, "points"), disk->file);

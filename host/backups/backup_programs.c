@@ -373,8 +373,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         // The reason is the last line, so cut off the unused part of the log, a memfd.
         (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
-        return error_set(err, EIO, "rclone failed with the message \"%s\"%s", reason,
-                         rclone_advise(reason));
+        return error_set(err, EIO, "rclone failed: \"%s\"%s", reason, rclone_advise(reason));
     } while (retry_pause(&retry));
     return error_set(err, ETIMEDOUT, "timed out after %d seconds waiting for rclone to connect",
                      RCLONE_START_SECONDS);
@@ -499,7 +498,7 @@ static int restic_explain_failure(const char *command, int status, int log, cons
             "restic %s was killed, possibly because the host ran out of memory. Check dmesg",
             command);
     const char *reason = programs_cut_line(text, "Fatal: ");
-    return error_set(err, EIO, "restic %s failed with the message \"%s\"", command,
+    return error_set(err, EIO, "restic %s failed: \"%s\"", command,
                      reason  ? reason
                      : *text ? programs_cut_line(text, "")
                              : "unknown error");

@@ -164,7 +164,7 @@ static int retention_check_dates(const json_t *list, struct error *err)
         return 0;
     return error_set(err, ERANGE,
                      "cannot determine backup ages: backup %.8s is dated in the future. Check the "
-                     "host clocks, and remove future-dated backups with: restic forget ID",
+                     "host clocks, then remove future-dated backups with `restic forget ID`",
                      json_field_text(latest, "id"));
 }
 

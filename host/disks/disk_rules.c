@@ -25,7 +25,7 @@ const char *disk_rules_refuse_replacement(const struct disk_facts *facts)
     if (facts->is_requested || facts->state == DISK_STATE_INCOMPLETE)
         return NULL;
     if (facts->state == DISK_STATE_DIVERGED || facts->relation == DISK_DIVERGED)
-        return "the disk's copies have diverged";
+        return "the file may contain changes that exist nowhere else";
     if (facts->relation == DISK_NEWER)
         return "the file is newer than the disk's other copy";
     if (facts->state != DISK_STATE_OLD)

@@ -170,8 +170,8 @@ static int incoming_disks_judge(const struct inventory *inventory,
         return INCOMING_NEW;
     if (refusal)
         return error_set(err, EEXIST,
-                         "cannot copy disk%u over '%s' on the destination: %s. Move that file "
-                         "aside, or allow overwriting it with: ferry disk outdate %s",
+                         "disk%u can't overwrite '%s' because %s. To keep that file, rename it. To "
+                         "discard it, run this on the destination: ferry disk outdate %s",
                          disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
     if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)
         return (int)incoming_disks_find_way(old);
@@ -254,8 +254,8 @@ int incoming_disks_claim(const char *path, const struct disk_stamp *stamp, int *
     int r = *fd < 0 ? 0 : block_image_claim(*fd, path, false, err);
     if (!r && disk_stamp_compare(stamp, path) != DISK_UNCHANGED)
         r = error_set(err, ESTALE,
-                      "'%s' was modified on the destination during the migration, so the disk's "
-                      "copies have diverged",
+                      "'%s' was modified on the destination during the migration, and overwriting "
+                      "it would lose those changes",
                       path);
     return r;
 }

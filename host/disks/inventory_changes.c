@@ -37,8 +37,8 @@ static int inventory_check_file(const struct inventory_machine *machine,
         return 0;
     return error_set(
         err, EBUSY,
-        "'%s' %s an old copy, because machine '%s' migrated to another host. Migrate the machine "
-        "back. To use the file anyway, first make ferry stop tracking it: ferry disk rm %s",
+        "'%s' %s an old copy left behind when machine '%s' migrated to another host. Migrate the "
+        "machine back. To use the file anyway, first make ferry stop tracking it: ferry disk rm %s",
         wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is", machine->name,
         inventory_name_disk(machine, disk, name));
 }
@@ -499,11 +499,12 @@ int inventory_check_removal(const struct inventory *inventory,
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
-            r = error_set(err, EBUSY,
-                          "'%s' may be on another host and still using '%s', the only copy of its "
-                          "disk. First run `ferry disk move` on the machine's current host. If the "
-                          "machine no longer exists anywhere, run: ferry disk rm %s",
-                          machine->name, disk->path, inventory_name_disk(machine, disk, name));
+            r = error_set(
+                err, EBUSY,
+                "'%s' may be on another host and still using '%s'. Removing the machine here would "
+                "delete the only copy of that disk. First run `ferry disk move` on the machine's "
+                "current host. If the machine no longer exists anywhere, run: ferry disk rm %s",
+                machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&
                  inventory_is_other_file(machine, disk))

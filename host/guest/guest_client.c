@@ -377,7 +377,7 @@ int guest_client_check_port(const struct control_client *control, struct error *
                : error_set(
                      err, ENOTSUP,
                      "the machine has no guest agent port. ferry's own agent is only available on "
-                     "image-based machines that don't use --agent off");
+                     "machines created from an image, and `--agent off` disables it");
 }
 
 int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,

@@ -77,8 +77,7 @@ static int convert_explain(const struct confined_program *program, const char *p
                          "out of disk space. Free some with `ferry prune images`, or use a "
                          "different --image-dir");
     if (r > 0)
-        return error_set(err, EINVAL, "%s failed with the message \"%s\"", name,
-                         program->complaint);
+        return error_set(err, EINVAL, "%s failed: \"%s\"", name, program->complaint);
     if (r && !err->code)
         return error_set_errno(err, -r, "cannot run %s", name);
     return r;

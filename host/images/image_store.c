@@ -36,8 +36,8 @@ static int image_store_check_owner(int fd, const char *path, struct error *err)
     if (st.st_uid == geteuid() && !(st.st_mode & 022))
         return 0;
     return error_set(err, EPERM,
-                     "image directory '%s' is owned or writable by another user. Choose a "
-                     "different one with --image-dir or FERRY_IMAGE_DIR",
+                     "refusing to use image directory '%s' because it is owned or writable by "
+                     "another user. Choose a different one with --image-dir or FERRY_IMAGE_DIR",
                      path);
 }
 

@@ -43,8 +43,8 @@ static int refuse_used(const struct image_store *store, const struct image *imag
     snprintf(path, sizeof(path), "%s/images/%s/disk", store->path, image->digest);
     if (!users && image_store_is_part(store, image->digest, user))
         return error_set(err, EBUSY,
-                         "image '%.12s' is part of imported machine '%s'. Remove that image first: "
-                         "ferry image rm %s",
+                         "image '%.12s' is part of imported machine '%s'. Remove the imported "
+                         "machine first: ferry image rm %s",
                          image->digest, user, user);
     if (!users)
         return store->check_unneeded ? store->check_unneeded(store->opaque, path, err) : 0;

@@ -270,7 +270,7 @@ int device_call_remove(struct control_client *client, const char *id, bool force
 {
     json_auto_t *result = NULL;
     if (!force && running_disks_check_not_deleted(client, id, err) != 0)
-        return error_prefix(err, "removing %s requires --force", id);
+        return error_prefix(err, "refusing to remove %s without --force", id);
     int r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)

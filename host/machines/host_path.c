@@ -256,8 +256,8 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
 static int host_path_refuse_socket(const char *path, struct error *err)
 {
     return error_set(err, EPERM,
-                     "socket '%s' is in a shared folder, so the guest could redirect it to any "
-                     "host socket. Use a different directory",
+                     "refusing to use socket '%s' because it is in a shared folder, where the "
+                     "guest could redirect it to any host socket. Use a different directory",
                      path);
 }
 
@@ -378,8 +378,8 @@ static int host_path_check_private_from(const char *machine, void *opaque)
         !host_path_is_shared(check->path, &config))
         return 0;
     return error_set(check->err, EPERM,
-                     "'%s' is in a folder shared with '%s', so the guest could replace it with a "
-                     "symlink. Use a different directory",
+                     "refusing to use '%s' because it is in a folder shared with '%s'. That guest "
+                     "could replace it with a symlink. Use a different directory",
                      check->path, machine);
 }
 
@@ -404,11 +404,11 @@ int host_path_check_config(const char *path, const struct machine_config *config
                            host_path_check_private(resolved, runtime_dir, NULL, NULL) == -EPERM;
     if (!is_shared && !path_links_changed_since_shared(resolved))
         return 0;
-    return error_set(
-        err, EPERM,
-        "'%s' is in a current or former shared folder, so a guest could have edited it to gain "
-        "access to any host file. Review the configuration, then move it to another directory",
-        path);
+    return error_set(err, EPERM,
+                     "refusing to load '%s' because it is in a current or former shared folder. A "
+                     "guest could have edited it to gain access to any host file. Review the "
+                     "configuration, then move it to another directory",
+                     path);
 }
 
 int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err)

@@ -189,11 +189,11 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
     if (!is_raw && !disk->base && image_format_of(fd) == IMAGE_FORMAT_QCOW2) {
         is_raw = block_overlay_find_kind(disk->path, NULL) == BLOCK_OVERLAY_NEEDED;
         if (!is_raw)
-            return error_set(
-                err, EINVAL,
-                "disk image '%s' has a qcow2 header that a guest could have forged. Specify the "
-                "format by adding ',format=qcow2' or ',format=raw' after its path",
-                disk->path);
+            return error_set(err, EINVAL,
+                             "refusing to guess the format of '%s' because a guest could have "
+                             "forged its qcow2 header. Specify the format by adding "
+                             "',format=qcow2' or ',format=raw' after its path",
+                             disk->path);
     }
     if (r == -EINVAL && !is_raw)
         return error_prefix(

@@ -228,15 +228,16 @@ int incoming_check_return(const char *name, int migration, struct error *err)
     if (migration == SAVED_MIGRATED || migration == SAVED_ARRIVING)
         return 0;
     if (migration == SAVED_IN_DOUBT)
-        return error_set(err, EEXIST,
-                         "an earlier migration left '%s' in doubt on the destination. If you no "
-                         "longer need that copy's data, remove it from the destination",
-                         name);
-    return error_set(
-        err, EEXIST,
-        "this machine already exists on the destination as '%s', and that copy may be newer or "
-        "have diverged. If you no longer need its data, remove it from the destination",
-        name);
+        return error_set(
+            err, EEXIST,
+            "the destination still has a copy of '%s' from an earlier migration whose outcome is "
+            "in doubt. If you no longer need that copy's data, remove it from the destination",
+            name);
+    return error_set(err, EEXIST,
+                     "this machine already exists on the destination as '%s', and that copy may be "
+                     "newer or contain changes of its own. If you no longer need its data, remove "
+                     "it from the destination",
+                     name);
 }
 
 int incoming_check_refuse_name(const char *runtime_dir, const char *name, const char *remedy,

@@ -281,8 +281,8 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
     if (!disk)
         return 0;
     return error_set(err, ESTALE,
-                     "a file used by %s was deleted or replaced, so the running machine holds the "
-                     "only copy. To save the disk, run `ferry stop` or `ferry disk export`",
+                     "the data on %s would be lost because its file was deleted or replaced while "
+                     "in use. To save the data, run `ferry stop` or `ferry disk export`",
                      json_field_text(disk, "id"));
 }
 

@@ -61,10 +61,11 @@ int saved_memory_admit_boot(const char *runtime_dir, const char *machine, struct
 {
     const enum saved_memory_place place = saved_memory_find(runtime_dir, machine);
     if (place == SAVED_MEMORY_OWN_FILE)
-        return error_set(err, EBUSY,
-                         "'%s' has saved memory that would be lost. Resume the machine with `ferry "
-                         "start %s`, or discard the memory with `virsh managedsave-remove`",
-                         machine, machine);
+        return error_set(
+            err, EBUSY,
+            "refusing to boot '%s' because its saved memory would be lost. Resume the machine with "
+            "`ferry start %s`, or discard the memory with `virsh managedsave-remove`",
+            machine, machine);
     return place == SAVED_MEMORY_NONE ? 0 : saved_memory_discard(runtime_dir, machine, err);
 }
 
@@ -74,8 +75,8 @@ int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine,
         return 0;
     return error_set(
         err, EBUSY,
-        "'%s' has saved memory that a disk change would invalidate. Start the machine first with "
-        "`ferry start %s`. If you saved it with `virsh save`, use `virsh restore FILE` instead",
+        "disks can't be changed while '%s' has saved memory. Start the machine first with `ferry "
+        "start %s`. If you saved it with `virsh save`, use `virsh restore FILE` instead",
         machine, machine);
 }
 

@@ -343,8 +343,7 @@ static int network_dns_spawn(const char *const *arguments, struct error *err)
     if (!status)
         return 0;
     program_read_reason(errors, reason, sizeof(reason));
-    return error_set(err, EIO, "dnsmasq failed with the message \"%s\"",
-                     *reason ? reason : "unknown error");
+    return error_set(err, EIO, "dnsmasq failed: \"%s\"", *reason ? reason : "unknown error");
 }
 
 static int networks_network_dns_start(const struct network *network, uint32_t router,

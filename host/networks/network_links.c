@@ -364,8 +364,8 @@ static int network_uplink_check_state(const struct network *network, struct erro
     if (json_list_find(json_object_get(state, "addr_info"), "scope", "global") ||
         (*master && strcmp(master, network->bridge) != 0))
         return error_set(err, EBUSY,
-                         "interface '%s' is in use by the host, which would lose connectivity. Use "
-                         "--vlan, or choose an interface with no address",
+                         "interface '%s' is in use by the host, so bridging it would disconnect "
+                         "the host. Use --vlan, or choose an interface with no address",
                          uplink);
     return 0;
 }

@@ -31,7 +31,7 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     if (found.status == DISK_EVIDENCE_CLAIMED && !uuid_equal(&found.machine, &expected.machine))
         return error_set(err, EEXIST,
                          "'%s' on this host belongs to another machine. Choose a different host, "
-                         "or check whether it's still needed: ferry disk ls",
+                         "or check if the file is still needed: ferry disk ls",
                          basename(disk->path));
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),

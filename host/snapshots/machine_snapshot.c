@@ -161,10 +161,11 @@ static int machine_snapshot_check_deleted(const struct machine_snapshot *request
     for (size_t i = 0; i < json_array_size(deleted); i++) {
         const char *path = json_field_text(json_array_get(deleted, i), "path");
         if (snapshot_find_file(restore->record, path, NULL) < 0)
-            return error_set(err, ESTALE,
-                             "'%s' holds the only copy of deleted disk '%s', which isn't in the "
-                             "snapshot. To save the disk, first run: ferry stop %s",
-                             request->machine, path, request->machine);
+            return error_set(
+                err, ESTALE,
+                "'%s' holds the only copy of deleted disk '%s', which isn't in the snapshot and "
+                "would be lost. To save the disk, first run: ferry stop %s",
+                request->machine, path, request->machine);
     }
     return 0;
 }
@@ -195,8 +196,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     r = snapshot_restore_begin(&restore, &home, name, err);
     if (!r && is_running && restore.before.temporary)
         r = error_set(err, EINVAL,
-                      "'%s' is temporary (--rm), so restoring it would remove the machine and its "
-                      "snapshots. Use --name to restore a copy",
+                      "'%s' is temporary (--rm), so it can't be restored in place without deleting "
+                      "it and its snapshots. Use --name to restore a copy",
                       machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);

@@ -327,8 +327,8 @@ static int describe_seen_net(struct machine_config *config, const struct snapsho
     // The guest has negotiated the NIC's offloads and queues.
     if (net_has_tap(net) != seen->has_offloads || net->queues != seen->queues)
         return error_set(err, ENODEV,
-                         "net%u must have its original network type and queue count (ferry set %s "
-                         "--net net%u=NETWORK)",
+                         "net%u must have its original network type and queue count. To change it "
+                         "back, run: ferry set %s --net net%u=NETWORK",
                          seen->number, config->name, seen->number);
     guest_nic_apply(seen, net);
     net->link_down |= former && former->link_down; // a 0.4.0 process doesn't report this

@@ -357,9 +357,10 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
     auto_config struct machine_config known = {0};
     bool is_requested = request->requested;
     if (request->origin && !is_requested && offer->has_host_settings)
-        return error_set(err, EPERM,
-                         "the source didn't send the machine's restart policy or limits, so they "
-                         "would be lost. Upgrade ferry on the source, or use `ferry receive`");
+        return error_set(
+            err, EPERM,
+            "cannot accept the machine because the source didn't send its restart policy or "
+            "limits, which would be lost. Upgrade ferry on the source, or use `ferry receive`");
     int r = is_requested ? machine_launch_read_request(request, offer, &known, err) : 0;
     if (!r && request->incoming && request->lease)
         r = machine_launch_check_copies(request, config, err);

@@ -143,11 +143,11 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
                          sizeof(params->token) - 1);
     snprintf(params->token, sizeof(params->token), "%s", token ? token : "");
     if (!params->token[0] && !params->tls && !receiver->insecure)
-        return error_set(
-            err, EINVAL,
-            "listening on '%s' would let anyone send a machine. To authenticate senders, use a "
-            "tls:// address or --token auto. To accept the risk, pass --insecure",
-            receiver->listen);
+        return error_set(err, EINVAL,
+                         "refusing to listen on '%s' because anyone could send a machine to this "
+                         "host. To authenticate senders, use a tls:// address or --token auto. To "
+                         "accept the risk, pass --insecure",
+                         receiver->listen);
     return 0;
 }
 

@@ -33,8 +33,9 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
         return error_set(err, ESTALE,
-                         "cannot restart '%s': the machine was left running because it holds the "
-                         "only copy of a deleted disk. Use `ferry stop` to save the disk",
+                         "cannot restart '%s': one of its disk files was deleted, so a restart "
+                         "would lose that disk's data. The machine was left running. To save the "
+                         "disk and stop, use `ferry stop`",
                          name);
     if (machine_trial_run(&trial, err) != 0)
         return error_prefix(err, "'%s' was left running because its trial start failed", name);

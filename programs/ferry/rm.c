@@ -113,20 +113,22 @@ static void rm_print_plan(const struct inventory_machine *machine)
 static int rm_refuse(const char *name, const struct inventory_disk *disk, struct error *err)
 {
     if (!disk->made_by_ferry)
-        return error_set(err, EPERM,
-                         "cannot remove '%s': it no longer uses '%s', so a file with newer data "
-                         "may be deleted (see `ferry disk ls`). Pass --yes to continue",
-                         name, disk->path);
+        return error_set(
+            err, EPERM,
+            "cannot remove '%s': it no longer uses '%s', and removal may delete the file with that "
+            "disk's newer data (see `ferry disk ls`). Pass --yes to accept the loss",
+            name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
         return error_set(
             err, EPERM,
-            "this would delete '%s', which holds the latest data of one of your own disks. Save "
-            "the disk with `ferry disk export`, or pass --yes to delete it along with '%s'",
+            "refusing to delete '%s' because it holds the latest data of a disk that you supplied. "
+            "Save the disk with `ferry disk export`, or pass --yes to delete it along with '%s'",
             disk->path, name);
-    return error_set(err, EPERM,
-                     "disk '%s' is in state '%s' and may be the only copy (see `ferry disk ls`). "
-                     "Pass --yes to delete it along with '%s'",
-                     disk->path, disk_state_names[disk->state], name);
+    return error_set(
+        err, EPERM,
+        "refusing to delete disk '%s', which is in state '%s' and may be the only copy of its data "
+        "(see `ferry disk ls`). Pass --yes to delete it along with '%s'",
+        disk->path, disk_state_names[disk->state], name);
 }
 
 // Says what will be deleted, and asks if necessary. The removal checks again, under its locks.

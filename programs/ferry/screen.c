@@ -244,8 +244,8 @@ static int screen_check_options(struct screen_server *s)
             s->command, "invalid --listen value '%s': expected PORT or ADDRESS:PORT", o->listen);
     if (!s->address.tls && !screen_is_loopback(&s->address))
         return options_usage_error(s->command,
-                                   "listening on %s without TLS would expose the screen and "
-                                   "keystrokes. Add --tls-cert and --tls-key",
+                                   "refusing to listen on %s without TLS because that would expose "
+                                   "the screen and keystrokes. Add --tls-cert and --tls-key",
                                    o->listen);
     return 0;
 }

@@ -307,8 +307,8 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
               host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
     return error_set(err, why.code,
-                     "%s. This copy requires scp, which would follow symlinks created by the "
-                     "guest. Copy from inside the guest, or use another directory",
+                     "%s. Refusing to copy because the transfer requires scp, which would follow "
+                     "the guest's symlinks. Copy from inside the guest, or use another directory",
                      why.message);
 }
 

@@ -126,9 +126,9 @@ static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *ru
 {
     if (timeout_ns && stop_would_lose_disks(dir, name))
         return error_set(err, ESTALE,
-                         "cannot shut down '%s': it holds the only copy of a deleted disk and is "
-                         "running an older ferry version that would lose it. To save the disk and "
-                         "force the machine off, run: ferry stop %s --timeout 0",
+                         "cannot shut down '%s': its disk file was deleted, and the machine is "
+                         "running an older ferry version that would lose the data on shutdown. To "
+                         "save the disk and force the machine off, run: ferry stop %s --timeout 0",
                          name, name);
     *how = stop_press_until_paused(dir, name, timeout_ns) ? "stopped" : "killed";
     return stop_save_and_kill(dir, runtime_dir, name, err);

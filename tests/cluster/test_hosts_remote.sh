@@ -67,7 +67,7 @@ refused() { # WHY HOST OPTION...
     quiet far "$work/alice" vm delete spy --wait
     return $result
 }
-check "no file of a host as its kernel" refused "isn't available to the operator role on this host (ferryd.conf: host-dir = operator=" \
+check "no file of a host as its kernel" refused "isn't available to the operator role on this host. Allow it in ferryd.conf: host-dir = operator=" \
     h1 --kernel "$guest"
 check "nor the CA's key as its initrd" refused "isn't available.* to the operator role" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "also if the host offers a directory above it" refused "Operation not permitted" \

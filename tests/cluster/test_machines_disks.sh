@@ -73,7 +73,7 @@ says "which keep their mode" 0 640 stat -c %a "$work/own1/archive.img"
 says "a snapshot that was removed meanwhile is gone" 0 kept ls "$work"/own1/db-*.ferry-*/snapshots
 rm -r "$work"/own?/db-*.ferry-*
 write own2/archive.img "an edit"
-check "an old copy that was edited isn't replaced" refuses "have diverged" migrate db h2
+check "an old copy that was edited isn't replaced" refuses "may contain changes" migrate db h2
 check "and stays" has own2/archive.img "an edit"
 check "as does the old copy of the other disk" test -e "$work"/own2/db-????????
 says "disk check reports the edited copy" 1 "db/disk1 on h2: *" on 1 disk check --cluster

@@ -211,7 +211,7 @@ int config_add_forward(struct net_config *net, const char *protocol, const char 
         (!forward.first || strchr(spec, '%') || strchr(forward.address, ':')))
         return error_set(err, EINVAL,
                          "invalid %s port mapping '%s': named networks require explicit port "
-                         "numbers, published on one or all host IPv4 addresses",
+                         "numbers, and the address, if any, must be a plain IPv4 address",
                          protocol, spec);
     unsigned count = net->forwards ? 1 : 0;
     for (const char *comma = net->forwards; comma && (comma = strchr(comma, ',')); comma++)

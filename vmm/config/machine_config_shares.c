@@ -89,8 +89,8 @@ static int set_share_paths(struct share_config *share, char *paths, struct error
         mount[--length] = 0;
     if (mount && (strcmp(mount, "/tmp") == 0 || strcmp(mount, "/var/tmp") == 0))
         return error_set(err, EINVAL,
-                         "guests clean up %s automatically, which would delete your files. Use a "
-                         "subdirectory instead",
+                         "cannot mount a share at %s because the guest's automatic cleanup would "
+                         "delete your files. Use a subdirectory instead",
                          mount);
     share->path = strdup(paths);
     share->mount = mount ? strdup(mount) : NULL;

@@ -255,8 +255,8 @@ int cpu_model_check_frequencies(const struct cpu_model *hosts, size_t count, str
                 return error_set(
                     err, ENOTSUP,
                     "no CPU model allows live migration: two hosts have different TSC frequencies "
-                    "(%u and %u kHz), and neither supports TSC scaling. Omit one of them, or stop "
-                    "the machine and use `ferry migrate --offline`",
+                    "(%u and %u kHz), and neither supports TSC scaling. Omit one of those hosts, "
+                    "or stop the machine and use `ferry migrate --offline`",
                     one, other);
         }
     }

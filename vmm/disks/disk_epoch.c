@@ -73,11 +73,10 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
     if (fd != -ENOENT)
         return error_set_errno(err, -fd, "cannot open disk ownership record '%s'", name);
     if (!create)
-        return error_set(
-            err, ENOENT,
-            "disk image '%s' has no '.epoch' file, which is required to prove ownership after the "
-            "machine's first start. Check that its file system is mounted",
-            path);
+        return error_set(err, ENOENT,
+                         "disk image '%s' has no '.epoch' file, so ferry can't verify that this "
+                         "machine owns it. Check that the disk's file system is mounted",
+                         path);
     fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
         return error_set_errno(err, -fd, "cannot create '%s'", name);

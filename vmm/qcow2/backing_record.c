@@ -92,10 +92,10 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     if (!is_refilled && !backing_is_rebased(layers, i))
         return error_set(
             err, ESTALE,
-            "cannot use disk '%s': its backing file '%s' changed, which can corrupt the disk. Put "
-            "the original back. The change is safe only if you recompressed the backing file, "
-            "updated the disk itself (commit, rebase or recreate), or are about to overwrite the "
-            "disk. In those cases, run: ferry disk accept-backing %s",
+            "cannot use disk '%s': its backing file '%s' changed, which can corrupt the disk. "
+            "Restore the original file. Accept the change only if you recompressed that file, "
+            "updated the disk (commit, rebase or recreate), or are about to overwrite the disk. To "
+            "accept it, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(

@@ -133,8 +133,8 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
             return disk->backing[i];
     error_set(
         err, EPERM,
-        "disk image '%s' refers to a backing file that isn't allowed. To let the guest read that "
-        "file, add ,backing=%s to --disk and keep any other backing= entries. For an attached "
+        "disk image '%s' refers to a backing file that you haven't allowed. To let the guest read "
+        "that file, add ,backing=%s to --disk and keep any other backing= entries. For an attached "
         "disk, use `ferry set NAME --disk ID,backing=...`. With libvirt, use <backingStore>",
         path, backing);
     return NULL;

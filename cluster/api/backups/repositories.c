@@ -59,8 +59,8 @@ int backup_repository_check_machine(struct api_call *call, const struct record *
     if (!tenant[0] || strcmp(tenant, machine->tenant) == 0)
         return 0;
     return error_set(&call->err, EPERM,
-                     "this repository is readable by tenant '%s', which doesn't own '%s'. Use a "
-                     "different repository",
+                     "refusing to use this repository because it is readable by tenant '%s', which "
+                     "doesn't own '%s'. Use a different repository",
                      tenant, machine->name);
 }
 

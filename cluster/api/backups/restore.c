@@ -176,11 +176,11 @@ static int restore_decide_known(struct restoring *restoring)
         return 0;
     }
     if (backup_judge_disks(&call->view, entry) == DISKS_UNREACHABLE)
-        return api_refuse(
-            call, EBUSY,
-            "'%s' may still be recovered, with newer data, if host '%s' reconnects. Pass --name to "
-            "restore a copy, or see `ferry vm why` for how to replace the machine",
-            name, entry->owner.holder.host);
+        return api_refuse(call, EBUSY,
+                          "refusing to replace '%s' because it may still be recovered with newer "
+                          "data if host '%s' reconnects. Pass --name to restore a copy, or see "
+                          "`ferry vm why` for how to replace the machine",
+                          name, entry->owner.holder.host);
     return error_refuse(&call->err, "exists", EEXIST,
                         "machine '%s' already exists. Pass --name to restore a copy, or remove the "
                         "machine first with `ferry rm --keep-disks`",

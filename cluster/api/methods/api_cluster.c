@@ -658,10 +658,11 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                          "resolve it, run: ferry vm migrate %s --cancel",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
-        return error_set(&call->err, EBUSY,
-                         "host '%s' may still be running '%s', which has no deadline. If you're "
-                         "sure the machine has stopped, run: ferry vm declare-dead %s",
-                         host, name, name);
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' may still be running '%s', because that machine has no deadline to stop it. "
+            "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
+            host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
                          "'%s' is pinned to host '%s'. Delete the machine, or unpin it with: ferry "
@@ -684,19 +685,20 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                                  host->name);
         const char *bound = entry->machine.host, *name = entry->machine.name;
         if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))
-            return error_set(
-                &call->err, EBUSY,
-                "cannot remove host '%s': it may hold the only copy of the disks for '%s', which "
-                "has never run. To record where they are, run: ferry set %s %s",
-                host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
+            return error_set(&call->err, EBUSY,
+                             "cannot remove host '%s': it may hold the only copy of the disks for "
+                             "'%s'. That machine has never run, so its disks' location is unknown. "
+                             "To record it, run: ferry set %s %s",
+                             host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
-    return names[0] ? error_set(&call->err, EBUSY,
-                                "host '%s' is the only host with the disks, files or NICs needed "
-                                "by %s. Drain it while it's running, or delete those machines. If "
-                                "the host is permanently lost, run: ferry cluster declare-dead %s",
-                                host->name, names, host->name)
-                    : 0;
+    return names[0]
+               ? error_set(&call->err, EBUSY,
+                           "host '%s' is the only host with the disks, files or NICs needed by %s. "
+                           "First drain the host while it's running, or delete those machines. If "
+                           "the host is permanently lost, run: ferry cluster declare-dead %s",
+                           host->name, names, host->name)
+               : 0;
 }
 
 // Removes a host only if no owner record names it, and if it is fenced, or leaves and has drained

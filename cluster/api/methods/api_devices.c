@@ -111,7 +111,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
     if (record->has_host && machine_config_has_device(&record->now.config, change->id))
         return error_set(&call->err, EBUSY,
                          "device ID %s is still in use because the guest hasn't released the old "
-                         "device. Remove it first (--remove %s) or restart the machine",
+                         "device. Remove that device first (--remove %s) or restart the machine",
                          change->id, change->id);
     return volumes_choose_names(config, record->name, &call->err);
 }

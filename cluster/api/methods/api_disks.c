@@ -147,10 +147,11 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
                            "delete the clone first",
                            other->machine.name, entry->machine.name);
         else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
-            r = error_set(&call->err, EBUSY,
-                          "'%s' uses a disk that would be deleted along with '%s'. Remove the disk "
-                          "from either machine, or pass --keep-disks",
-                          other->machine.name, entry->machine.name);
+            r = error_set(
+                &call->err, EBUSY,
+                "refusing to delete the machine because '%s' uses a disk that would be deleted "
+                "along with '%s'. Remove the disk from either machine, or pass --keep-disks",
+                other->machine.name, entry->machine.name);
     }
     api_all_end(call, &own);
     return r;

@@ -212,9 +212,10 @@ static int inbound_fill_repetition(struct api_call *call, const struct machine_e
             "a machine with the same UUID already exists in the destination cluster");
     if (strcmp(entry->owner.migration.id, api_text(call, "migration")) != 0) {
         if (!inbound_is_replaced(entry, call->changed->migrate_revision))
-            return error_refuse(&call->err, "exists", EEXIST,
-                                "the destination cluster has a newer migration offer for this "
-                                "machine. To remove it, run `ferry vm delete` on that cluster");
+            return error_refuse(
+                &call->err, "exists", EEXIST,
+                "the destination cluster has a newer migration offer for this machine. To remove "
+                "that offer, run `ferry vm delete` on that cluster");
         change_add_tombstone(change, entry, DELETE_PRESENT_DISKS);
         return 0;
     }

@@ -21,9 +21,9 @@ static int api_leave_require_other_host(struct api_call *call, struct change *ch
         }
     }
     return error_set(&call->err, EBUSY,
-                     "this is the last live host that can manage the cluster (witnesses and client "
-                     "hosts can't). Start or add another host first. To destroy the cluster, stop "
-                     "ferryd and empty '%s'",
+                     "cannot leave because this is the last live host that can manage the cluster. "
+                     "First start or add another host (not a witness or client host). To destroy "
+                     "the cluster instead, stop ferryd and empty '%s'",
                      call->api->lease->data);
 }
 

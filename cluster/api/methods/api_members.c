@@ -41,9 +41,9 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
         return error_set(
             &call->err, EBUSY,
-            "'%s' is a client host and has no copy of the store's log. To convert it, drain it, "
-            "stop its ferryd, and run `ferry cluster remove %s` once it's reported as dead. Then "
-            "empty its data directory and rejoin with --role member",
+            "'%s' is a client host and has no copy of the store's log. To make it a member, drain "
+            "it and stop its ferryd. Once it's reported as dead, run `ferry cluster remove %s` on "
+            "another host. Then empty its data directory and rejoin with --role member",
             name, name);
     }
     return 0;
@@ -105,8 +105,8 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
     if (voters == 0 || alive > voters / 2)
         return 0;
     return error_set(&call->err, EBUSY,
-                     "without '%s', the store would lose quorum (%u voters, only %u reachable). "
-                     "Start or remove the unreachable voters first",
+                     "cannot remove '%s' because the store would lose quorum (%u voters, only %u "
+                     "reachable). Start or remove the unreachable voters first",
                      name, voters, alive);
 }
 
@@ -134,10 +134,11 @@ int api_cluster_voter(struct api_call *call)
                          "number adds no fault tolerance, so add or remove two at a time",
                          voters);
     if (alive <= voters / 2)
-        return error_set(&call->err, EBUSY,
-                         "the store would lose quorum (%u voters, only %u reachable). Start the "
-                         "unreachable voters first (see `ferry cluster status`)",
-                         voters, alive);
+        return error_set(
+            &call->err, EBUSY,
+            "cannot change the voters because the store would lose quorum (%u voters, only %u "
+            "reachable). Start the unreachable voters first (see `ferry cluster status`)",
+            voters, alive);
     r = write_roles(call, roles, count);
     if (!r)
         call->result = json_pack("{s:i}", "voters", (int)voters);

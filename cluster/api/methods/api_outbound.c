@@ -59,10 +59,11 @@ int api_outbound_take_back(struct api_call *call, const struct machine_entry *en
             "'%s' belongs to '%s'. To remove this cluster's copy, use `ferry vm delete`", name,
             other);
     if (!json_is_true(json_object_get(call->params, "force")))
-        return error_set(&call->err, EBUSY,
-                         "'%s' may already be running in '%s', which hasn't responded yet. Use "
-                         "--cancel --force only after deleting the machine from that cluster",
-                         name, other);
+        return error_set(
+            &call->err, EBUSY,
+            "cannot cancel because '%s' may already be running in '%s', which hasn't responded "
+            "yet. Delete the machine from that cluster, and only then use --cancel --force",
+            name, other);
     log_warning("reclaiming machine '%s' from '%s' at an operator's request", name, other);
     outbound_settle(entry, DECISION_TO_SOURCE, "an operator reclaimed the machine", change);
     return 0;

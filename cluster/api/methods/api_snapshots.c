@@ -164,8 +164,8 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
     if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
         return 0;
     return error_set(&call->err, EBUSY,
-                     "'%s' has snapshots in '%.100s', so its first writable disk must remain "
-                     "there. Remove the snapshots first (see `ferry snapshot ls %s`)",
+                     "'%s' has snapshots in '%.100s', so its first writable disk can't be moved or "
+                     "removed. Remove the snapshots first (see `ferry snapshot ls %s`)",
                      entry->machine.name, directory, entry->machine.name);
 }
 
@@ -193,8 +193,8 @@ static int api_snapshots_refuse_state(struct api_call *call, const struct machin
     char directory[PATH_MAX];
     if (api_snapshots_get_lost(entry, entry->machine.next, directory))
         return api_refuse(call, EBUSY,
-                          "the disk that would hold the snapshot will be removed the next time "
-                          "'%s' starts. Restart the machine first",
+                          "cannot take a snapshot because the disk that would hold it will be "
+                          "removed the next time '%s' starts. Restart the machine first",
                           name);
     return api_snapshots_check_state(entry, &call->err);
 }

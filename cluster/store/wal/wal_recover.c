@@ -87,8 +87,8 @@ static int wal_recover_damaged(struct error *err, const struct segment *segment,
 {
     return error_set(err, EBADMSG,
                      "write-ahead log file '%s' is corrupt at offset %" PRIu64
-                     ": %s. An interrupted write can't explain the damage, so it can't be "
-                     "repaired. Remove this member from the cluster and add a new one",
+                     ": %s. Only interrupted writes can be repaired, and this isn't one. Remove "
+                     "this member from the cluster and add a new one",
                      segment->name, offset, what);
 }
 

@@ -227,11 +227,11 @@ static int cluster_disks_check_current(const struct common_options *common, stru
         json_array_foreach (all.disks, k, copy)
             if (strcmp(json_field_text(copy, "state"), "old") == 0 &&
                 strcmp(json_field_text(copy, "name"), json_field_text(disk, "name")) == 0)
-                return error_set(
-                    err, EBUSY,
-                    "%s is missing on host '%s', so an old copy may be the only one left. Mount "
-                    "that host's storage, or delete copies individually with `ferry disk rm`",
-                    output_text_of(disk, "name"), output_text_of(disk, "host"));
+                return error_set(err, EBUSY,
+                                 "refusing to prune because disk %s is missing on host '%s', so an "
+                                 "old copy may be the only one left. Mount that host's storage, or "
+                                 "delete copies individually with `ferry disk rm`",
+                                 output_text_of(disk, "name"), output_text_of(disk, "host"));
     }
     return 0;
 }

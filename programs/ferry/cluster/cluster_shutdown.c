@@ -81,10 +81,11 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
             text_list_add(names, sizeof(names), ", ", "%s", daemon_name_of(list, machine, name));
     if (!names[0])
         return 0;
-    return error_set(err, ESTALE,
-                     "these machines are using deleted disks that will be lost when their host "
-                     "powers off: %s. Run `ferry backup`, then `ferry kill`",
-                     names);
+    return error_set(
+        err, ESTALE,
+        "these machines are using deleted disks that will be lost when their host powers off: %s. "
+        "Save each machine with `ferry backup`, then stop it with `ferry kill`",
+        names);
 }
 
 // The machines that are still on the host, or on their way to it.

@@ -126,8 +126,8 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
         run_file_parse(&other, options, inputs->texts[i]);
         if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
             return error_set(err, EINVAL,
-                             "'%s' would overwrite '%s' in the guest. To choose a different name, "
-                             "use --in PATH:GUESTPATH",
+                             "cannot copy '%s' because it would overwrite '%s' in the guest. To "
+                             "choose a different name, use --in PATH:GUESTPATH",
                              file->host, other.host);
     }
     return 0;
@@ -146,8 +146,9 @@ static int run_files_check_variables(const struct command_options *options, unsi
     if (options->variable_file_asks[index] &&
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
         return error_set(err, EPERM,
-                         "'%s' is in a shared folder and lists a variable with no value, which "
-                         "could let a guest read your environment. Use -e NAME instead",
+                         "refusing to use '%s' because it is in a shared folder and lists a "
+                         "variable with no value. A guest could have added that line to read your "
+                         "environment. Use -e NAME instead",
                          path);
     if (!config->share_count)
         return 0;

@@ -271,8 +271,8 @@ static int set_options_require_saved(const struct machine_config *config,
     if (r || *saved_id)
         return r;
     return error_set(err, EINVAL,
-                     "this change requires a restart, but %s isn't in the saved configuration and "
-                     "won't survive one",
+                     "this change requires a restart, which would remove %s because it isn't in "
+                     "the saved configuration",
                      id);
 }
 

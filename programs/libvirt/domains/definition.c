@@ -528,20 +528,21 @@ static int definition_check_removal(struct libvirt_call *call, const struct doma
         if (disk->made_by_ferry && !disk->is_missing && !disk->is_forgotten &&
             !(has_just_migrated && disk->state == DISK_STATE_OLD))
             return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                                "disk '%s' was created by ferry and would be deleted with the "
-                                "domain. To delete both, run: ferry rm %s",
+                                "refusing to remove the domain because disk '%s', which ferry "
+                                "created, would be deleted too. To delete both, run: ferry rm %s",
                                 disk->path, domain->machine);
     }
     if (!(allowed & REMOVE_MEMORY) && saved_memory_find(call->runtime_dir, domain->machine))
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain's saved memory would be lost. Start the domain first, or "
-                            "pass --managed-save to discard it");
+                            "refusing to remove the domain because its saved memory would be lost. "
+                            "Start the domain first, or pass --managed-save to discard it");
     // A running domain only becomes transient, and this check is repeated at its end.
     if (json_array_size(machine->snapshots) && !domain->running &&
         !(has_just_migrated && definition_has_sent_snapshots(call, domain->machine)))
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "the domain's snapshots would be lost. If you no longer need them, "
-                            "delete them first with `virsh snapshot-delete`");
+        return libvirt_fail(
+            call, LIBVIRT_WRONG_STATE,
+            "refusing to remove the domain because its snapshots would be lost. If you no longer "
+            "need them, delete them first with `virsh snapshot-delete`");
     return inventory_check_removal(&inventory, machine, false, call->err);
 }
 

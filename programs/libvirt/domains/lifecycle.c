@@ -251,8 +251,8 @@ static int lifecycle_check_media(struct libvirt_call *call, const struct domain_
         const struct disk_config *disk = &running->config.disks[i];
         if (disk->read_only && *disk->path == '/' && access(disk->path, F_OK) != 0)
             return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                                "the guest wouldn't be able to resume because '%s' no longer "
-                                "exists. Eject or detach %s first",
+                                "cannot save the domain because '%s' no longer exists, so the "
+                                "guest couldn't resume. Eject or detach %s first",
                                 disk->path, running->targets[disk->number]);
     }
     return 0;

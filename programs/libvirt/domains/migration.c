@@ -162,8 +162,8 @@ static bool transfer_nic_was_edited(const struct net_config *now, const struct n
 static int transfer_refuse_edit(struct libvirt_call *call, const char *what)
 {
     return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                        "migrating would discard a pending change to %s. Restart the domain to "
-                        "apply the change, or undo it",
+                        "refusing to migrate because that would discard a pending change to %s. "
+                        "Restart the domain to apply the change, or undo it",
                         what);
 }
 
@@ -178,10 +178,11 @@ static int transfer_check_saved_devices(struct libvirt_call *call, const struct 
         if (!now || strcmp(now->path, disk->path) != 0)
             now = machine_config_find_path(running, disk->path);
         if (!now && !disk->read_only)
-            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                                "migrating would drop disk '%s', which is only in the saved "
-                                "definition. Attach it with --live, or detach it with --config",
-                                disk->path);
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "refusing to migrate because that would drop disk '%s', which is only in the saved "
+                "definition. Attach it with --live, or detach it with --config",
+                disk->path);
         if (now && transfer_disk_was_edited(domain, now, disk))
             return transfer_refuse_edit(call, domain->saved->targets[disk->number]);
     }
@@ -190,10 +191,11 @@ static int transfer_check_saved_devices(struct libvirt_call *call, const struct 
         char mac[NET_MAC_TEXT_SIZE];
         net_mac_format(nic->mac, mac);
         if (!now)
-            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                                "migrating would drop NIC %s, which is only in the saved "
-                                "definition. Restart the domain, or detach the NIC with --config",
-                                mac);
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "refusing to migrate because that would drop NIC %s, which is only in the saved "
+                "definition. Restart the domain, or detach the NIC with --config",
+                mac);
         if (transfer_nic_was_edited(now, nic))
             return transfer_refuse_edit(call, mac);
     }

@@ -242,7 +242,7 @@ int volume_allow_backing(const struct storage *storage, struct disk_config *disk
                     volume_is_base_image(storage, disk->path, path)
                 ? disk_config_allow_backing(disk, path, storage->call->err)
                 : libvirt_fail(storage->call, LIBVIRT_DENIED,
-                               "'%s' refers to untrusted backing file '%s': expected an unused, "
+                               "cannot use '%s' because its backing file '%s' isn't an unused, "
                                "write-protected (chmod a-w) disk image in a pool. To let the guest "
                                "read it anyway, list it in the disk's <backingStore>",
                                disk->path, path);
@@ -274,8 +274,8 @@ static int storage_resolve_disk(const struct storage *storage, struct disk_confi
     if (is_untyped && volume.format == VOLUME_UNKNOWN)
         return libvirt_fail(
             storage->call, LIBVIRT_UNSUPPORTED_XML,
-            "'%s' looks like a qcow2 image, but a guest could have forged the header. Specify "
-            "<driver type='qcow2'/> or 'raw' (virt-install: format=qcow2)",
+            "refusing to guess the format of '%s' because a guest could have forged its qcow2 "
+            "header. Specify <driver type='qcow2'/> or 'raw' (virt-install: format=qcow2)",
             volume.path);
     return 0;
 }

@@ -69,9 +69,9 @@ static int volume_claim(const struct storage *storage, const char *path, bool wr
 static int volume_refuse_unknown(const struct storage_volume *volume, struct error *err)
 {
     return error_set(err, EINVAL,
-                     "'%s' looks like a qcow2 image, but a guest could have forged the header. "
-                     "Attach it to a domain with an explicit format, or rename it to NAME.qcow2 "
-                     "(for a virt-install backing file, add backing_format=qcow2)",
+                     "refusing to guess the format of '%s' because a guest could have forged its "
+                     "qcow2 header. Attach it to a domain with an explicit format, or rename it to "
+                     "NAME.qcow2 (for a virt-install backing file, add backing_format=qcow2)",
                      volume->path);
 }
 

@@ -69,7 +69,7 @@ says "missing kernel, detached" 1 "ferry: run: *kernel '*/nowhere': No such file
 says "missing disk" 1 "ferry: run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
 printf 'QFI\373\0\0\0\3' >"$work/header.img"
 truncate -s 512 "$work/header.img"
-says "a disk image that isn't raw" 2 "ferry: run: disk image '*/header.img' has a qcow2 header*format=qcow2*" \
+says "a disk image that isn't raw" 2 "ferry: run: refusing to guess the format of '*/header.img' because *qcow2 header*format=qcow2*" \
     ferry run --kernel nowhere --disk "$work/header.img"
 says "unless the user says so" 1 "ferry: run: *kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/header.img,format=raw"
 echo "# A text" >"$work/README.md"

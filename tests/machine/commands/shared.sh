@@ -30,9 +30,9 @@ says "nor etcd's password" 1 "*symbolic link in a shared folder*" \
     ferry cluster init --store etcd://127.0.0.1:1/ferry --store-user ferry --store-password input
 says "and a benchmark writes through none" 125 "*symbolic link in a shared folder*" ferry bench tiny --export-csv input -- true
 echo "{\"shares\": [{\"path\": \"$guest_home\"}]}" >description
-says "a guest can't choose its next description" 2 "*a guest could have edited it*" ferry run --config description
+says "a guest can't choose its next description" 2 "*A guest could have edited it*" ferry run --config description
 echo {} >description
-says "nor can a guest that is gone" 2 "*a guest could have edited it*" ferry run --config description
+says "nor can a guest that is gone" 2 "*A guest could have edited it*" ferry run --config description
 says "but a file from before the sharing is read" 1 "*/no/kernel*" ferry run --config older
 says "libvirt's socket follows no link" 1 "*symbolic link in a shared folder*" timeout 20 ferry libvirt serve --socket dist/socket
 if [ "$(stat -c %W .)" != 0 ]; then
@@ -74,7 +74,7 @@ says "nor is a file enlarged through one" 1 "*symbolic link in a shared folder*"
 require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
 says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
 echo {} >description
-says "its guest can't choose the description of another machine" 2 "*a guest could have edited it*" ferry run --config description
+says "its guest can't choose the description of another machine" 2 "*A guest could have edited it*" ferry run --config description
 says "a screen's socket follows no link" 1 "*symbolic link in a shared folder*" ferry screen web --socket dist/socket
 says "and isn't where the guest could make one" 1 "*socket*is in a shared folder*" ferry screen web --socket socket
 says "nor is that of another machine" 1 "*folder shared with '*': socket*" $idle --net socket=socket

@@ -65,9 +65,9 @@ rm one.kept && mv one.moved one.elsewhere
 says "files that have another name aren't deleted" 0 "*web *running  *" ferry ps
 rm one
 says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*only copy*ferry disk export web/disk2*" ferry why web --interval 10ms
-says "it isn't unplugged" 1 "*holds the only copy*" ferry set web --remove disk2
+says "it isn't unplugged" 1 "*data on disk2 would be lost*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
-says "nor dropped by a restart" 1 "*'web': the machine was left running*only copy*" ferry restart web --timeout 0
+says "nor dropped by a restart" 1 "*'web': one of its disk files was deleted*would lose*left running*" ferry restart web --timeout 0
 says "nor dropped by a restore" 1 "*only copy*isn't in the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data on disk2 was lost*" ferry kill web
 
@@ -111,7 +111,7 @@ await is_ready "$name" power
 rm -r folder
 rescued=${machines%machines}rescued
 : >"$rescued"
-says "without a place for the disk, a stop fails" 1 "*holds the only copy*ferry disk export*" ferry stop "$name"
+says "without a place for the disk, a stop fails" 1 "*would lose disk*file was deleted*ferry disk export*" ferry stop "$name"
 check "and the data is still there" is_exported "$name/disk0"
 rm "$rescued"
 says "a machine needs no data directory for that" 0 "*saved as '$rescued/$name-disk0.rescued'*" ferry stop "$name"

@@ -75,7 +75,7 @@ cp "$work/record" "$a/db/migration"
 touch -r "$work/real.img" "$work/time"
 write "$work/real.img" edited
 says "an edited file has diverged" 1 "db/disk0: *diverged*" at a ferry disk check
-says "and isn't overwritten" 1 "*diverged*ferry disk outdate db/disk0*" move b db
+says "and isn't overwritten" 1 "*changes that exist nowhere else*ferry disk outdate db/disk0*" move b db
 touch -r "$work/time" "$work/real.img"
 says "nor with its old time" 1 "*isn't known to be an old copy*" move b db
 check "the user chooses the other copy" at a ferry disk outdate db/disk0
