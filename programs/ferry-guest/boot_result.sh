@@ -69,7 +69,7 @@ errors_before_reboot() {
 # but not in later boots or in clones. The warning spans several lines, and the indented ones give positions and quote the input.
 yaml_errors() {
     [ -e $result ] || return 0
-    awk -v prefix="the user data wasn't applied because it isn't valid YAML: " '
+    awk -v prefix="a cloud-config in the user data wasn't applied because it isn't valid YAML: " '
         / running .init-local. / { is_first_boot = 0; failed = "" }
         /Writing to .*\/sem\/config_users.groups / { is_first_boot = 1 }
         sub(/.*\[WARNING\]: Failed loading yaml blob\. (Invalid format at )?/, "") { sub(/: "/, ": "); reason = $0; next }

@@ -35,20 +35,21 @@ def apply_original(cloud):
         message.attach(cloud.datasource.ud_proc.process(original))
 
 
-def report(cloud, error):
-    """cloud-init treats a handler's failure as a warning, so boot_result.sh has to fail the boot of an unconfigured disk."""
-    text = "cannot apply the inherited user data: %s" % error
-    logging.getLogger(__name__).error(text)
-    if not os.path.exists(cloud.get_ipath("sem") + "/config_users_groups"):
-        with open("/run/ferry-user-data-error", "w") as file:
-            file.write(text)
+def fail_boot(text):
+    """cloud-init only warns about a handler's failure, so boot_result.sh reports it."""
+    with open("/run/ferry-user-data-error", "w") as file:
+        file.write(text + "\nRestarting won't help. Fix the cause, then create the copy again")
 
 
 def handle_part(cloud, content_type, _filename, _payload, _frequency):
-    if content_type == "__begin__":
-        try:
+    try:
+        if content_type == "__begin__":
             apply_original(cloud)
-        except Exception as error:
-            report(cloud, error)
-    elif content_type == "__end__":  # the built-in handler has already written cloud-config.txt
-        call_shell("drop_inherited_identity")
+        elif content_type == "__end__":  # the built-in handler has already written cloud-config.txt
+            call_shell("drop_inherited_identity")
+    except Exception as error:
+        text = "cannot apply the inherited user data: %s" % error
+        logging.getLogger(__name__).error(text)
+        # A configured disk is usable without its user data, but not with the original's identity.
+        if content_type == "__end__" or not os.path.exists(cloud.get_ipath("sem") + "/config_users_groups"):
+            fail_boot(text)

@@ -202,15 +202,15 @@ instances_to_resume() {
 # cloud-init treats a copy as a new instance, and would repeat the original's user data. So the copy takes over the markers of the
 # modules that already ran with this user data. A disk that has never booted, or was cleaned, has none and is configured in full.
 resume_user_data() {
-    record_user_data
     for earlier in $(instances_to_resume); do
         copy_markers "$earlier"/sem/* || return
     done
+    record_user_data
 }
 
 # The copy has its own name and host key, and a key that was revoked in the original must not return.
 drop_inherited_identity() {
-    drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys
+    drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys || return
     for earlier in $(instances_to_resume); do
         [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
     done

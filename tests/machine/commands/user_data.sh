@@ -27,11 +27,11 @@ says "a reboot comes before the command, and warnings are printed" 0 "warning: c
 config 'power_state: {mode: reboot, condition: false}' 'bootcmd: [useradd -c anna other, useradd -mN anna]'
 says "a reboot whose condition is false isn't awaited, and bootcmd can create the login user" 0 "1000" start --rm --timeout 5m -- id -u anna
 config 'runcmd: [unfinished'
-says "invalid YAML fails the first boot, with the line and the reason" 1 "*error: the user data wasn't applied*line 2 *expected ',' or*" \
+says "invalid YAML fails the first boot, with the line and the reason" 1 "*error: *user data wasn't applied*line 2 *expected ',' or*" \
     start --name typo -d
-says "cp suggests root where the login user can't write" 1 "*Permission denied*root@typo:*" ferry cp user-data typo:/etc/
 boot_clone typo typo-1 >/dev/null 2>&1
 says "but is only a warning in a clone" 0 "*warning: cloud-init: *yaml*" ferry wait --ready typo-1
+says "cp suggests root where the login user can't write" 1 "*Permission denied*root@typo-1:*" ferry cp user-data typo-1:/etc/
 ferry rm -f typo typo-1 >/dev/null 2>&1
 
 config 'runcmd: [cloud-init clean]'
