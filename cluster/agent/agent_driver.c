@@ -598,6 +598,7 @@ static void forget_unseen(struct agent_driver *driver)
         arbiter_listener_stop(&slot->listener);
         outbound_stop(&slot->outbound);
         // A machine that has left its logs here keeps a blank slot, so its deletion is noticed.
+        // A filtered view can't tell a deleted machine from one that moved away.
         const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
         if (entry && !driver->shared->is_filtered && !atomic_load(&driver->thread.stop) &&
             runtime_dir_is_alive(&driver->local.dir, slot->uuid) == 0) {

@@ -28,7 +28,7 @@ struct capacity_loss {
 // Anticipates what the manager is about to do: completes the migrations that are under way or
 // requested, and places the machines that wait for a host. Returns 0 or -ENOMEM.
 int capacity_anticipate(struct placement *placement);
-// Plays the loss of each host that is healthy or has machines, in the order of their names. The
+// Simulates the loss of each host that is healthy or has machines, in the order of their names. The
 // placement is the same afterwards. Returns 0 or -ENOMEM.
 int capacity_simulate_losses(struct placement *placement,
                              void (*visit)(void *opaque, const struct capacity_loss *loss),
@@ -40,7 +40,8 @@ struct capacity_fate {
     char reason[PLACEMENT_REASON_SIZE]; // why it would stay down, or ""
 };
 
-// Plays the loss of the host of the machine `id`, which should run. Returns 0, -ENOENT or -ENOMEM.
+// Simulates the loss of the host of the machine `id`, which should run. Returns 0, -ENOENT or
+// -ENOMEM.
 int capacity_simulate_fate(struct placement *placement, const char *id, struct capacity_fate *fate);
 // Decides whether a cluster that keeps capacity may start the machine `id`, which the placement has
 // already. It may not if afterwards a loss would leave any machine without capacity, or more

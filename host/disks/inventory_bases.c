@@ -8,7 +8,7 @@
 
 #define WOULD_DESTROY(WHAT)                                                                        \
     "writing to '%s' would corrupt " WHAT " '%s', which uses it as a backing file. Use a copy of " \
-                                          "the file, or append ',ro' to its path. Alternatively, "
+    "the file, or append ',ro' to its path. Alternatively, "
 
 bool inventory_needs_base(const char *path, const char *base)
 {

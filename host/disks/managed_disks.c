@@ -42,8 +42,8 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
     case DISK_VERDICT_UNPROVEN:
         return error_set(err, ESTALE,
                          "disk%u isn't here, and its location isn't in the cluster backup. Stop "
-                         "the machine and specify its host (`ferry disk ls --cluster`). If it was "
-                         "never used, run `ferry vm start --force`",
+                         "the machine and specify its host (`ferry disk ls --cluster`). If the "
+                         "disk was never used, run `ferry vm start --force`",
                          disk->number);
     case DISK_VERDICT_GIVEN_UP:
         return error_set(err, ESTALE,

@@ -39,7 +39,8 @@ static const struct option_spec options[] = {
                 "Remove all stopped machines that own no disks, except cluster machines",
                 .letter = 'a', .scope = OPTION_HERE),
     FLAG_OPTION("yes", struct rm_options, yes,
-                "Skip the prompt for snapshots and for detached, diverged, shared or moved disks",
+                "Skip the prompt for snapshots and for detached, diverged, shared or moved disks, "
+                "which may be the only copy of their data",
                 .letter = 'y'),
     FLAG_OPTION("force", struct rm_options, force,
                 "Kill running machines and ignore nonexistent ones", .letter = 'f'),
@@ -119,11 +120,11 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
             "disk's newer data (see `ferry disk ls`). Pass --yes to accept the loss",
             name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
-        return error_set(
-            err, EPERM,
-            "refusing to delete '%s' because it holds the latest data of a disk that you supplied. "
-            "Save the disk with `ferry disk export`, or pass --yes to delete it along with '%s'",
-            disk->path, name);
+        return error_set(err, EPERM,
+                         "refusing to delete '%s' because it holds the latest data of a disk that "
+                         "you supplied or moved. Save the disk with `ferry disk export`, or pass "
+                         "--yes to delete it along with '%s'",
+                         disk->path, name);
     return error_set(
         err, EPERM,
         "refusing to delete disk '%s', which is in state '%s' and may be the only copy of its data "

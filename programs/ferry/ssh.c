@@ -282,8 +282,7 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
         r = guest_access_confine(&o->common, 0, err);
     if (!r)
         r = copy_helper_copy(&helper, access.client, &copy, err);
-    if (r && !o->user && strstr(err->message, "in the guest") &&
-        strstr(err->message, strerror(EACCES))) {
+    if (r && !o->user && err->code == EREMOTEIO && strstr(err->message, strerror(EACCES))) {
         const struct error why = *err;
         error_set(err, why.code, "%s. To copy as root, use 'root@%s:' with an absolute path",
                   why.message, name);
@@ -425,7 +424,7 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
         if (ssh_split(arguments[i], name, &path) != from_machine)
             return options_usage_error(
                 command, "files can only be copied between the host and a guest, so either the "
-                         "source or the target must be a guest path, such as web:/srv");
+                         "target or every source must be a guest path, such as web:/srv");
         if (strcmp(arguments[from_machine ? count : i], "-") == 0)
             return options_usage_error(
                 command, "streaming an archive with '-' isn't supported. Use `ferry exec %s`",

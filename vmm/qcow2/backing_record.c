@@ -93,9 +93,9 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
         return error_set(
             err, ESTALE,
             "cannot use disk '%s': its backing file '%s' changed, which can corrupt the disk. "
-            "Restore the original file. Accept the change only if you recompressed that file, "
-            "updated the disk (commit, rebase or recreate), or are about to overwrite the disk. To "
-            "accept it, run: ferry disk accept-backing %s",
+            "Restore the original file. Accept the change only if you merely recompressed that "
+            "file, updated this disk itself (commit, rebase or recreate), or are about to "
+            "overwrite the disk. To accept it, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(

@@ -72,13 +72,13 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
         if (trial->observer->is_cancelled(trial->observer->opaque))
             return error_set(err, EINTR, "interrupted");
         if (has_stopped || clock_monotonic_ns() > deadline)
-            return error_set(err, ETIMEDOUT,
-                             "the backup is intact, but the boot test failed: %s before the guest "
-                             "printed '%s'.%s The console output ended with \"%s\"",
-                             has_stopped ? "the machine stopped" : "--timeout expired", trial->text,
-                             trial->options->expect ? ""
-                                                    : " To wait for different text, use --expect.",
-                             trial->tail + strspn(trial->tail, " "));
+            return error_set(
+                err, ETIMEDOUT,
+                "the backup is intact, but the boot test failed: %s before the guest printed '%s' "
+                "or started its agent.%s The console output ended with \"%s\"",
+                has_stopped ? "the machine stopped" : "--timeout expired", trial->text,
+                trial->options->expect ? "" : " To wait for different text, use --expect.",
+                trial->tail + strspn(trial->tail, " "));
     }
 }
 

@@ -122,7 +122,7 @@ static void cluster_print_status(const json_t *result)
     cluster_print_balance(result);
     if (json_field_flag(settings, "held"))
         print_hold(result);
-    printf("lease     %.1f s, an isolated host stops its machines after %.1f s\n",
+    printf("lease     %.1f s, an isolated host stops its HA machines after %.1f s\n",
            (double)output_number_of(settings, "lease_ns") / 1e9,
            (double)output_number_of(settings, "deadline_ns") / 1e9);
     if (output_number_of(settings, "next_lease_ns"))

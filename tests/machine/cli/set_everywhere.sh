@@ -89,7 +89,7 @@ while IFS='|' read -r options when _ <&3; do
     stopped/*) when="at the next start" ;;
     esac
     # shellcheck disable=SC2046 # several arguments
-    says "ferry set $options" 0 "web: *: $when*" cli set web $(echo "$options" | sed "s|D/|$work/|")
+    says "ferry set $options" 0 "web: *: effective $when*" cli set web $(echo "$options" | sed "s|D/|$work/|")
 done 3<"$work/rows"
 
 if [ "${STATE:-}" != stopped ]; then

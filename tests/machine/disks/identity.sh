@@ -68,7 +68,7 @@ touch -d yesterday "$work/plugged"
 says "a plugged disk becomes permanent" 0 "*disk1 added: effective at the next start" ferry set plug --disk "$work/plugged"
 live_change plug --remove disk2 && live_change plug --disk "$work/another,size=1M" >/dev/null
 says "an ID means the running machine's disk" 0 "plug: disk2 I/O limits: effective now (not saved)" ferry set plug --disk disk2,iops=9
-says "which has no next start" 1 "*disk2 isn't in the saved configuration*" ferry set plug --disk disk2,cache=none
+says "which has no next start" 1 "*disk2*isn't in the saved configuration*" ferry set plug --disk disk2,cache=none
 says "the saved disk2 returns under another ID" 0 disk3 live_change plug --disk "$work/saved"
 says "and is changed by that ID" 0 "plug: disk3 I/O limits: effective now" ferry set plug --disk disk3,iops=7
 saved_limits() { ferry inspect plug --next | jq -r '[.disks[] | "\(.id)=\(.limits.operations_per_second // 0)"] | join(" ")'; }
