@@ -38,7 +38,8 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
                          "disk and stop, use `ferry stop`",
                          name);
     if (machine_trial_run(&trial, err) != 0)
-        return error_prefix(err, "'%s' was left running because its trial start failed", name);
+        return error_prefix(
+            err, "'%s' wasn't restarted and was left running. A pre-restart check failed", name);
     if (*trial.untried)
         fprintf(stderr, "note: skipped in the trial start of '%s': %s\n", name, trial.untried);
     return 0;

@@ -298,8 +298,9 @@ static int run_check_form(const struct subcommand *command, struct run_options *
     o->command.options.is_in_background = o->detach;
     for (const char *const *name = only_with; *name && !o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name) && (!*what || !run_wants_shell(o)))
-            return options_usage_error(command, "--%s requires a command: ferry %s IMAGE COMMAND",
-                                       *name, command->name);
+            return options_usage_error(
+                command, "--%s only applies when you run a command, as in: ferry %s IMAGE COMMAND",
+                *name, command->name);
     for (const char *const *name = only_without; *name && o->command.arguments; name++)
         if (options_is_given(command, o->common.given, *name))
             return options_usage_error(

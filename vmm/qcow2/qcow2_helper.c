@@ -434,7 +434,7 @@ static int qcow2_helper_start(const struct disk_config *disk, struct qcow2_task 
     }
     r = files ? helper_start(&request, &files->fds[BLOCK_IN_BASE], err)
               : qcow2_helper_await(&request, err);
-    return r ? error_prefix(err, "cannot use disk '%s'", disk->path) : 0;
+    return r ? error_prefix(err, "cannot open disk '%s'", disk->path) : 0;
 }
 
 static int qcow2_helper_start_server(const struct disk_config *disk, struct qcow2_task task,
@@ -445,7 +445,7 @@ static int qcow2_helper_start_server(const struct disk_config *disk, struct qcow
     *files = (struct block_files){{-1, -1, -1}};
     int r = qcow2_helper_start(disk, task, -1, files, err);
     if (!r && helper_await_connection(files->fds[BLOCK_IN_BASE], OPEN_MS, err) != 0)
-        r = error_prefix(err, "cannot use disk '%s'", disk->path);
+        r = error_prefix(err, "cannot open disk '%s'", disk->path);
     if (r)
         block_files_close(files);
     return r;

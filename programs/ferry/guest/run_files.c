@@ -147,8 +147,8 @@ static int run_files_check_variables(const struct command_options *options, unsi
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
         return error_set(err, EPERM,
                          "refusing to use '%s' because it is in a shared folder and lists a "
-                         "variable with no value. A guest could have added that line to read your "
-                         "environment. Use -e NAME instead",
+                         "variable with no value. Such variables are copied from your environment, "
+                         "so a guest could add one to read your secrets. Use -e NAME instead",
                          path);
     if (!config->share_count)
         return 0;
