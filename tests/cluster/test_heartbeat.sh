@@ -92,13 +92,13 @@ await hosts_alive 3
 # ---- the times ----
 check "unsafe times are refused" refuses "could still be running" on 1 cluster set --deadline 20s
 check "longer times are set" quiet on 1 cluster set --lease 8s --deadline 7s
-check "and take effect" await status_has "^lease     8.0 s, .* stops its machines after 7.0 s$"
+check "and take effect" await status_has "^lease     8.0 s, .* stops its HA machines after 7.0 s$"
 check "shorter ones are set" quiet on 1 cluster set --lease 7s --deadline 6s
 ip netns exec "$net-3" nft add rule inet cut in udp dport 7001 drop
 kill -KILL "$(heartbeat_pid 1)" # the next one probes immediately
 check "the status warns of a firewall between heartbeats" await status_has "h1' is stuck: it can't exchange heartbeats with 'h3'"
 heal
-check "the shorter times take effect" await status_has "^lease     7.0 s, .* stops its machines after 6.0 s$"
+check "the shorter times take effect" await status_has "^lease     7.0 s, .* stops its HA machines after 6.0 s$"
 check "the warning ends" await not status_has "can't exchange heartbeats"
 
 # ---- the store is down ----

@@ -211,7 +211,7 @@ tests:
             exp_annotations:
               summary: Machine waits should be running but isn't
               description: >-
-                To see why each host can't run it, run: ferry vm explain waits
+                To see why no host is eligible, run: ferry vm explain waits
 
   - name: what lasts for some minutes
     interval: 1m
