@@ -21,6 +21,7 @@ uuids() { console a image | sed -n 's/.*ferry-guest: uuid=//p' | sort -u | wc -l
 ferry image import -q build/disks/uefi.img --name disk >/dev/null
 cp build/disks/uefi.img.boot-files "$(dirname "$(ferry image ls --format json | jq -r '.[0].path')")/boot-files"
 at a ferry run disk --name image --memory 256M --net none --no-wait >/dev/null
+at_exit 'explain a image' # a wait that times out ends the script
 check "the kernel of an image starts" await shows a image 'ferry-guest: started directly'
 check "without firmware" [ "$(console a image | grep -c ferry-loader)" = 0 ]
 check "after its reboot the boot loader starts" await shows a image 'ferry-loader: waiting'
@@ -28,7 +29,6 @@ check "a disk is added while the boot loader uses the first one" at a ferry set 
 check "the boot loader continues" await presses_enter a image
 check "by UEFI" await shows a image 'ferry-guest: booted by UEFI'
 check "the machine has the same UUID in both" [ "$(uuids)" = 1 ]
-explain a image
 at a ferry kill image >/dev/null
 [ "${1:-}" != image ] || finish
 
