@@ -154,9 +154,10 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_end(&display);
     if (o->restore.is_original_dead && json_array_size(summaries) &&
         !backups_confirm_dead(o, summaries))
-        return error_set(err, ECANCELED,
-                         "cannot restore without confirmation. Make sure the machines listed above "
-                         "aren't running on any other host, then pass --yes");
+        return error_set(
+            err, ECANCELED,
+            "cannot restore without confirmation because a machine could end up running on two "
+            "hosts. Pass --yes if none of the machines listed above is running elsewhere");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);

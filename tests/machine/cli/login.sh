@@ -103,8 +103,8 @@ says "its exit status" 7 "" printed ferry ssh web exit 7
 mkdir "$work/site" && echo hello >"$work/site/a file"
 check "copy a directory to the machine" ferry cp "$work/site" "web:$work/there"
 says "copy a file from it" 0 "hello" printed sh -c 'ferry cp "web:$1/there/a file" "$1/back" >/dev/null && cat "$1/back"' - "$work"
-says "two machines" 2 "*target must be a guest path*" ferry cp web:/a web:/b
-says "two files of this host" 2 "*target must be a guest path*" ferry cp ./web:a /b
+says "two machines" 2 "*target*must be a guest path*" ferry cp web:/a web:/b
+says "two files of this host" 2 "*target*must be a guest path*" ferry cp ./web:a /b
 ferry ssh-config >"$work/ssh"
 printf '%s\n' 'Host *' 'ProxyJump 127.0.0.1:1' 'ControlPath /shared' >>"$work/ssh"
 says "machines don't share a control connection" 1 "" sh -c 'ssh -TGF "$0" web.ferry | grep /shared' "$work/ssh"
