@@ -25,7 +25,7 @@ check "a signal removes its files" test ! -e "$directory"
 check "and its machines" await not pgrep -f "$own/"
 
 rm "$own/ferry-machine"
-says "a failure names no path" 1 "*bad *boot*find ferry-machine*in 'PATH' or 'PATH'*failed" self_test
+says "a failure names no path" 1 "*bad *boot*find ferry-machine*in 'PATH' and 'PATH'*failed" self_test
 
 # In the place of a machine: a guest whose clock jumps, and that reads wrong data afterwards.
 cat >"$own/ferry-machine" <<'END'
