@@ -7,8 +7,8 @@
 // Records the name unless it's empty. Returns 0, or -errno with a message.
 int image_name_record(const char *runtime_dir, const char *machine, const char *image,
                       struct error *err);
-// Returns `out`, which is empty unless the machine is image-based. Without a record, as after a
-// migration, the result is the base image's current name or its abbreviated digest.
+// Returns `out`, which is empty unless the machine is image-based. Without a record, as for
+// machines from 0.4.0, the result is the base image's current name or its abbreviated digest.
 const char *image_name_find(const char *runtime_dir, const struct machine_config *config,
                             char out[IMAGE_NAME_SIZE]);
 // Returns `out`, with the digest of the image behind disk0's base or template, or "" if unknown.

@@ -17,6 +17,7 @@ struct incoming_files {
     bool may_bring_disks;    // false: only disks in `grants` or with the source's probe lock
     bool may_use_images;     // use local images and old disk copies, which the source can then read
     const char *image;       // digest of the image that disk0 derives from; NULL: unknown
+    const char *image_name;  // that image's name on the source, for display; NULL: unknown
     const char *directory;   // for new disks; NULL: the machine's data directory
     uint64_t size_limit;     // for all new disks together; 0: no limit
     uint64_t extras_limit;   // bytes for boot files, and again for a command's results; 0: no limit

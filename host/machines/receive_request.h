@@ -20,6 +20,7 @@ struct receiver {
     uint32_t unshared_files;  // and for each one that isn't in a shared pool
     bool needs_variables;     // the UEFI variable store must be the source's very file
     const json_t *login;      // how ferry logs in to the machine (login_export()); NULL: unknown
+    const char *image_name;   // as in struct incoming_files
     const char *tls_peer;     // the certificate that the source must have; NULL: any
     bool keep, detach, stdio; // the options of `ferry receive`
     bool is_for_peer;         // with `stdio`: the request comes from a host that has no login here

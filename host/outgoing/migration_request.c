@@ -348,7 +348,7 @@ static json_t *request_to_json(const struct machine_config *config)
 
 int migration_request_build(struct migration_request *q, struct error *err)
 {
-    char directory[PATH_MAX], image[IMAGE_DIGEST_SIZE];
+    char directory[PATH_MAX], image[IMAGE_DIGEST_SIZE], image_name[IMAGE_NAME_SIZE];
     int r = saved_machine_path(q->runtime_dir, q->name, NULL, directory, err);
     if (!r)
         r = migration_request_describe(q, err);
@@ -366,6 +366,8 @@ int migration_request_build(struct migration_request *q, struct error *err)
     json_object_set_new(q->details, "removed_disks", json_integer(request_review_next_start(q)));
     if (*image_name_find_digest(q->runtime_dir, &q->config, image))
         json_object_set_new(q->details, "image", json_string(image));
+    if (*image_name_find(q->runtime_dir, &q->config, image_name))
+        json_object_set_new(q->details, "image_name", json_string(image_name));
     json_object_set_new(q->details, "login", login_export(directory));
     json_object_set_new(q->details, "removed_snapshots",
                         snapshot_transfer_list_removed(SNAPSHOTS_OF(q->runtime_dir, q->name)));

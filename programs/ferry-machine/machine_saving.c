@@ -11,6 +11,7 @@
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/units.h"
+#include "host/machines/image_name.h"
 #include "host/machines/incoming_check.h"
 #include "host/machines/login.h"
 #include "host/machines/next_start.h"
@@ -42,9 +43,9 @@ static int renew_port(struct machine_saving *saving, struct error *err)
                               err);
 }
 
-// A machine from another host may bring its command, and the keys for `ferry ssh`. This can change
-// its port.
-static int take_secrets(const struct machine_saving *saving, struct error *err)
+// A machine from another host may bring its command, its image's name and the keys for `ferry ssh`.
+// This can change its SSH port.
+static int take_metadata(const struct machine_saving *saving, struct error *err)
 {
     const struct incoming_files *files = &saving->request->incoming_files;
     const char *runtime_dir = saving->request->runtime_dir, *name = saving->config->name;
@@ -54,6 +55,8 @@ static int take_secrets(const struct machine_saving *saving, struct error *err)
         json_string(migration_target_description(saving->request->incoming)->command);
     int r =
         takes_command ? saved_command_import(runtime_dir, name, command, saving->is_next, err) : 0;
+    if (!r && files->image_name && strlen(files->image_name) < IMAGE_NAME_SIZE)
+        r = image_name_record(runtime_dir, name, files->image_name, err);
     if (r || !files->login)
         return r;
     r = saved_machine_path(runtime_dir, name, NULL, directory, err);
@@ -143,7 +146,7 @@ static int save_return(struct machine_saving *saving, const struct machine_confi
     saved_machine_discard_next(runtime_dir, name); // left by a crash
     r = take_images(saving, old, err);
     if (!r)
-        r = take_secrets(saving, err);
+        r = take_metadata(saving, err);
     if (!r) // a restore on the other host may have replaced a shared file
         saved_machine_note_files(runtime_dir, name);
     return r ? r : machine_saving_write_incoming(saving, err);
@@ -255,7 +258,7 @@ static int save_incoming(struct machine_saving *saving, struct error *err)
     if (!r)
         r = take_images(saving, &(struct machine_config){0}, err);
     if (!r)
-        r = take_secrets(saving, err);
+        r = take_metadata(saving, err);
     return r ? r : machine_saving_write_incoming(saving, err);
 }
 

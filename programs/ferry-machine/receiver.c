@@ -108,6 +108,7 @@ static struct incoming_files receiver_plan_files(const struct receiver *receiver
                                    .may_use_images = receiver->allow_images,
                                    .directory = off ? NULL : directory,
                                    .size_limit = receiver->new_disks_size,
+                                   .image_name = receiver->image_name,
                                    .login = receiver->login,
                                    .removed_snapshots = receiver->removed_snapshots};
 }

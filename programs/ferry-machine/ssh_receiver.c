@@ -133,6 +133,7 @@ static int ssh_receiver_apply_request(struct receiver *receiver, struct ssh_rece
     const json_t *config_json = json_object_get(request, "description");
     const json_t *next_start = json_object_get(request, "next_start");
     struct start_request *start = &receiver->request;
+    receiver->image_name = json_field_text(request, "image_name");
     receiver->login = json_object_get(request, "login");
     receiver->removed_snapshots = json_object_get(request, "removed_snapshots");
     receiver->has_migrate_options = json_object_get(request, "devices") != NULL;

@@ -454,12 +454,14 @@ const char *ps_format_state(const json_t *machine, char out[PS_STATE_SIZE])
     const char *state = output_text_of(machine, "state");
     const char *reason = explain_state(machine, text, sizeof(text));
     const char *location = output_text_of(machine, "location");
-    const char *other = output_text_of(machine, "other_host");
+    const bool is_managed = json_object_get(machine, "cluster_name");
+    // A cluster machine only records the address of its destination's migration port.
+    const char *other = is_managed ? "" : output_text_of(machine, "other_host");
     const char *new_name = output_text_of(machine, "new_name");
     snprintf(host, sizeof(host), "%s%s%s", *other ? other : "another host", *new_name ? " as " : "",
              new_name);
     if (strcmp(state, "ended") == 0 || json_object_get(machine, "offline"))
-        state = json_object_get(machine, "cluster_name") ? "stopped here" : "stopped";
+        state = is_managed ? "stopped here" : "stopped";
     if (strcmp(location, "sending") == 0)
         snprintf(out, PS_STATE_SIZE, "%s (migrating to %s)", state, host);
     else if (strcmp(location, "in-doubt") == 0)

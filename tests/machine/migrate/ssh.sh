@@ -198,6 +198,7 @@ bsdtar -xOf "$files/disk15-ro" meta-data | jq -r '."public-keys"[]' >"$work/allo
 serve guest "$work/guest_key" "$work/allowed" GUEST=shop
 old=$(at b ferry ssh-config shop | sed -n 's/ *Port //p')
 sed -i "s/\b$old\b/$port/" "$files/description.json" "$work/b/.run-shop"
+says "ps still shows its image" 0 "*shop * small *" at b ferry ps
 # shellcheck disable=SC2016 # for the guest
 says "ferry ssh knows it there" 0 "*shop" at b ferry ssh shop 'echo $GUEST'
 kill "${servers##* }" # the port is the machine's again
