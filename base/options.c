@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/named_file.h"
+#include "base/text/message.h"
 #include "base/text/text_list.h"
 #include "base/text/wrapped_text.h"
 #include "base/units.h"
@@ -333,12 +334,16 @@ static const struct option_spec *find_option(const struct subcommand *command, i
 
 int options_usage_error(const struct subcommand *command, const char *format, ...)
 {
+    char text[MESSAGE_DRAFT_SIZE];
     va_list args;
     va_start(args, format);
-    fprintf(stderr, "%s%s: ", command->is_program ? "" : "ferry: ", command->name);
-    vfprintf(stderr, format, args);
-    fprintf(stderr, " (see `%s%s --help`)\n", ferry(command), command->name);
+    message_vformat(text, sizeof(text), format, args);
     va_end(args);
+    fprintf(stderr, "%s%s: %s", ferry(command), command->name, text);
+    // A message that suggests a command or has a second sentence already says what to do.
+    if (!strstr(text, ". ") && !strstr(text, "`ferry ") && !strstr(text, ": ferry "))
+        fprintf(stderr, " (see `%s%s --help`)", ferry(command), command->name);
+    fputc('\n', stderr);
     return STATUS_USAGE;
 }
 

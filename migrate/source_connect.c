@@ -12,6 +12,8 @@
 #include "base/control/descriptor_message.h"
 #include "base/files/file_range.h"
 #include "base/log.h"
+#include "base/text/message.h"
+#include "base/text/printable.h"
 #include "migrate/description.h"
 #include "migrate/source_internal.h"
 #include "vmm/machine_migration.h"
@@ -44,9 +46,8 @@ void source_read_reason(const struct byte_writer *frame, char *out, size_t size)
     byte_reader_init(&r, frame->data, frame->length);
     if (!byte_reader_string(&r, out, size))
         snprintf(out, size, "no reason given");
-    for (char *p = out; *p; p++)
-        if ((unsigned char)*p < ' ')
-            *p = '?'; // the text may be printed on a terminal
+    printable_make(out, strlen(out), false);
+    message_from_peer(out);
 }
 
 // Sends a file (machine_image_fd()). Holes in a disk's file are skipped; an empty piece ends it.

@@ -95,6 +95,12 @@ void message_format(char *out, size_t size, const char *format, ...)
     va_end(args);
 }
 
+void message_from_peer(char *text)
+{
+    while ((text = strcasestr(text, "this host")))
+        memcpy(text + strlen("th"), "at", strlen("at"));
+}
+
 void message_print(const char *format, ...)
 {
     char text[MESSAGE_DRAFT_SIZE];

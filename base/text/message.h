@@ -20,5 +20,7 @@ void message_vformat(char *out, size_t size, const char *format, va_list args)
     __attribute__((format(printf, 3, 0)));
 // Like fprintf() to stderr, for warnings and notes that contain an error's message.
 void message_print(const char *format, ...) __attribute__((format(printf, 1, 2)));
+// Prepares another host's message for display here, where "this host" would mean the wrong one.
+void message_from_peer(char *text);
 // Applies the rules in place to a buffer of `capacity` bytes, so that the text fits `size` bytes.
 void message_fit(char *text, size_t capacity, size_t size);

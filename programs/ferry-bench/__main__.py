@@ -111,7 +111,7 @@ def compare(request):
 
 
 def complain(request, text):
-    print(tables.printable(f"ferry: {request['subcommand']}: {text}"), file=sys.stderr)
+    print(tables.printable(f"ferry {request['subcommand']}: {text}"), file=sys.stderr)
 
 
 def main():

@@ -94,16 +94,16 @@ void machine_end_report(const struct machine_end *end)
         return;
     json_auto_t *migration = migrate_control_status(end->migrate);
     if (crash)
-        fprintf(stderr, "ferry: run: the guest crashed:\n%s", crash);
+        fprintf(stderr, "ferry run: the guest crashed:\n%s", crash);
     else if (reason == MACHINE_STOP_MIGRATED)
         fprintf(stderr, "note: '%s' migrated to %s\n", end->config->name,
                 json_field_text(migration, "target"));
     else if (reason == MACHINE_STOP_KILLED)
-        fprintf(stderr, "ferry: run: '%s' was killed\n", end->config->name);
+        fprintf(stderr, "ferry run: '%s' was killed\n", end->config->name);
     else if (reason == MACHINE_STOP_LEASE_LOST)
-        fprintf(stderr, "ferry: run: '%s' lost its lease\n", end->config->name);
+        fprintf(stderr, "ferry run: '%s' lost its lease\n", end->config->name);
     else if (reason == MACHINE_STOP_FAILED)
-        fprintf(stderr, "ferry: run: '%s' failed. For details, run: ferry logs --vmm %s\n",
+        fprintf(stderr, "ferry run: '%s' failed. For details, run: ferry logs --vmm %s\n",
                 end->config->name, end->config->name);
 }
 
@@ -116,6 +116,6 @@ bool machine_end_await_observer(int observer)
     if (!*answer.message)
         return true;
     log_error("%s", answer.message);
-    fprintf(stderr, "ferry: run: %s\n", answer.message);
+    fprintf(stderr, "ferry run: %s\n", answer.message);
     return false;
 }

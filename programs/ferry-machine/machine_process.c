@@ -38,7 +38,7 @@ static void notify(const struct process *p, const char *text)
 {
     log_info("%s", text);
     if (p->request->foreground)
-        fprintf(stderr, "ferry: run: %s%s", text, foreground_is_raw(p->foreground) ? "\r\n" : "\n");
+        fprintf(stderr, "ferry run: %s%s", text, foreground_is_raw(p->foreground) ? "\r\n" : "\n");
 }
 
 // ---- the end ----

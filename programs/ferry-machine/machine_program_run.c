@@ -340,7 +340,7 @@ int machine_program_run(int fd)
     if (!parsed.request.command)
         machine_program_answer(answer, status, &err);
     else if (err.code)
-        fprintf(stderr, "ferry: %s: %s\n", parsed.request.command, err.message);
+        fprintf(stderr, "ferry %s: %s\n", parsed.request.command, err.message);
     grants_free(&parsed.grants);
     return status;
 }

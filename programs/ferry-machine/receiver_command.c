@@ -84,18 +84,18 @@ static int receive_many(struct receiver *receiver)
             receiver->request.opaque = &ends[1];
             int status = receiver_take(receiver, &control, &hello, &err);
             if (err.code)
-                fprintf(stderr, "ferry: receive: %s\n", err.message);
+                fprintf(stderr, "ferry receive: %s\n", err.message);
             _exit(status);
         }
         if (begins && child < 0)
-            fprintf(stderr, "ferry: receive: cannot start a process: %s\n", strerror(errno));
+            fprintf(stderr, "ferry receive: cannot start a process: %s\n", strerror(errno));
         if (child > 0) {
             close(ends[1]);
             incoming[count++] = ends[0];
         }
         channel_close(&control);
     }
-    fprintf(stderr, "ferry: receive: out of memory\n");
+    fprintf(stderr, "ferry receive: out of memory\n");
     return STATUS_FAILED;
 }
 

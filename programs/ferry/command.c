@@ -52,7 +52,7 @@ const struct option_spec options_here[] = {OPTIONS_FORMAT, OPTIONS_RUNTIME_DIR, 
 
 int command_fail(const struct subcommand *command, const struct error *err)
 {
-    fprintf(stderr, "ferry: %s: %s\n", command->name, err->message);
+    fprintf(stderr, "ferry %s: %s\n", command->name, err->message);
     return STATUS_FAILED;
 }
 

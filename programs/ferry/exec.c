@@ -138,7 +138,7 @@ static void print_output(const json_t *status, const char *key, const char *trun
     if (!bytes)
         return;
     if (base64_decode(bytes, &length) != 0) {
-        fprintf(stderr, "ferry: exec: missing or invalid %s in the guest agent's response\n", key);
+        fprintf(stderr, "ferry exec: missing or invalid %s in the guest agent's response\n", key);
         length = 0;
     }
     struct guest_text text = {0};
@@ -194,7 +194,7 @@ static int exec_fail(const struct subcommand *command, const struct common_optio
                      const struct error *err, const char *name)
 {
     int status = exec_status_of(err);
-    fprintf(stderr, "ferry: %s: %s", command->name, err->message);
+    fprintf(stderr, "ferry %s: %s", command->name, err->message);
     bool without_agent = err->answer || err->code == ETIMEDOUT || err->code == ENOTSUP;
     if (status == STATUS_FERRY_FAILED && without_agent && !common->in_cluster)
         hint_at_ssh(common->runtime_dir, name);

@@ -178,7 +178,7 @@ static int print_end(const char *name, const json_t *status, int format)
         migration_progress_print_result(stdout, name, status);
     }
     if (!completed)
-        fprintf(stderr, "ferry: migrate: %s: %s\n", name, output_text_of(status, "error"));
+        fprintf(stderr, "ferry migrate: %s\n", output_text_of(status, "error"));
     fflush(stdout);
     clearerr(stdout); // the exit status reports the outcome, even if the terminal was closed
     return completed ? STATUS_OK : STATUS_FAILED;
@@ -203,7 +203,7 @@ static int migrate_watch(struct control_client *client, json_t **end, struct err
             struct error ignored = {0};
             if (control_client_call(client, "migrate.cancel", NULL, NULL, 0, ACCESS_TIMEOUT_MS,
                                     NULL, &ignored) < 0)
-                fprintf(stderr, "ferry: migrate: %s\n", ignored.message);
+                fprintf(stderr, "ferry migrate: %s\n", ignored.message);
         }
         if (control_client_call(client, "migrate.status", NULL, NULL, 0, ACCESS_TIMEOUT_MS, &status,
                                 err) == 0)

@@ -55,5 +55,5 @@ extern const char *const output_format_names[];
 // For commands without options of their own; `options_here` only reach this host.
 extern const struct option_spec options_common[], options_here[];
 
-// Prints "ferry: COMMAND: message" and returns STATUS_FAILED.
+// Prints "ferry COMMAND: message" and returns STATUS_FAILED.
 int command_fail(const struct subcommand *command, const struct error *err);

@@ -121,7 +121,7 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
     struct error err = {0};
     char **arguments;
     if (grants_init(&o.granted.grants) < 0) {
-        fprintf(stderr, "ferry: receive: out of memory\n");
+        fprintf(stderr, "ferry receive: out of memory\n");
         return STATUS_FAILED;
     }
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.granted.common.given);
@@ -153,7 +153,7 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
                   "use --insecure");
     else if (receive_resolve_paths(&o, &err) == 0)
         status = machine_spawn_receiver(receiver, &err);
-    fprintf(stderr, "ferry: receive: %s\n", err.message);
+    fprintf(stderr, "ferry receive: %s\n", err.message);
     return status;
 }
 

@@ -453,7 +453,7 @@ static int remove_if_dead(const char *name, bool alive, void *opaque)
     if (saved_machine_remove_whole(removal->dir, runtime_dir, name, &err) == 0)
         output_name(name, "removed", removal->common->format);
     else if (err.code != EBUSY && err.code != EEXIST && err.code != ENOENT)
-        fprintf(stderr, "ferry: rm: %s\n", err.message);
+        fprintf(stderr, "ferry rm: %s\n", err.message);
     return 0;
 }
 

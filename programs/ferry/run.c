@@ -629,7 +629,7 @@ static int run_machine(struct run_options *o)
         !o->no_wait) {
         status = run_log_in(o);
         if (timeout && clock_monotonic_ns() - begin >= timeout) {
-            fprintf(stderr, "ferry: run: timed out\n");
+            fprintf(stderr, "ferry run: timed out\n");
             status = STATUS_TIMEOUT;
         }
     }
@@ -699,7 +699,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     char **arguments;
     const char *what = NULL;
     if (machine_config_init(&o.config) != 0) {
-        fprintf(stderr, "ferry: run: out of memory\n");
+        fprintf(stderr, "ferry run: out of memory\n");
         return STATUS_FAILED;
     }
     o.config.memory = o.config.cpus = 0; // run_complete_config() sets the defaults

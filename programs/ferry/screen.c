@@ -103,7 +103,7 @@ static void screen_report_login(const struct screen_login *login, const struct e
 {
     char text[sizeof(login->peer.text)];
     channel_address_format(&login->peer, text, sizeof(text));
-    fprintf(stderr, "ferry: screen: viewer %s: %s\n", text, err->message);
+    fprintf(stderr, "ferry screen: viewer %s: %s\n", text, err->message);
 }
 
 static void screen_accept_tcp(struct screen_server *s)

@@ -22,6 +22,7 @@
 #include "base/process/program_log.h"
 #include "base/process/run_program.h"
 #include "base/sandbox/helper_process.h"
+#include "base/text/message.h"
 #include "migrate/channel.h"
 
 enum { ANSWER_LIMIT = 1 << 20, ERRORS_LIMIT = 64 << 10 };
@@ -86,9 +87,9 @@ int ssh_target_log_out(struct ssh_target *t)
 // Explains why ssh exited without an answer of the target.
 static int ssh_target_explain(struct ssh_target *t, struct error *err)
 {
-    static const char own[] = "ferry: receive: ";
+    static const char own[] = " receive: "; // follows "ferry", or "ferry:" in 0.4.0
     const char *host = t->login.host;
-    char line[sizeof(own) + sizeof(err->message) + 1] = "";
+    char line[sizeof("ferry:") + sizeof(own) + sizeof(err->message) + 1] = "";
     int status = ssh_target_log_out(t);
     // This descriptor shares its file position with ssh, so the position is the end of ssh's
     // output.
@@ -112,6 +113,7 @@ static int ssh_target_explain(struct ssh_target *t, struct error *err)
                          "cannot log in to '%s' over SSH. The ssh client reported \"%s\". To check "
                          "that passwordless login works, run: ssh %s true",
                          host, reason, host);
+    message_from_peer(line);
     return error_set(err, EPROTO, "host '%s' can't receive the machine: %s", host, reason);
 }
 

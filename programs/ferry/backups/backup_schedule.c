@@ -96,7 +96,7 @@ static int schedule_walk(struct schedule_walk *walk, struct error *err)
 
 static void schedule_report(struct schedule_walk *walk, const char *what, const char *failure)
 {
-    fprintf(stderr, "ferry: backup schedule run: %s%s%s\n", what, *what ? ": " : "", failure);
+    fprintf(stderr, "ferry backup schedule run: %s%s%s\n", what, *what ? ": " : "", failure);
     walk->failures++;
 }
 

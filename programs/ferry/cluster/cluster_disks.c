@@ -108,7 +108,7 @@ int cluster_disks_report(const struct subcommand *command, const struct cluster_
     const json_t *problem;
     size_t i;
     json_array_foreach (all->problems, i, problem)
-        fprintf(stderr, "ferry: %s: %s: %s\n", command->name, output_text_of(problem, "name"),
+        fprintf(stderr, "ferry %s: %s: %s\n", command->name, output_text_of(problem, "name"),
                 output_text_of(problem, "problem"));
     return json_array_size(all->problems) ? STATUS_FAILED : STATUS_OK;
 }

@@ -143,7 +143,7 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
     const char *host = output_text_of(result, "host");
     uint64_t drain_ns = output_number_of(result, "drain_at_shutdown_ns");
     if (may_migrate && drain_ns && cluster_shutdown_leave(common, host, false, drain_ns, err))
-        fprintf(stderr, "ferry: cluster shutdown: some machines weren't migrated: %s\n",
+        fprintf(stderr, "ferry cluster shutdown: some machines weren't migrated: %s\n",
                 err->message);
     cluster_shutdown_resume_guests(common);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);

@@ -52,7 +52,7 @@ static void vm_follow_note_new_host(const struct common_options *common, const c
     if (*host && strcmp(host, output_text_of(before, "host")) != 0)
         fprintf(stderr,
                 "\n"
-                "ferry: note: '%s' moved to host '%s'. Run the command again to reconnect\n",
+                "note: '%s' moved to host '%s'. Run the command again to reconnect\n",
                 name, host);
 }
 

@@ -361,7 +361,7 @@ int command_session_fail(const struct subcommand *command, struct guest_client *
                          const struct error *err)
 {
     if (stop_signals_status() == STATUS_TIMEOUT)
-        fprintf(stderr, "ferry: %s: timed out\n", command->name);
+        fprintf(stderr, "ferry %s: timed out\n", command->name);
     if (stop_signals_status())
         return stop_signals_status();
     if (err->code == EPIPE && client) // as in `ferry exec web yes | head`

@@ -258,7 +258,7 @@ static int add_to_list(const char *name, void *opaque)
     if (!r && !(json_object_get(object, "cluster") && json_list_find(opaque, "name", name)))
         json_array_append(opaque, object);
     if (r && r != -ENOENT) // removed in the meantime
-        fprintf(stderr, "ferry: net ls: %s\n", err.message);
+        fprintf(stderr, "ferry net ls: %s\n", err.message);
     return 0;
 }
 

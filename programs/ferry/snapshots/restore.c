@@ -205,7 +205,7 @@ static int cli_restore(const struct subcommand *command, int argc, char **argv)
     struct restore_options o = {0};
     char **arguments;
     if (grants_init(&o.granted.grants) < 0) {
-        fprintf(stderr, "ferry: restore: out of memory\n");
+        fprintf(stderr, "ferry restore: out of memory\n");
         return STATUS_FAILED;
     }
     int status = options_parse_given(command, argc, argv, &o, &arguments, o.granted.common.given);

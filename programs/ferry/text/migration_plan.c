@@ -95,7 +95,7 @@ bool migration_plan_report(const json_t *plan, bool dry_run, int format)
     else if (dry_run && !is_refused)
         plan_print(plan);
     if (is_refused) {
-        fprintf(stderr, "ferry: migrate: cannot migrate '%s' to %s. No changes were made.\n", name,
+        fprintf(stderr, "ferry migrate: cannot migrate '%s' to %s. No changes were made.\n", name,
                 target);
         plan_print_obstacles(here, "This host");
         plan_print_obstacles(there, target);

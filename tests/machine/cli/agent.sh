@@ -27,7 +27,7 @@ says "exec prints what the command prints" 0 "one two" ferry exec web -- echo on
 says "its options are its own" 0 "one" ferry exec web printf %s one
 says "its status is the command's" 7 "problem" ferry exec web sh -c 'echo problem >&2; exit 7'
 says "or has its signal" 137 "" ferry exec web sh -c 'kill -9 $$'
-says "a command that isn't there" 127 "ferry: exec: 'web': *No such file*" ferry exec web nosuch
+says "a command that isn't there" 127 "ferry exec: 'web': *No such file*" ferry exec web nosuch
 says "standard input" 0 "5" sh -c 'printf hello | ferry exec -i web wc -c'
 says "no standard input without -i" 0 "0" sh -c 'printf hello | ferry exec web wc -c'
 says "a large output" 0 "20000" sh -c 'ferry exec web head -c 20000 /dev/zero | wc -c'
@@ -112,25 +112,25 @@ check "and has its agent" await ferry exec web true
 
 # ---- hostile guests ----
 for kind in text number deep wrong other; do
-    says "an answer that is wrong: $kind" 125 "ferry: exec: *" ferry exec web "@$kind"
+    says "an answer that is wrong: $kind" 125 "ferry exec: *" ferry exec web "@$kind"
 done
 says "an error message without control characters" 125 "*rejected guest-exec: ?\]0;evil? ??31m*" ferry exec web @escape
 check "none of them harms the next client" ferry exec web true
 
 # ---- no agent ----
 run plain idle >/dev/null
-says "a machine without a port" 125 "ferry: exec: 'plain': the machine has no guest agent port*--agent on" \
+says "a machine without a port" 125 "ferry exec: 'plain': the machine has no guest agent port*--agent on" \
     ferry exec plain true
 run bare idle --agent on >/dev/null
-says "a guest without an agent" 125 "ferry: exec: 'bare': the guest agent isn't running*install qemu-guest-agent*" \
+says "a guest without an agent" 125 "ferry exec: 'bare': the guest agent isn't running*install qemu-guest-agent*" \
     ferry exec bare true
 says "its snapshot needs none" 0 "*written (disks not included)" ferry snapshot bare "$work/snap3"
-says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *guest agent isn't running*" \
+says "unless it is asked for" 1 "ferry snapshot: cannot freeze the file systems: *guest agent isn't running*" \
     ferry snapshot bare "$work/snap4" --freeze on
 says "a named one needs none" 0 "first" ferry snapshot bare first
-says "unless it is asked for" 1 "ferry: snapshot: cannot freeze the file systems: *guest agent isn't running*" ferry snapshot bare second --freeze on
+says "unless it is asked for" 1 "ferry snapshot: cannot freeze the file systems: *guest agent isn't running*" ferry snapshot bare second --freeze on
 says "and then there is no such snapshot" 0 "first" sh -c 'ferry snapshot ls bare --format json | jq -r ".[].name"'
 ferry pause web >/dev/null
 says "a paused machine" 125 "*the guest agent is unavailable: the machine is paused*" ferry exec web true
-says "a machine that isn't there" 125 "ferry: exec: machine 'nobody' not found*" ferry exec nobody true
+says "a machine that isn't there" 125 "ferry exec: machine 'nobody' not found*" ferry exec nobody true
 finish

@@ -57,7 +57,7 @@ for word in report support get up mv login recover reload; do
 done
 for option in -s -no-reboot -nographic -enable-kvm -hda -smp -drive -device -accel -machine -netdev; do
     for command in run set; do
-        says "$command doesn't misread QEMU's $option" 2 "ferry: $command: unknown option $option (see*" ferry $command ./missing $option x
+        says "$command doesn't misread QEMU's $option" 2 "ferry $command: unknown option $option (see*" ferry $command ./missing $option x
     done
 done
 says "short options can still be combined" 0 "Usage: *" ferry run -dit -m2G -uroot -eA=b -dp 80:80 -a -no-reboot --help

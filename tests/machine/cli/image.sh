@@ -41,7 +41,7 @@ mkdir -m 700 "$work/partial"
 echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"
 says "and a KVM that can't run the image" 1 "*emulates ring 0*make shell*" ferry run two --runtime-dir "$work/partial"
 check "are reported before the download" [ ! -s "$web/.requests" ]
-says "and before a file is imported" 1 "ferry: run: KVM on this host emulates ring 0*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
+says "and before a file is imported" 1 "ferry run: KVM on this host emulates ring 0*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
 rmdir "$FERRY_RUNTIME_DIR/.machines/web"
 
 echo 1000000 >"$web/.cut"

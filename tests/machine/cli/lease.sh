@@ -45,11 +45,11 @@ disk=$work/disk
 dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
 
 # ---- starting ----
-says "a lease that has run out starts nothing" 1 "ferry: run: *lease expired*" run m idle --lease "$(lease 5 -10)"
-says "nor does one without an epoch" 2 "ferry: run: *uuid=, epoch= and deadline=*" \
+says "a lease that has run out starts nothing" 1 "ferry run: *lease expired*" run m idle --lease "$(lease 5 -10)"
+says "nor does one without an epoch" 2 "ferry run: *uuid=, epoch= and deadline=*" \
     run m idle --lease "uuid=$uuid,deadline=$(in_ms 60000)"
-says "a field that a lease doesn't have" 2 "ferry: run: *unknown lease field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
-says "a disk without an epoch file isn't the machine's" 1 "ferry: run: *no '.epoch' file*" \
+says "a field that a lease doesn't have" 2 "ferry run: *unknown lease field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
+says "a disk without an epoch file isn't the machine's" 1 "ferry run: *no '.epoch' file*" \
     run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m pattern --disk "$disk" --lease "$(lease 5 60000 ,new-disks)"
 check "query shows the lease" sh -c 'ferry ps --format json >/dev/null && printf "{\"method\":\"query\"}\n" |
@@ -112,10 +112,10 @@ check "a machine without a lease knows no renewal" sh -c '
 check "snapshot" ferry snapshot m "$work/snap"
 ferry kill m >/dev/null
 check "a kill works, and is reported" jq -e '.reason == "killed" and .epoch == 5' "$FERRY_RUNTIME_DIR/m/exit.json"
-says "a restore of a cluster's machine by hand" 1 "ferry: restore: *belongs to a cluster machine*" ferry restore --allow-dir "$work" --detach "$work/snap"
-says "with an old epoch" 1 "ferry: restore: *newer owner (disk epoch 5, machine epoch 4)*" \
+says "a restore of a cluster's machine by hand" 1 "ferry restore: *belongs to a cluster machine*" ferry restore --allow-dir "$work" --detach "$work/snap"
+says "with an old epoch" 1 "ferry restore: *newer owner (disk epoch 5, machine epoch 4)*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 4 60000)"
-says "with another machine's lease" 1 "ferry: restore: *another machine*" \
+says "with another machine's lease" 1 "ferry restore: *another machine*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ac,epoch=9,deadline=$(in_ms 60000)"
 check "with its own" ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 6 60000)"
 check "it has that one" sh -c 'printf "{\"method\":\"query\"}\n" | socat - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/m/control.sock" |
@@ -150,9 +150,9 @@ answers "a larger epoch lets it go on" '*"state":"running"*' reinstate m 9 "$(in
 moves() { [ "$(digest m)" != "$first" ]; }
 check "it runs" await moves
 check "until that deadline" await is_state m lease-lost
-says "a start without a lease doesn't take its disk" 1 "ferry: run: *belongs to a cluster machine*--force*" run other hello --disk "$disk"
+says "a start without a lease doesn't take its disk" 1 "ferry run: *belongs to a cluster machine*--force*" run other hello --disk "$disk"
 ln -s "$disk" "$work/link"
-says "nor by a link" 1 "ferry: run: *belongs to a cluster machine*" run other hello --disk "$work/link"
+says "nor by a link" 1 "ferry run: *belongs to a cluster machine*" run other hello --disk "$work/link"
 check "the disk is free for a forced start" run other hello --disk "$work/link" --force
 await stopped_as other power-off
 answers "after which the guest doesn't continue" '*"wrong-epoch"*outside the cluster*' reinstate m 10 "$(in_ms 60000)"
@@ -247,7 +247,7 @@ says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the s
 # On one host no second one starts, whatever its runtime directory is.
 run m idle --lease "$(lease 42 60000 ",host=$uuid")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
-says "on its own host it can't start beside itself" 1 "ferry: run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already running this machine*" \
+says "on its own host it can't start beside itself" 1 "ferry run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already running this machine*" \
     run m hello --lease "$(lease 43 60000 ",host=$uuid")"
 FERRY_RUNTIME_DIR=$work/io
 rm -r "$work/io/m"

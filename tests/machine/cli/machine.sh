@@ -19,13 +19,13 @@ ferry rm fg
 says "power-off without --debug-exit" 0 "*result=pass*" ferry run --name fg --kernel "$GUEST" --append test=hello --memory 32M
 check "the name was used again" jq -e '.reason == "power-off" and .exit_status == 0' "$FERRY_RUNTIME_DIR/fg/exit.json"
 says "rm" 0 "" ferry rm fg
-says "rm twice" 1 "ferry: rm: machine 'fg' not found*" ferry rm fg
-says "a kernel that is none" 1 "ferry: run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh
+says "rm twice" 1 "ferry rm: machine 'fg' not found*" ferry rm fg
+says "a kernel that is none" 1 "ferry run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh
 truncate -s 1099511627776 "$work/huge" # costs nothing until it is read
-says "an initrd larger than the guest's memory" 1 "ferry: run: *initrd (1 TiB) doesn't fit*--memory*" \
+says "an initrd larger than the guest's memory" 1 "ferry run: *initrd (1 TiB) doesn't fit*--memory*" \
     ferry run --name fg --kernel "$GUEST" --initrd "$work/huge" --memory 32M
-says "a kernel that is larger than any" 1 "ferry: run: *kernel '*huge': *too large (1 TiB*" ferry run --name fg --kernel "$work/huge"
-says "a kernel that is none, with --debug-exit" 2 "ferry: run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh --debug-exit
+says "a kernel that is larger than any" 1 "ferry run: *kernel '*huge': *too large (1 TiB*" ferry run --name fg --kernel "$work/huge"
+says "a kernel that is none, with --debug-exit" 2 "ferry run: *kernel*" ferry run --name fg --kernel tests/machine/cli/machine.sh --debug-exit
 says "too much memory" 1 "*guest RAM*" prlimit --as=2000000000 ferry run --name fg --kernel "$GUEST" --memory 4G --detach
 says "failed starts leave nothing" 1 "*machine 'fg' not found*" ferry logs fg
 if [ "$(ferry run --name g --kernel "$GUEST" --append test=hello --memory 32M | grep -c result=pass)" = 1 ]; then
@@ -81,8 +81,8 @@ says "a path that a start request can't carry is refused" 2 "*isn't valid UTF-8"
     ferry run --kernel "$GUEST" --disk "$work/new,base=$work/$(printf '\377')"
 check "ps as JSON" sh -c \
     'ferry ps --format json | jq -e ".[0] | .name == \"web\" and .state == \"running\" and .cpus == 2 and .memory == 33554432"'
-says "a second start of the name is refused" 1 "ferry: run: a machine named 'web' is already running*" run web hello
-says "rm of a running machine is refused" 1 "ferry: rm: 'web' is running*" ferry rm web
+says "a second start of the name is refused" 1 "ferry run: a machine named 'web' is already running*" run web hello
+says "rm of a running machine is refused" 1 "ferry rm: 'web' is running*" ferry rm web
 check "inspect" sh -c 'ferry inspect web >"$1" && jq -e ".name == \"web\" and (.kernel | startswith(\"/\"))" "$1"' sh "$work/web.json"
 says "pause" 0 "web: paused" ferry pause web
 says "state is shown" 0 "*web *paused *" ferry ps
@@ -168,11 +168,11 @@ ferry rm full
 # ---- what a snapshot doesn't replace ----
 run place input >/dev/null
 mkfifo "$work/fifo"
-says "a snapshot in the place of what is no file" 1 "ferry: snapshot: '*/fifo' exists and is not a regular file*" \
+says "a snapshot in the place of what is no file" 1 "ferry snapshot: '*/fifo' exists and is not a regular file*" \
     ferry snapshot place "$work/fifo"
 check "which stays" [ -p "$work/fifo" ]
-says "in that of a directory" 1 "ferry: snapshot: '$work' is a directory*" ferry snapshot place "$work"
-says "to a port that is none" 1 "ferry: migrate: *:65536': *port 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
+says "in that of a directory" 1 "ferry snapshot: '$work' is a directory*" ferry snapshot place "$work"
+says "to a port that is none" 1 "ferry migrate: *:65536': *port 0 to 65535*" ferry migrate place tcp://127.0.0.1:65536
 # shellcheck disable=SC2016
 says "a description to a full disk" 1 "*cannot write output: *" sh -c 'ferry inspect place >/dev/full'
 # Whoever ignores SIGPIPE: the commands that run forever end with their reader.
@@ -210,7 +210,7 @@ pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 await is_state dead ended
 says "kill -9: ps shows it" 0 "*dead *stopped (died)*" ferry ps -a
-says "kill -9: wait reports it" 1 "ferry: wait: the process for 'dead' died without a message: *it was killed*" ferry wait dead
+says "kill -9: wait reports it" 1 "ferry wait: the process for 'dead' died without a message: *it was killed*" ferry wait dead
 says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input
 pid=$(ferry ps --format json | jq .[0].pid)
@@ -226,7 +226,7 @@ run dead input --cpus 2 >/dev/null
 pid=$(ferry ps --format json | jq .[0].pid)
 kill -SEGV "$pid"
 await is_state dead ended
-says "a fault: wait says which" 1 "ferry: wait: the process for 'dead' died: received SIGSEGV from PID $$ (UID *" ferry wait dead
+says "a fault: wait says which" 1 "ferry wait: the process for 'dead' died: received SIGSEGV from PID $$ (UID *" ferry wait dead
 ferry rm dead
 
 # Its disk is free immediately, although requests were under way.

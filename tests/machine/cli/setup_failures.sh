@@ -17,7 +17,7 @@ judge() {
     problem=
     # 1: the test guest's way to say that it passed; 2: a failure, as --debug-exit has it.
     [ "$1" = 1 ] || [ "$1" = 2 ] || problem="status $1"
-    grep -aq "result=pass" "$work/out" || grep -q "^ferry: run: ..........*" "$work/out" || problem="$problem, no sentence"
+    grep -aq "result=pass" "$work/out" || grep -q "^ferry run: ..........*" "$work/out" || problem="$problem, no sentence"
     grep -aq "result=pass" "$work/out" || [ ! -e "$FERRY_RUNTIME_DIR/broken/control.sock" ] || problem="$problem, a socket is left"
     ! grep -qs "this process ends here" "$FERRY_RUNTIME_DIR/broken/log" || problem="$problem, a crash"
     [ -z "$VERBOSE" ] || printf '# %s: %s\n' "$2" "$(head -c 300 "$work/out" | head -n 1)"

@@ -22,7 +22,7 @@ says "put" 0 "revision *" ferry cluster store put key value
 says "get" 0 "value" ferry cluster store get key
 says "get of nothing" 1 "*" ferry cluster store get nothing
 says "get of a range" 0 "first*1*key*value*" ferry cluster store get --prefix "" --limit 10
-says "a wrong key" 1 "ferry: cluster store put: invalid request*" ferry cluster store put "" value
+says "a wrong key" 1 "ferry cluster store put: invalid request*" ferry cluster store put "" value
 
 # txn NAME STATUS PATTERN JSON
 txn() {
@@ -38,7 +38,7 @@ for wrong in '{"compare":[],"then":[{"put":"key","value":"no"}]}' \
     '{"if":[{"key":"key","target":"version","is":"<","to":-1}],"then":[{"put":"key","value":"no"}]}' \
     '{"then":[{"put":"key","value":"no","lease":"7"}]}' '{"then":[{"get":"key","limit":-1}]}' \
     '{"then":[{"put":"key","vlaue":"no"}]}' '{"then":{"put":"key","value":"no"}}' '{"then":[{"put":7}]}' '[]' 'x'; do
-    txn "no transaction: $wrong" 0 "ferry: cluster store txn: invalid transaction on standard input*" "$wrong"
+    txn "no transaction: $wrong" 0 "ferry cluster store txn: invalid transaction on standard input*" "$wrong"
 done
 says "none of these has done anything" 0 "new" ferry cluster store get key
 
@@ -94,5 +94,5 @@ says "check of a damaged log" 1 "*$(basename "$segment")*offset 4096*" ferry clu
 says "check changes nothing" 1 "*offset 4096*" ferry cluster store check "$work/data"
 says "a member doesn't start on it" 1 "*offset 4096*" ferryd --store-only --data "$work/data" --name one \
     --listen-peer "unix:$work/peer" --listen-client "$FERRY_STORE" --bootstrap
-says "no member there" 1 "ferry: cluster store get: cannot connect to the store at $FERRY_STORE*" ferry cluster store get key --timeout 1s
+says "no member there" 1 "ferry cluster store get: cannot connect to the store at $FERRY_STORE*" ferry cluster store get key --timeout 1s
 finish

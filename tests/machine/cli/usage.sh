@@ -16,15 +16,15 @@ says "version" 0 "ferry 0.*" ferry --version
 for command in run ps inspect stats why balloon set console logs events wait stop kill pause resume reset rm doctor version; do
     says "$command --help" 0 "Usage: ferry $command*--help*" ferry $command --help
     says "help $command" 0 "Usage: ferry $command*--help*" ferry help $command
-    says "$command: unknown option" 2 "ferry: $command: unknown option --frobnicate*" ferry $command --frobnicate
+    says "$command: unknown option" 2 "ferry $command: unknown option --frobnicate*" ferry $command --frobnicate
 done
 says "the methods of the API are listed" 0 "*vm.pause *Pauses a machine*" ferry cluster api
-says "and their parameters checked" 2 "ferry: cluster api: missing required parameter \"name\"*" ferry cluster api vm.pause
+says "and their parameters checked" 2 "ferry cluster api: missing required parameter \"name\"*" ferry cluster api vm.pause
 says "an option for all machines" 2 "*use \`ferry stop \$(ferry ps -q)\`*" ferry stop --all
-says "missing value" 2 "ferry: run: option --kernel requires a value*" ferry run --kernel
-says "value where none belongs" 2 "ferry: run: option --detach takes no value*" ferry run --detach=yes
-says "too many arguments" 2 "ferry: logs: unexpected argument 'b'*" ferry logs a b
-says "missing argument" 2 "ferry: pause: missing argument*" ferry pause
+says "missing value" 2 "ferry run: option --kernel requires a value*" ferry run --kernel
+says "value where none belongs" 2 "ferry run: option --detach takes no value*" ferry run --detach=yes
+says "too many arguments" 2 "ferry logs: unexpected argument 'b'*" ferry logs a b
+says "missing argument" 2 "ferry pause: missing argument*" ferry pause
 says "options may follow arguments, also with POSIXLY_CORRECT" 0 "Usage: ferry rm *" env POSIXLY_CORRECT=1 ferry rm web --help
 full_pipe() {
     /usr/bin/python3 -Sc '
@@ -43,41 +43,41 @@ sys.exit(command.wait())' "$@"
 }
 says "output waits for a full pipe that doesn't block" 0 "Usage: ferry *" full_pipe ferry --help
 says "a disk's ID isn't taken for a part of a file's name" 2 "*diskN,OPTION*" ferry set web --disk disk0=a.img,size=1M
-says "options may be shortened" 2 "ferry: run: --memory: invalid size '3x'*" ferry run --mem 3x
-says "ambiguous beginning" 2 "ferry: run: option --on is ambiguous*" ferry run --on exit
+says "options may be shortened" 2 "ferry run: --memory: invalid size '3x'*" ferry run --mem 3x
+says "ambiguous beginning" 2 "ferry run: option --on is ambiguous*" ferry run --on exit
 
-says "no kernel" 2 "ferry: run: nothing to boot*" ferry run --name web
-says "neither a file nor an image" 1 "ferry: run: file './nowhere' not found*" ferry run ./nowhere
-says "bad name" 2 "ferry: run: invalid machine name 'Web!'*" ferry run --name 'Web!' --kernel x
+says "no kernel" 2 "ferry run: nothing to boot*" ferry run --name web
+says "neither a file nor an image" 1 "ferry run: file './nowhere' not found*" ferry run ./nowhere
+says "bad name" 2 "ferry run: invalid machine name 'Web!'*" ferry run --name 'Web!' --kernel x
 says "which is explained in words" 2 "*expected 1 to 40 lowercase letters*" ferry run --name 'Web!' --kernel x
-says "QEMU's single dash" 2 "ferry: run: unknown option -name; did you mean --name?*" ferry run -name web
-says "docker's -it without an image" 2 "ferry: run: -i and -t only apply to commands run in an image*" ferry run -it "$GUEST"
+says "QEMU's single dash" 2 "ferry run: unknown option -name; did you mean --name?*" ferry run -name web
+says "docker's -it without an image" 2 "ferry run: -i and -t only apply to commands run in an image*" ferry run -it "$GUEST"
 says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
 says "Docker's default tag" 1 "*did you mean 'ubuntu'?*" ferry run ubuntu:latest
 says "a version alone" 1 "*did you mean 'ubuntu:24.04'?*" ferry run 24.04
 says "a timeout without a unit is in seconds" 1 "*machine 'nobody' not found*" ferry stop --timeout 10 nobody
-says "bad size" 2 "ferry: run: --memory: invalid size '12Q'*" ferry run --kernel x --memory 12Q
-says "too little memory" 2 "ferry: run: invalid memory size 1 MiB*" ferry run --kernel x --memory 1M
-says "odd memory" 2 "ferry: run: *multiple of 4096*" ferry run --kernel x --memory 16777217
-says "bad CPU count" 2 "ferry: run: --cpus: *'65'*1 to 64*" ferry run --kernel x --cpus 65
-says "bad choice" 2 "ferry: run: --on-reboot: invalid value 'x': expected one of restart, exit*" ferry run --kernel x --on-reboot x
-says "bad choice of four" 2 "ferry: run: --on-panic: invalid value 'x': expected one of crash, reset, pause, ignore*" ferry run --kernel x --on-panic x
-says "bad disk option" 2 "ferry: run: --disk: disk 'a,rw'*" ferry run --kernel x --disk a,rw
-says "network that isn't known" 2 "ferry: run: --net: network 'bridge=br0': expected user,*" ferry run --kernel x --net bridge=br0
-says "missing kernel" 1 "ferry: run: *kernel '*/nowhere': No such file or directory" ferry run --kernel nowhere
-says "missing kernel, detached" 1 "ferry: run: *kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
-says "missing disk" 1 "ferry: run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
+says "bad size" 2 "ferry run: --memory: invalid size '12Q'*" ferry run --kernel x --memory 12Q
+says "too little memory" 2 "ferry run: invalid memory size 1 MiB*" ferry run --kernel x --memory 1M
+says "odd memory" 2 "ferry run: *multiple of 4096*" ferry run --kernel x --memory 16777217
+says "bad CPU count" 2 "ferry run: --cpus: *'65'*1 to 64*" ferry run --kernel x --cpus 65
+says "bad choice" 2 "ferry run: --on-reboot: invalid value 'x': expected one of restart, exit*" ferry run --kernel x --on-reboot x
+says "bad choice of four" 2 "ferry run: --on-panic: invalid value 'x': expected one of crash, reset, pause, ignore*" ferry run --kernel x --on-panic x
+says "bad disk option" 2 "ferry run: --disk: disk 'a,rw'*" ferry run --kernel x --disk a,rw
+says "network that isn't known" 2 "ferry run: --net: network 'bridge=br0': expected user,*" ferry run --kernel x --net bridge=br0
+says "missing kernel" 1 "ferry run: *kernel '*/nowhere': No such file or directory" ferry run --kernel nowhere
+says "missing kernel, detached" 1 "ferry run: *kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
+says "missing disk" 1 "ferry run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
 printf 'QFI\373\0\0\0\3' >"$work/header.img"
 truncate -s 512 "$work/header.img"
-says "a disk image that isn't raw" 2 "ferry: run: refusing to guess the format of '*/header.img' because *qcow2 header*format=qcow2*" \
+says "a disk image that isn't raw" 2 "ferry run: refusing to guess the format of '*/header.img' because *qcow2 header*format=qcow2*" \
     ferry run --kernel nowhere --disk "$work/header.img"
-says "unless the user says so" 1 "ferry: run: *kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/header.img,format=raw"
+says "unless the user says so" 1 "ferry run: *kernel '*/nowhere'*" ferry run --kernel nowhere --disk "$work/header.img,format=raw"
 echo "# A text" >"$work/README.md"
-says "a text is nothing that runs" 2 "ferry: run: '*/README.md' isn't a disk image, installer or kernel*" \
+says "a text is nothing that runs" 2 "ferry run: '*/README.md' isn't a disk image, installer or kernel*" \
     ferry run "$work/README.md"
 python3 -m zipfile -c "$work/disk.zip" "$work/README.md"
-says "nor is it a disk" 2 "ferry: run: '*/README.md' doesn't look like a disk*" ferry run --kernel nowhere --disk "$work/README.md"
-says "nor is an archive" 2 "ferry: run: '*/disk.zip' is an archive*not a disk image*" ferry run --kernel nowhere --disk "$work/disk.zip"
+says "nor is it a disk" 2 "ferry run: '*/README.md' doesn't look like a disk*" ferry run --kernel nowhere --disk "$work/README.md"
+says "nor is an archive" 2 "ferry run: '*/disk.zip' is an archive*not a disk image*" ferry run --kernel nowhere --disk "$work/disk.zip"
 # A partition table that counts in sectors of 4096 bytes: the protective entry of its MBR, and the header of its GPT.
 truncate -s 1M "$work/4k.img"
 printf '\0\0\2\0\356\377\377\377\1\0\0\0\377' | dd of="$work/4k.img" bs=1 seek=446 conv=notrunc 2>/dev/null
@@ -88,12 +88,12 @@ says "the guest gets the sectors of the partition table" 0 "*\"sector_size\": 40
     ferry vm create web --disk "$work/4k.img" --dry-run
 says "unless the user chooses others" 0 "*\"sector_size\": 512*" ferry vm create web --disk "$work/4k.img,sector=512" --dry-run
 echo "{\"disks\": [{\"path\": \"$work/header.img\"}]}" >"$work/known.json"
-says "or it is the disk of a known machine" 1 "ferry: run: *kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
+says "or it is the disk of a known machine" 1 "ferry run: *kernel '*/nowhere'*" ferry run --kernel nowhere --config "$work/known.json"
 # The beginning of a Linux kernel.
 { head -c 514 /dev/zero && printf HdrS; } >"$work/linux"
 says "Linux without a console" 1 "note: without console=ttyS0 in --append, Linux output won't appear*" \
     ferry run --kernel "$work/linux" --append quiet
-says "missing kernel with --debug-exit" 2 "ferry: run: *kernel '*" ferry run --debug-exit --kernel nowhere
+says "missing kernel with --debug-exit" 2 "ferry run: *kernel '*" ferry run --debug-exit --kernel nowhere
 check "failed starts leave no machine" [ -z "$(ls "$FERRY_RUNTIME_DIR")" ]
 
 echo '{"kernel": "/k", "cpuz": 1}' >"$work/unknown.json"
@@ -105,7 +105,7 @@ says "config: missing file" 2 "*none.json*No such file*" ferry run --config "$wo
 says "help of a group of commands" 0 "*ferry vm COMMAND*create*" ferry help vm
 says "a group without a command" 2 "Usage: ferry cluster COMMAND*" ferry cluster
 says "a command that a group hasn't" 2 "ferry: 'vm nonsense' is not a command*" ferry vm nonsense
-says "no ferryd" 1 "ferry: vm ls: ferryd isn't running for *" ferry vm ls
+says "no ferryd" 1 "ferry vm ls: ferryd isn't running for *" ferry vm ls
 says "a choice that has no default" 2 "*invalid value 'boss': expected one of viewer, operator, admin*" \
     ferry cluster token create --role boss
 says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
@@ -122,10 +122,10 @@ says "a relative path for all hosts" 1 "*invalid path 'x'*absolute path*" ferry 
 says "ps of nothing" 0 "NAME *" ferry ps -a
 check "ps as JSON" sh -c '[ "$(ferry ps --format json | jq -c .)" = "[]" ]'
 for command in pause resume reset stop kill inspect stats events console logs wait rm; do
-    says "$command: no such machine" 1 "ferry: $command: machine 'nobody' not found*" ferry $command nobody
+    says "$command: no such machine" 1 "ferry $command: machine 'nobody' not found*" ferry $command nobody
 done
-says "rm without names" 2 "ferry: rm: specify either machine names or --all*" ferry rm
-says "bad time" 2 "ferry: stop: --timeout: invalid duration '5x'*" ferry stop --timeout 5x x
+says "rm without names" 2 "ferry rm: specify either machine names or --all*" ferry rm
+says "bad time" 2 "ferry stop: --timeout: invalid duration '5x'*" ferry stop --timeout 5x x
 
 # ---- what is printed, and where ----
 says "help of help" 0 "Usage: ferry*inspect*" ferry help --help
@@ -169,12 +169,12 @@ ferryd_refuses "certificates that aren't there" "ferryd: cannot * TLS *none.pem*
     --tls-cert none.pem --tls-key none.pem --tls-ca none.pem
 
 mkdir "$work/open" && chmod 777 "$work/open"
-says "open runtime directory" 1 "ferry: ps: runtime directory '*/open' is writable by other users*" \
+says "open runtime directory" 1 "ferry ps: runtime directory '*/open' is writable by other users*" \
     ferry ps --runtime-dir "$work/open"
 long=$work/$(printf 'x%.0s' 1 2 3 4 5 6 7 8 9 10 11 12 13 14 15 16 17 18 19 20 21 22 23 24 25 26 27 28 29 30 \
     31 32 33 34 35 36 37 38 39 40 41 42 43 44 45 46 47 48 49 50 51 52 53 54 55 56 57 58 59 60 61 62 63 64 65 \
     66 67 68 69 70 71 72 73 74 75 76 77 78 79 80)
-says "long runtime directory" 1 "ferry: run: *shorter runtime directory*" \
+says "long runtime directory" 1 "ferry run: *shorter runtime directory*" \
     ferry run --name web --kernel "$GUEST" --runtime-dir "$long"
 
 # The manual page knows every command and option.
@@ -213,8 +213,8 @@ if without_kvm true 2>/dev/null; then
     check "doctor without KVM as JSON" sh -c \
         'echo "$1" | jq -e ".kvm_usable == false and .ring0_native == null and (.findings | length > 3)"' - \
         "$(without_kvm ferry doctor --format json)"
-    says "run without KVM" 1 "ferry: run: /dev/kvm isn't available*make shell*" without_kvm ferry run --name web --kernel "$GUEST"
-    says "receive without KVM" 1 "ferry: receive: */dev/kvm isn't available*make shell*" \
+    says "run without KVM" 1 "ferry run: /dev/kvm isn't available*make shell*" without_kvm ferry run --name web --kernel "$GUEST"
+    says "receive without KVM" 1 "ferry receive: */dev/kvm isn't available*make shell*" \
         without_kvm timeout 60 ferry receive --listen tcp://127.0.0.1:0 --token auto
     says "cpu-model without KVM" 1 "*/dev/kvm isn't available*make shell*" without_kvm ferry cpu-model
 else

@@ -6,7 +6,7 @@
 run lazy idle >/dev/null
 await grep -q "idle beat=1 " "$FERRY_RUNTIME_DIR/lazy/console.log" # its start is busy
 says "an idle guest" 0 "No bottlenecks found*" ferry why lazy --interval 500ms
-says "a machine that isn't there" 1 "ferry: why: machine 'nobody' not found*" ferry why nobody
+says "a machine that isn't there" 1 "ferry why: machine 'nobody' not found*" ferry why nobody
 
 run old idle >/dev/null
 ferry kill old >/dev/null

@@ -29,7 +29,7 @@ has_used() { set -- "$3" $(numbers "$1" "$2") && [ "$3" -ge "$1" ]; }
 check "a fast writer" writer w 4M 2
 receive b
 # shellcheck disable=SC2086 # several options
-says "doesn't migrate where it mayn't be slowed" 1 "*not converging: guest writing */s, copying */s*ferry: migrate: w: *--throttle*" \
+says "doesn't migrate where it mayn't be slowed" 1 "*not converging: guest writing */s, copying */s*ferry migrate: *--throttle*" \
     at a ferry migrate w "$place" $slow_link --throttle 0 --timeout 4s
 check "was never slowed" not_throttled a w
 receive b

@@ -27,19 +27,19 @@ logged() { ferry logs "$1" --vmm | grep -q "$2"; }
 # ---- files that are not a run queue ----
 install -d -m 700 "$FERRY_RUNTIME_DIR"
 mkfifo "$file"
-refused "a pipe" "ferry: run: *.cpu-board*not a regular file*Remove it*"
+refused "a pipe" "ferry run: *.cpu-board*not a regular file*Remove it*"
 ln -s "$work/elsewhere" "$file"
-refused "a symbolic link" "ferry: run: *.cpu-board*symbolic link*Remove it*"
+refused "a symbolic link" "ferry run: *.cpu-board*symbolic link*Remove it*"
 check "which isn't followed" [ ! -e "$work/elsewhere" ]
 mkdir "$file"
-refused "a directory" "ferry: run: *.cpu-board*"
+refused "a directory" "ferry run: *.cpu-board*"
 head -c 100000 /dev/urandom >"$file"
 check "an unused file with any contents is initialised" spin a
 check "and works" runs_on a
 check "also for two machines" spin b
 check "which share it" runs_on a b
 printf '\143' | dd of="$file" bs=1 seek=8 conv=notrunc 2>/dev/null # the version
-says "a file that another version uses" 1 "ferry: run: *another version of ferry (format 99,*Stop them first*" \
+says "a file that another version uses" 1 "ferry run: *another version of ferry (format 99,*Stop them first*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-backend own --cpu-weight 50
 
 # ---- damaged in use ----
