@@ -8,8 +8,7 @@
 #include "base/text/printable.h"
 
 // ELOOP nearly always comes from O_NOFOLLOW or base/files/confined_path.h, and not from a loop.
-#define REFUSED_LINK                                                                               \
-    "ferry doesn't follow a symbolic link on this path. Specify the link's target instead"
+#define REFUSED_LINK "the path contains a symbolic link. Use the real path instead"
 
 // `reason` follows after a colon, unless it is NULL.
 static void error_format(struct error *err, const char *reason, const char *format, va_list args)

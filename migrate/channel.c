@@ -281,7 +281,7 @@ int channel_check_peer(const struct channel *channel, const char *wanted, struct
         tls_subject_is(&subject, wanted))
         return 0;
     return error_set(err, EACCES,
-                     "the peer's TLS certificate was rejected: it belongs to '%s' (expected %s). "
+                     "the peer's TLS certificate, issued to '%s', isn't the expected one (%s). "
                      "Check whether that host was removed from the cluster",
                      subject.name, wanted);
 }
@@ -379,10 +379,10 @@ int channel_exchange_error(int code, const char *doing, struct error *err)
                          doing);
     case ECONNRESET:
     case EPIPE:
-        return error_set(err, -code,
-                         "%s: the peer or a network device closed the connection (%s). Check the "
-                         "ferry log on the other host",
-                         doing, strerror(-code));
+        return error_set(
+            err, -code,
+            "%s: the connection was lost (%s). Check the network and the other host's ferry log",
+            doing, strerror(-code));
     case ETIMEDOUT:
         return error_set(err, ETIMEDOUT,
                          "%s: the connection timed out. Check the other host and the network",

@@ -121,8 +121,8 @@ int channel_tls_shake(struct channel_tls *t, struct error *err)
         return error_set(err, EPROTO, "TLS handshake failed: %s" OTHER_SIDE, gnutls_strerror(code));
     char text[TLS_FAILURE_SIZE];
     tls_describe_failure(t->session, code, text);
-    return error_set(err, code == GNUTLS_E_CERTIFICATE_VERIFICATION_ERROR ? EACCES : EPROTO,
-                     "TLS handshake failed: %s", text);
+    return error_set(err, code == GNUTLS_E_CERTIFICATE_VERIFICATION_ERROR ? EACCES : EPROTO, "%s",
+                     text);
 }
 
 static int make_session(struct channel_tls **out, int fd, const struct tls_credentials *credentials,

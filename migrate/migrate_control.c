@@ -328,7 +328,7 @@ static void status(void *opaque, struct control_request *request, json_t *params
     if (result)
         control_request_reply(request, result);
     else
-        control_request_fail(request, "no-migration", "this machine has not been migrated");
+        control_request_fail(request, "no-migration", "no migration found for this machine");
 }
 
 static void migrate_control_processor(void *opaque, struct control_request *request, json_t *params)

@@ -118,9 +118,10 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
             rc = error_set(err, EXDEV, "disk '%s' has different contents on the destination. %s",
                            machine_config(s->machine)->disks[call->index].path,
-                           s->arbiter.present ? "Copy it there, detach it (ferry set --remove), or "
-                                                "restart the machine if the file was replaced"
-                                              : "Sync the two copies or pass --disks copy");
+                           s->arbiter.present
+                               ? "Copy it there or detach it with `ferry set --remove`. If you "
+                                 "replaced the file on the source, restart the machine first"
+                               : "Sync the two copies or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
 }
@@ -161,11 +162,11 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
     if (!call->is_regular)
         return 0; // compared when the guest is frozen
     return error_set(err, EXDEV,
-                     "disk '%s' is a different file on the destination, or is mounted without "
-                     "shared locking (NFS: nolock, local_lock). %s",
+                     "disk '%s' isn't shared with the destination, or locking is disabled by a "
+                     "mount option such as nolock or local_lock. %s",
                      disk->path,
                      s->arbiter.present
-                         ? "Only disks in a local pool are copied"
+                         ? "To have ferry copy it, put it in a local pool"
                          : "Use shared storage, or allow copying with `ferry receive --new-disks`");
 }
 

@@ -322,8 +322,8 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
     if (c->is_storage_slower && c->is_stuck)
         return error_set(
             err, ETIMEDOUT,
-            "%sstorage can't keep up with the guest's writes, so switchover would take %" PRIu64
-            " ms. Increase --downtime",
+            "%sstorage can't keep up with the guest's writes, so the final pause (%" PRIu64
+            " ms) would be too long. Increase --downtime",
             timed_out ? "timed out: " : "", c->expected_downtime_ns / NSEC_PER_MSEC);
     if (timed_out && atomic_load(&s->awaits_storage))
         return error_set(err, ETIMEDOUT,
@@ -334,14 +334,16 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
                          "force to switch over anyway");
     if (least > c->downtime_limit_ns && c->expected_downtime_ns / 2 < least)
         return error_set(err, ETIMEDOUT,
-                         "switchover would take at least %" PRIu64 " ms. Increase --downtime",
+                         "the final pause (at least %" PRIu64
+                         " ms) would exceed the downtime limit. Increase --downtime",
                          least / NSEC_PER_MSEC + 1);
     return error_set(err, ETIMEDOUT,
-                     "%sthe guest is writing data faster than %s, so switchover would take %" PRIu64
-                     " ms. Increase %s--downtime%s",
+                     "%sthe guest is writing data faster than %s, so the final pause (%" PRIu64
+                     " ms) would be too long. Increase %s%s--downtime%s",
                      timed_out ? "timed out: " : "",
                      s->params.bandwidth ? "--bandwidth allows" : "the network can transfer it",
                      c->expected_downtime_ns / NSEC_PER_MSEC,
+                     s->params.bandwidth ? "--bandwidth or " : "",
                      c->throttle_limit < CONVERGENCE_STRONG_THROTTLE ? "--throttle or " : "",
                      timed_out ? ", or use --on-timeout force" : "");
 }

@@ -203,8 +203,8 @@ static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
 {
     char available[32], size[32], margin[32];
     return error_set(err, ENOMEM,
-                     "%s is low on memory (%s of %s available, safety margin %s). Free up memory, "
-                     "or adjust the margin with --ram-margin or " HOST_MEMORY_MARGIN "",
+                     "%s can't spare enough memory (%s of %s is available, and %s must stay free). "
+                     "Free up memory there, or lower --ram-margin or " HOST_MEMORY_MARGIN,
                      pool->name,
                      units_format_size((uint64_t)pool->available, available, sizeof(available)),
                      units_format_size((uint64_t)pool->size, size, sizeof(size)),

@@ -747,9 +747,10 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             err, EBUSY,
             "cannot resume: the machine is temporarily frozen for a migration or snapshot");
     if (m->guest_has_stopped)
-        return error_set(err, EBUSY,
-                         "cannot resume: the guest has stopped. The machine stays paused so that a "
-                         "deleted disk's data isn't lost. Use `ferry stop` to save that disk");
+        return error_set(
+            err, EBUSY,
+            "the guest has stopped and can't be resumed. One of its disks was deleted while in use "
+            "and is being held open. To save that disk, use `ferry stop`");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,

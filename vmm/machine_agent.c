@@ -48,7 +48,7 @@ int machine_agent_connect(struct machine *m, int fd, bool thaw, struct error *er
         return error_set(err, ENOTSUP,
                          "the machine has no guest agent port. Start it with --agent on");
     if (m->state != MACHINE_RUNNING)
-        return error_set(err, ECANCELED, "the guest agent is unavailable: the machine is %s",
+        return error_set(err, ECANCELED, "the guest agent is unavailable while the machine is %s",
                          machine_state_name(m->state));
     // The client that froze the file systems may have gone just now. The thaw comes before the next
     // client, which would find them frozen.

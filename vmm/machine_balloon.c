@@ -37,7 +37,7 @@ int machine_balloon_set(struct machine *m, uint64_t bytes, struct error *err)
         return error_set(err, ENOTSUP,
                          "the machine has no balloon device. Start it with --balloon");
     if (bytes > size)
-        return error_set(err, EINVAL, "the machine has only %s of RAM",
+        return error_set(err, EINVAL, "the target can't exceed the machine's %s of RAM",
                          units_format_size(size, text, sizeof(text)));
     if (bytes % GUEST_PAGE_SIZE)
         return error_set(err, EINVAL, "the size must be a multiple of 4 KiB");

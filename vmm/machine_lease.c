@@ -123,11 +123,12 @@ int machine_manage(struct machine *m, const struct machine_lease_params *params,
 {
     char text[UUID_TEXT_SIZE];
     if (!uuid_equal(&params->uuid, &m->config.uuid))
-        return error_set(err, EINVAL, "the lease belongs to another machine (this one is %s)",
+        return error_set(err, EINVAL, "the lease belongs to another machine (expected UUID %s)",
                          uuid_format(&m->config.uuid, text));
     atomic_store(&m->lease.deadline_ns, params->deadline_ns);
     if (!lease_holds(&m->lease))
-        return error_set(err, ETIMEDOUT, "the lease expired before the machine started");
+        return error_set(err, ETIMEDOUT,
+                         "the host's cluster lease expired before the machine could start");
     struct machine_lease *l = calloc(1, sizeof(*l));
     if (!l)
         return error_set_errno(err, ENOMEM, "cannot set up the lease");

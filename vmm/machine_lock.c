@@ -61,8 +61,8 @@ static int report_holder(const struct name *name, struct error *err)
     if (machine_lock_find_holder(name, &holder))
         snprintf(who, sizeof(who), "process %d (UID %u)", (int)holder.pid, (unsigned)holder.uid);
     return error_set(err, EEXIST,
-                     "%s is already running this machine or holding its lock. Stop that process "
-                     "first (`ss -xlp` lists the lock as '@%s')",
+                     "%s has locked this machine and may already be running it. Stop that process "
+                     "first. To find it, run: ss -xlp | grep '@%s'",
                      who, name->address.sun_path + 1);
 }
 

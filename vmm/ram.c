@@ -34,8 +34,8 @@ void *ram_map_region(uint64_t size, struct error *err)
     if (mmap(start, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0) ==
         MAP_FAILED) {
         char text[32];
-        error_set_errno(err, errno, "cannot map %s of guest RAM (try a smaller --memory)",
-                        units_format_size(size, text, sizeof(text)));
+        error_set(err, errno, "cannot allocate %s of guest RAM. Try a smaller --memory",
+                  units_format_size(size, text, sizeof(text)));
         munmap(start, size);
         return NULL;
     }

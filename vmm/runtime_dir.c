@@ -139,17 +139,17 @@ int runtime_dir_open_run_queue(const struct runtime_dir *dir, struct error *err)
     struct stat st;
     if (fd < 0 && errno == ELOOP)
         return error_set(err, ELOOP,
-                         "shared run queue '%s/" RUN_QUEUE_FILE
+                         "scheduler state file '%s/" RUN_QUEUE_FILE
                          "' is a symbolic link. Remove it so that ferry can recreate it",
                          dir->path);
     if (fd < 0)
-        return error_set_errno(err, errno, "cannot open shared run queue '%s/" RUN_QUEUE_FILE "'",
-                               dir->path);
+        return error_set_errno(
+            err, errno, "cannot open scheduler state file '%s/" RUN_QUEUE_FILE "'", dir->path);
     // Checked here and not by the machine, which may run as another user.
     if (fstat(fd, &st) != 0 || st.st_uid != geteuid()) {
         close(fd);
         return error_set(err, EPERM,
-                         "shared run queue '%s/" RUN_QUEUE_FILE
+                         "scheduler state file '%s/" RUN_QUEUE_FILE
                          "' is owned by another user. Remove it so that ferry can recreate it",
                          dir->path);
     }
@@ -340,8 +340,8 @@ static int claim_locked(const struct runtime_dir *dir, const char *name,
         if (r == -EAGAIN)
             return error_set(err, EEXIST,
                              "a machine named '%s' is already running. Choose another name, or "
-                             "stop and remove that machine. To stop it, run: ferry stop %s",
-                             name, name);
+                             "stop and remove that machine first",
+                             name);
         return error_set_errno(err, -r, "cannot lock '%s/%s/lock'", dir->path, name);
     }
     // The last run may have had a user of its own. This one may be the caller's, without the
@@ -401,10 +401,10 @@ static int runtime_dir_check_hidden(const struct runtime_dir *dir, const char *n
     if (process < 0 || runtime_dir_is_alive(dir, name) == 1 ||
         !recorded_process_outlasts(process, END_MS))
         return 0;
-    return error_set(
-        err, EBUSY,
-        "'%s' lost its lock but is still running as process %d. Kill it first: ferry kill %s", name,
-        (int)pid, name);
+    return error_set(err, EBUSY,
+                     "'%s' is still running (process %d) but no longer holds its lock file. Kill "
+                     "it first: ferry kill %s",
+                     name, (int)pid, name);
 }
 
 int runtime_machine_claim(const struct runtime_dir *dir, const char *name,
@@ -764,8 +764,8 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
     else
         snprintf(out, RUNTIME_DEATH_SIZE,
-                 "died without a message: either it was killed or the host went down. To check for "
-                 "the OOM killer, run: dmesg");
+                 "died unexpectedly: either it was killed or the host went down. To check for an "
+                 "OOM kill, run: dmesg");
     return log_fd >= 0;
 }
 

@@ -130,10 +130,10 @@ static int control_client_describe(const struct control_client *client, int code
     case ECONNRESET:
     case EPIPE:
         return client->stream ? error_set(err, ECONNRESET, "%s closed the connection", client->peer)
-                              : error_set(err, ECONNRESET, "%s process exited", client->peer);
+                              : error_set(err, ECONNRESET, "%s exited unexpectedly", client->peer);
     case EPROTO:
         if (client->stream && tls_stream_fault(client->stream)[0])
-            return error_set(err, EPROTO, "TLS: %s", tls_stream_fault(client->stream));
+            return error_set(err, EPROTO, "%s", tls_stream_fault(client->stream));
         return error_set(err, EPROTO, "invalid control protocol response");
     default:
         return error_set_errno(err, -code, "cannot communicate with %s", client->peer);
@@ -185,8 +185,8 @@ static int control_client_refuse_outdated(const struct control_client *client, s
                          "the daemon is older than " OLDEST_SERVER
                          ". Upgrade its host to that version first, then restart ferryd");
     return error_set(err, EPROTONOSUPPORT,
-                     "the machine process is older than " OLDEST_SERVER
-                     ". Restart the machine with `ferry restart` first");
+                     "the machine was started with a version older than " OLDEST_SERVER
+                     ". Restart it with `ferry restart` first");
 }
 
 // Receives the hello and checks its major protocol version.

@@ -32,7 +32,7 @@ int stream_request(struct tls_stream *stream, const json_t *question, uint64_t d
     for (length = 0; !r && length < sizeof(line) && (!length || line[length - 1] != '\n'); length++)
         r = tls_stream_read_all(stream, line + length, 1, deadline_ns);
     if (r && tls_stream_fault(stream)[0])
-        return error_set(err, EPROTO, "TLS: %s", tls_stream_fault(stream));
+        return error_set(err, EPROTO, "%s", tls_stream_fault(stream));
     return r ? error_set_errno(err, -r, "no response")
              : stream_request_check_answer(line, length, err);
 }

@@ -356,8 +356,7 @@ int path_links_resolve(const char *path, char resolved[PATH_MAX], json_t *links,
     if (r)
         return error_set_errno(err, -r, "cannot access '%s'", path);
     const char *escape = path_links_find_escape(found, resolved);
-    return escape ? error_set(err, ELOOP, "cannot use '%s': " GUESTS_LINK, path, basename(escape))
-                  : 0;
+    return escape ? error_set(err, ELOOP, GUESTS_LINK, escape) : 0;
 }
 
 // ---- additions ----

@@ -61,8 +61,7 @@ static bool tree_name_is_plain(const char *name)
 static int tree_charge(struct tree_receiver *t, uint64_t bytes, uint64_t entries)
 {
     if (bytes > t->bytes_left || entries > t->entries_left)
-        return error_set(t->err, ENOSPC,
-                         "the copy would fill the file system or exceed its size limit");
+        return error_set(t->err, ENOSPC, "it exceeds the free space or the copy size limit");
     t->bytes_left -= bytes;
     t->entries_left -= entries;
     return 0;
@@ -187,7 +186,7 @@ static int tree_receive_other(struct tree_receiver *t, int dir, const struct tre
                   entry->name);
     else if (t->is_untrusted && tree_has_way_out(t))
         error_set(&t->skipped, EPERM,
-                  "symbolic link '%s' could escape the destination through an existing link. Copy "
+                  "symbolic link '%s' could resolve to a path outside the destination. Copy "
                   "into an empty directory instead",
                   entry->name);
     else if (symlinkat(entry->link, dir, t->unfinished) != 0)
@@ -340,8 +339,7 @@ static int tree_receive_resolved(struct tree_receiver *t, const struct file_tree
     snprintf(entry->name, sizeof(entry->name), "%s", target->path);
     const bool is_directory = lstat(t->top, &st) == 0 && S_ISDIR(st.st_mode);
     if (is_directory && !S_ISDIR(entry->mode))
-        return error_set_errno(t->err, EISDIR,
-                               "cannot overwrite the host path with a file from the guest");
+        return error_set(t->err, EISDIR, "a file from the guest would overwrite a directory");
     if (target->needs_directory && !S_ISDIR(entry->mode))
         return error_set(t->err, ENOTDIR, "directory '%s' not found", target->path);
     tree_limit_space(t, is_directory ? t->top : ".");

@@ -1,6 +1,7 @@
 #include "base/guest_link/guest_message.h"
 
 #include <poll.h>
+#include <string.h>
 #include <sys/param.h>
 #include <sys/socket.h>
 #include <unistd.h>
@@ -75,10 +76,12 @@ int guest_message_receive(struct guest_channel *c, struct error *err)
     c->filled = 0;
     c->type = header.type;
     byte_reader_init(&c->body, c->buffer.data + MESSAGE_HEADER_SIZE, length);
-    if (c->type == GUEST_MESSAGE_ERROR)
-        return error_set(err, EREMOTEIO, "in the guest: %.*s", (int)MIN(length, ERROR_LIMIT),
-                         (const char *)c->body.data);
-    return 0;
+    if (c->type != GUEST_MESSAGE_ERROR)
+        return 0;
+    const char *text = (const char *)c->body.data, *end = text + MIN(length, ERROR_LIMIT);
+    const char *reason = memmem(text, (size_t)(end - text), ": ", 2) ?: end;
+    return error_set(err, EREMOTEIO, "%.*s in the guest%.*s", (int)(reason - text), text,
+                     (int)(end - reason), reason);
 }
 
 int guest_message_expect(struct guest_channel *c, uint8_t type, struct error *err)

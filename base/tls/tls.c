@@ -211,7 +211,7 @@ int tls_credentials_none(struct tls_credentials **out, struct error *err)
     struct tls_credentials *c = calloc(1, sizeof(*c));
     if (!c || gnutls_certificate_allocate_credentials(&c->certificates) < 0) {
         free(c);
-        return error_set(err, ENOMEM, "TLS: out of memory");
+        return error_set(err, ENOMEM, "out of memory");
     }
     // 128 bits of security. That admits the usual keys: P-256, and RSA from 2048 bits.
     if (gnutls_priority_init(&c->priority, "SECURE128:-VERS-ALL:+VERS-TLS1.3:%PROFILE_MEDIUM",
@@ -423,7 +423,7 @@ static void describe_times(gnutls_session_t session, char text[TLS_FAILURE_SIZE]
             utc_format((uint64_t)times[k], k < 2 ? "%Y-%m-%d" : "%Y-%m-%d %H:%M", dates[k],
                        DATE_SIZE);
         snprintf(text, TLS_FAILURE_SIZE,
-                 "it's valid from %s to %s, but the current time is %s UTC. Check the clocks on "
+                 "is valid from %s to %s, but the current time is %s UTC. Check the clocks on "
                  "both hosts",
                  dates[0], dates[1], dates[2]);
         return;
@@ -434,19 +434,19 @@ static const char *certificate_fault(gnutls_session_t session, unsigned status,
                                      char times[TLS_FAILURE_SIZE])
 {
     if (status & GNUTLS_CERT_UNEXPECTED_OWNER)
-        return "the hostname doesn't match --tls-name";
+        return "doesn't match --tls-name";
     if (status & GNUTLS_CERT_SIGNER_NOT_FOUND)
-        return "it was signed by an untrusted CA";
+        return "was signed by an untrusted CA";
     if (status & (GNUTLS_CERT_EXPIRED | GNUTLS_CERT_NOT_ACTIVATED)) {
-        snprintf(times, TLS_FAILURE_SIZE, "it has expired or isn't valid yet");
+        snprintf(times, TLS_FAILURE_SIZE, "has expired or isn't valid yet");
         describe_times(session, times);
         return times;
     }
     if (status & GNUTLS_CERT_INSECURE_ALGORITHM)
-        return "its key or signature is too weak";
+        return "has a key or signature that is too weak";
     if (status & GNUTLS_CERT_PURPOSE_MISMATCH) // last: also set if clients are admitted
-        return "expected a host certificate, got a client certificate";
-    return "verification failed";
+        return "is a client certificate, but a host certificate was expected";
+    return "failed verification";
 }
 
 void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAILURE_SIZE])
@@ -457,13 +457,15 @@ void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAIL
         status = gnutls_session_get_verify_cert_status(session);
         if (status == (unsigned)-1) // a verify function of this file has checked the certificate
             gnutls_certificate_verify_peers(session, of_host, 1, &status);
-        snprintf(text, TLS_FAILURE_SIZE, "the peer's certificate was rejected: %.170s",
+        snprintf(text, TLS_FAILURE_SIZE, "the remote TLS certificate %.170s",
                  certificate_fault(session, status, times));
-    } else if (code == GNUTLS_E_FATAL_ALERT_RECEIVED)
-        snprintf(text, TLS_FAILURE_SIZE, "the peer rejected the connection: %s",
+    } else if (code == GNUTLS_E_PREMATURE_TERMINATION)
+        snprintf(text, TLS_FAILURE_SIZE, "the peer closed the TLS connection unexpectedly");
+    else if (code == GNUTLS_E_FATAL_ALERT_RECEIVED)
+        snprintf(text, TLS_FAILURE_SIZE, "the peer rejected the TLS connection (%s)",
                  gnutls_alert_get_name(gnutls_alert_get(session)));
     else
-        snprintf(text, TLS_FAILURE_SIZE, "%s", gnutls_strerror(code));
+        snprintf(text, TLS_FAILURE_SIZE, "TLS error (%s)", gnutls_strerror(code));
 }
 
 int tls_handshake_continue(gnutls_session_t session, int *code)

@@ -83,7 +83,7 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
     stream->fd = -1;
     int r = tls_stream_connect(stream, host, port, deadline_ns, err);
     if (!r && tls_stream_begin(stream, credentials, false, NULL))
-        r = error_set(err, ENOMEM, "TLS: out of memory");
+        r = error_set(err, ENOMEM, "out of memory");
     if (r) {
         tls_stream_close(stream);
         return r;
@@ -91,13 +91,13 @@ int tls_stream_dial(struct tls_stream **out, const char *host, const char *port,
     tls_session_offer(stream->session, &protocol, 1);
     r = tls_stream_handshake(stream, deadline_ns);
     if (r == -EPROTO)
-        error_set(err, EPROTO, "TLS handshake with %s:%s failed: %s", host, port, stream->fault);
+        error_set(err, EPROTO, "cannot connect to %s:%s: %s", host, port, stream->fault);
     else if (r)
         error_set_errno(err, -r, "TLS handshake with %s:%s failed", host, port);
     else if (!tls_session_speaks(stream->session, protocol))
         r = error_set(err, EPROTO,
                       "%s:%s doesn't support protocol '%s'. Either the address is wrong or ferryd "
-                      "is too old. To list client addresses, run: ferry cluster hosts",
+                      "is too old. To find the right address, run: ferry cluster hosts",
                       host, port, protocol);
     if (r)
         tls_stream_close(stream);

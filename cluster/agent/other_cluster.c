@@ -47,9 +47,10 @@ int other_cluster_open(struct other_cluster *other, const char *host, struct err
         return error_set(err, EINVAL, "invalid cluster name '%s'", host);
     snprintf(directory, sizeof(other->access.directory), "%s/%s", other->clusters, name);
     if (access(directory, F_OK) != 0)
-        return error_set(err, ENOENT,
-                         "the other cluster isn't configured on the machine's host: '%s' not found",
-                         directory);
+        return error_set(
+            err, ENOENT,
+            "the destination cluster isn't configured on the source host ('%s' not found)",
+            directory);
     int r = cluster_access_load(&other->access, err);
     if (!r)
         snprintf(other->host, sizeof(other->host), "%s", host);

@@ -342,8 +342,8 @@ int api_check_format(struct api_call *call, uint32_t format, const char *feature
         const struct host_entry *host = &call->view.hosts[i];
         if (host->host.facts && host->host.format < format && !host->status.declared_dead)
             return error_set(&call->err, EBUSY,
-                             "host '%s' is running version %s, which doesn't support %s. Upgrade "
-                             "the host one version at a time",
+                             "host '%s' is running ferry %s, which doesn't support %s. Upgrade "
+                             "that host without skipping versions",
                              host->name, host->host.version, feature);
     }
     return 0;

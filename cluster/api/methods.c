@@ -35,13 +35,14 @@ static int refuse_on_client_host(const struct api *api, const struct api_method_
     // On a member, the same command would make that member leave.
     if (strcmp(method->name, "cluster.leave") == 0)
         return error_set(err, EPERM,
-                         "'%s' is a client host. Drain it, stop its ferryd, then run this on a "
-                         "store member: ferry cluster remove %s",
+                         "'%s' is a client host and can't remove itself. Drain it, stop its "
+                         "ferryd, then run this on a member host: ferry cluster remove %s",
                          api->host, api->host);
-    return error_set(
-        err, EPERM,
-        "'%s' is a client host. Run this command on a store member (see `ferry cluster hosts`)%s",
-        api->host, method->role == API_LOCAL ? "" : " or use a client certificate (--cluster)");
+    return error_set(err, EPERM,
+                     "'%s' is a client host and can't manage the cluster. Run this command on a "
+                     "member host (see `ferry cluster hosts`)%s",
+                     api->host,
+                     method->role == API_LOCAL ? "" : " or connect to one with --cluster");
 }
 
 static int api_check_rights(const struct api_caller *caller, const struct api_method_entry *method,
@@ -51,14 +52,14 @@ static int api_check_rights(const struct api_caller *caller, const struct api_me
         log_info("%s at %s: %s: permission denied", caller->name, caller->peer_address,
                  method->name);
         return error_refuse(err, "not-allowed", EPERM,
-                            "%s is not allowed to call %s: either its certificate doesn't permit "
-                            "it or the call must be made locally on a host",
+                            "%s is not allowed to perform this operation (%s). Use credentials "
+                            "that permit it, or run the command on a cluster host",
                             caller->name, method->name);
     }
     if (caller->tenant[0] && !method->for_tenants)
         return error_refuse(err, "not-allowed", EPERM,
-                            "%s belongs to tenant '%s' and is not allowed to call %s", caller->name,
-                            caller->tenant, method->name);
+                            "%s of tenant '%s' is not allowed to perform this operation (%s)",
+                            caller->name, caller->tenant, method->name);
     return 0;
 }
 
@@ -83,11 +84,11 @@ static bool api_explain_certificate(struct api_call *call)
         own.ends >= (int64_t)(clock_realtime_ns() / NSEC_PER_SEC))
         return false;
     utc_format((uint64_t)own.ends, "%F", date, sizeof(date));
-    error_set(
-        &call->err, why.code,
-        "%s; this host's certificate expired on %s. If the system clock is correct, remove the "
-        "host from the cluster and rejoin it (see \"Renewal\" in docs/reference/cluster.md)",
-        why.message, date);
+    error_set(&call->err, why.code,
+              "%s. Other hosts reject this host's certificate, which expired on %s. If the system "
+              "clock is correct, remove the "
+              "host from the cluster and rejoin it (see \"Renewal\" in docs/reference/cluster.md)",
+              why.message, date);
     return true;
 }
 
@@ -114,13 +115,12 @@ static void explain_silence(struct api_call *call)
     if (!silent)
         return;
     error_set(&call->err, why.code,
-              "%s; %s%s. No changes are possible until quorum is restored (see \"the store has "
+              "%s, and %s%s. No changes are possible until quorum is restored (see \"the store has "
               "no majority\" in docs/reference/cluster.md)",
               why.message,
               call->api->client_host ? "this host can't reach any member that has a leader"
-              : names[0]             ? "no leader is known, and this host can't reach "
-                         : "no leader is known, so either this host is isolated or a majority of "
-                           "voters are down",
+              : names[0]             ? "this host can't reach "
+                                     : "either this host is isolated or most voters are down",
               names);
 }
 
@@ -132,7 +132,7 @@ static void explain_confirmations(struct api_call *call)
     if ((why.code == EAGAIN || why.code == ETIMEDOUT) && lease && host_lease_is_confirmed(lease))
         error_set(&call->err, why.code,
                   "%s. This host is in failsafe mode until the store recovers, so its machines "
-                  "keep running as long as all other hosts confirm it",
+                  "keep running as long as it stays in contact with all other hosts",
                   why.message);
 }
 

@@ -53,13 +53,14 @@ static int named_file_find(struct file_search *search, const struct resource *fi
             (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
-            return error_set(err, EBUSY, "failed to check host '%s' (%s). " CHOOSE_HOST, host->name,
-                             search->call.err.message);
+            return error_set(err, EBUSY,
+                             "it might be on '%s', which couldn't be searched (%s). " CHOOSE_HOST,
+                             host->name, search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
-            return error_set(err, EINVAL,
-                             "it's on host '%s', but host '%s' has either another copy or other "
-                             "files that the machine needs. " CHOOSE_HOST,
-                             host->name, search->host);
+            return error_set(
+                err, EINVAL,
+                "files for this machine were found on both '%s' and '%s'. " CHOOSE_HOST, host->name,
+                search->host);
         search->host = host->name;
     }
     return 0;
@@ -91,8 +92,8 @@ static int named_file_compare(struct file_search *search, unsigned index, struct
         return 0;
     return error_set(
         err, EINVAL,
-        "its pool is declared as shared, but its contents differ between hosts. " CHOOSE_HOST
-        ", mount the pool on every host, or declare it as `local`");
+        "the pool is marked as shared, but hosts see different files in it. " CHOOSE_HOST
+        ", mount the pool on every host, or mark it as `local`");
 }
 
 // A host that can't be asked doesn't block the change, because the start checks the file again.
@@ -213,9 +214,10 @@ static int named_files_bind(const struct file_search *search, const struct where
                         whereabouts_host_has(old, host, RESOURCES_DATA)))
         own_disks_set_holder(named_files_edit_owner(search->entry, change), host);
     else if (strcmp(current, host->name) != 0 && !where->resources[tie - there.resources].is_waived)
-        return error_set(err, EINVAL,
-                         "cannot use '%s' on host '%s': the machine is on '%s'. Migrate it first",
-                         tie->name, host->name, current);
+        return error_set(
+            err, EINVAL,
+            "'%s' is on host '%s', but the machine is on '%s'. Migrate the machine first",
+            tie->name, host->name, current);
     return 0;
 }
 

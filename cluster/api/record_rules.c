@@ -106,11 +106,10 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
         if (other->tombstone.mod || (!ran && (is_self || is_elsewhere || !is_added)))
             continue;
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
-            r = error_set(
-                &call->err, EBUSY,
-                "'%s' can't be writable because writes would corrupt a disk used by '%s'%s. Use a "
-                "copy, add ',ro' to --disk, or remove the disk from that machine",
-                path, other->machine.name, ran ? ", which needs it as a backing file" : "");
+            r = error_set(&call->err, EBUSY,
+                          "attaching '%s' read-write would corrupt a disk used by '%s'%s. Use a "
+                          "copy, add ',ro' to --disk, or remove the disk from that machine",
+                          path, other->machine.name, ran ? " (it's that disk's backing file)" : "");
     }
     api_all_end(call, &own);
     return r;
@@ -191,7 +190,7 @@ static int record_rules_check_links(struct api_call *call, const struct machine_
         return 0;
     int r = api_all_begin(call, &own);
     if (!r)
-        r = api_check_format(call, FORMAT_EDITS, "saved link states");
+        r = api_check_format(call, FORMAT_EDITS, "saving a NIC's up/down state");
     api_all_end(call, &own);
     return r;
 }

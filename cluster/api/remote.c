@@ -133,10 +133,11 @@ void remote_accept(struct remote *remote, struct connection *connection,
     }
     if (refusal) {
         if (subject->name[0])
-            snprintf(text, sizeof(text), "the certificate for '%s' was rejected: %s", subject->name,
-                     refusal);
+            snprintf(text, sizeof(text), "the certificate for '%s' was rejected because %s",
+                     subject->name, refusal);
         else
-            snprintf(text, sizeof(text), "no certificate from this cluster was presented");
+            snprintf(text, sizeof(text),
+                     "your certificate is missing or wasn't issued by this cluster");
         stream_refuse(connection, "refused", "not-allowed", text);
         return;
     }

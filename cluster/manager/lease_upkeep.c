@@ -81,7 +81,7 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
         return 1;
     if (host_health_of(host).takes_machines)
         return error_set(err, EBUSY,
-                         "refusing to stop the machines because ferryd on host '%s' is responding. "
+                         "host '%s' is responding, and revoking its lease would stop its machines. "
                          "To migrate them instead, run: ferry cluster drain %s",
                          host->name, host->name);
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);

@@ -99,7 +99,7 @@ static struct operation_status operations_check_superseded(const struct machine_
     if (has_stopped && entry->owner.last_end == GUEST_STOPPED_UNASKED)
         return done();
     return operations_say(OPERATION_CANCELLED,
-                          PHRASE_SUPERSEDED ": the machine's desired state is now %s",
+                          PHRASE_SUPERSEDED " and asked for the machine to be %s",
                           desired_state_name(machine->desired));
 }
 
@@ -116,7 +116,7 @@ static struct operation_status operations_check_power(const struct record_view *
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     if (!is_killed && machine_record_ends_guest(machine) && has_state(view, entry, "hung"))
         return operations_say(OPERATION_FAILED,
-                              "%s. The request will take effect if the process recovers",
+                              "%s. Your request is queued in case the process recovers",
                               entry->state.reason);
     struct operation_status status = machine->desired == DESIRED_RUNNING
                                          ? operations_check_start(view, entry)
@@ -171,9 +171,8 @@ static struct operation_status operations_check_migration(const struct record_vi
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
         return operations_say(OPERATION_RUNNING, "the machine is waiting to migrate to '%s'", to);
-    return operations_say(
-        OPERATION_CANCELLED,
-        "the request was canceled, the machine stopped, or it failed to start on the destination");
+    return operations_say(OPERATION_CANCELLED, "either the request was canceled, or the machine "
+                                               "stopped or couldn't start on the destination");
 }
 
 // A machine that another cluster has taken is deleted here, and its tombstone says why.

@@ -266,9 +266,9 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
                       "%s at %s: the cluster's version of ferry may not support client hosts",
                       store_status_text(status), address);
     else if (!r && status != STORE_OK && status != STORE_NO_LEADER)
-        r = error_set(err, EAGAIN, "%s at %s", store_status_text(status), address);
+        r = error_set(err, EAGAIN, "%s (reported by %s)", store_status_text(status), address);
     else if (!r && status != STORE_OK)
-        r = err->code ? error_prefix(err, "%s", address)
+        r = err->code ? -err->code
                       : error_set(err, EAGAIN, "%s at %s", store_status_text(status), address);
     if (!r) {
         byte_reader_u8(&answer);

@@ -322,10 +322,9 @@ static void take_copy_refusal(struct peer *peer)
     struct error err = {0};
     if (!refusals_prove_copy(&member->peers->refused_as_copy, member, 2))
         return;
-    snprintf(
-        what, sizeof(what),
-        "another system is running as '%s' from a copy of its disk (reported by the member at %s)",
-        member->self.name, peer->address);
+    snprintf(what, sizeof(what),
+             "another system is running as host '%s' from a copy of its disk (reported by %s)",
+             member->self.name, peer->address);
     host_copy_found(member->options.directory, what, &err);
     member_end(member, ENOTUNIQ, "%s", err.message);
 }

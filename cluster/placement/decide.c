@@ -473,9 +473,8 @@ static const struct {
     [PLACEMENT_FITS] = {"fits", "fit", "fits"},
     [PLACEMENT_UNHEALTHY] = {"unhealthy", "aren't responding", "isn't responding"},
     [PLACEMENT_DRAINING] = {"draining", "are draining", "is draining"},
-    [PLACEMENT_OTHER_HOST] = {"other-host",
-                              "excluded (the machine is already there or bound to another host)",
-                              NULL},
+    [PLACEMENT_OTHER_HOST] = {"other-host", "already have the machine or are ruled out by pinning",
+                              "already has the machine or is ruled out by pinning"},
     [PLACEMENT_LABELS] = {"labels", "are missing a label", "is missing a label"},
     [PLACEMENT_POOLS] = {"pools", "are " PHRASE_MISSING_POOL, "is " PHRASE_MISSING_POOL},
     [PLACEMENT_DISKS] = {"disks", "can't access the machine's disks on another host", NULL},
@@ -493,7 +492,8 @@ static const struct {
     [PLACEMENT_MEMORY] = {"memory", "have too little memory", "has too little memory"},
     [PLACEMENT_CLAIMED] = {"in-use", "already run a machine with the same port or tap",
                            "already runs a machine with the same port or tap"},
-    [PLACEMENT_COMPANIONS] = {"companions", "can't fit the machines that must run with it", NULL},
+    [PLACEMENT_COMPANIONS] = {"companions", "can't also take the machines that must run with it",
+                              NULL},
     [PLACEMENT_AWAY] = {"away", "are excluded by a rule", "is excluded by a rule"},
     [PLACEMENT_WITH] = {"with", "don't satisfy a \"with\" rule", "doesn't satisfy a \"with\" rule"},
 };
@@ -607,10 +607,10 @@ static void explain_rejection(const struct placement *p, const struct known_host
     case PLACEMENT_LABELS:
     case PLACEMENT_POOLS:
     case PLACEMENT_NETS:
-        snprintf(out, size, "missing %s '%s'",
+        snprintf(out, size, "the host has no %s '%s'",
                  reason == PLACEMENT_LABELS  ? "label"
                  : reason == PLACEMENT_POOLS ? "pool"
-                                             : "net",
+                                             : "network",
                  placement_word_text(p, lacking));
         break;
     case PLACEMENT_DISKS:

@@ -27,7 +27,8 @@ static int read_rule(const json_t *object, struct placement_rule *rule, struct e
     const json_t *strict = json_object_get(object, "strict");
     const json_t *weight = json_object_get(object, "weight");
     if (!whom || (with && away))
-        return error_set(err, EINVAL, "a rule requires either \"with\" or \"away\"");
+        return error_set(err, EINVAL,
+                         "each placement rule must specify either \"with\" or \"away\"");
     if ((strict && !json_is_boolean(strict)) ||
         (weight && (!json_is_integer(weight) || json_integer_value(weight) < 1 ||
                     json_integer_value(weight) > 1000)))

@@ -103,7 +103,7 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
         snprintf(name, sizeof(name), "%.*s", (int)(equals - text), text);
     if (!name_is_valid(name))
         return error_set(err, EINVAL,
-                         "invalid pool '%s': expected NAME=/DIRECTORY or NAME=TYPE:WHERE", text);
+                         "invalid pool '%s': expected NAME=/DIRECTORY or NAME=TYPE:LOCATION", text);
     if (strcmp(name, "rbd") == 0)
         return error_set(err, EINVAL,
                          "invalid pool '%s': the name is reserved for Ceph images (rbd:POOL/IMAGE)",
@@ -115,7 +115,7 @@ int facts_add_pool(json_t *facts, const char *text, struct error *err)
         return error_set(err, ENAMETOOLONG, "path '%s' is too long", text);
     snprintf(where, sizeof(where), "%.*s", (int)(local ? length - 6 : length), equals + 1);
     if (pool_parse(where, &pool, err))
-        return error_prefix(err, "invalid pool '%s'", name);
+        return -err->code;
     pool.is_shared = !local;
     return facts_append(facts, "pools", pool_to_json(&pool, name), err);
 }

@@ -68,13 +68,11 @@ static bool computer_read(const char *directory, struct computer *computer, char
 
 static int host_copy_refuse(const char *directory, const char *what, struct error *err)
 {
-    return error_set(
-        err, ENOTUNIQ,
-        "%s. Duplicate hosts aren't allowed because their machines could run twice" HOST_COPY_ADVICE
-        ", empty '%s' and join the cluster. If it replaces the original, and "
-        "the original will never start with this data again, remove '%s/" COMPUTER
-        "' and start ferryd",
-        what, directory, directory);
+    return error_set(err, ENOTUNIQ,
+                     "%s. Duplicate hosts could run the same machine twice" HOST_COPY_ADVICE
+                     ", empty '%s' and join the cluster. If the original is gone for good and this "
+                     "system replaces it, remove '%s/" COMPUTER "' and start ferryd",
+                     what, directory, directory);
 }
 
 int host_copy_check(const char *directory, struct error *err)
@@ -88,9 +86,8 @@ int host_copy_check(const char *directory, struct error *err)
     if (copy[0])
         return host_copy_refuse(directory, copy, err);
     if (known && !computer_is_same(&own, &last))
-        return host_copy_refuse(
-            directory,
-            "this host's data belongs to another system: the disk was cloned or moved here", err);
+        return host_copy_refuse(directory,
+                                "the data directory was cloned or moved from another system", err);
     if (known && strcmp(own.dmi, last.dmi) == 0 && strcmp(own.machine, last.machine) == 0)
         return 0;
     if (!known && unlinkat(AT_FDCWD, starts, 0) != 0 && errno != ENOENT)

@@ -361,8 +361,8 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
 {
     if (use == USE_REACH)
         return error_set(err, EPERM,
-                         "only an administrator can add '%.60s' to \"allow\", because it includes "
-                         "hosts, link-local addresses or metadata services",
+                         "only an administrator can add '%.60s' to \"allow\": that would grant "
+                         "access to cluster hosts, link-local addresses or metadata services",
                          name);
     const char *slash = strrchr(name, '/');
     if (use == USE_TAP || use == USE_SOCKET || *name != '/')
@@ -370,11 +370,11 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
                          "'%.60s' is only available to the host's local users. Run `ferry vm "
                          "create` on the host",
                          name);
-    return error_set(err, EPERM,
-                     "'%.70s' isn't available%s to the %s role on this host. Allow it in "
-                     "ferryd.conf: host-dir = %s=%.*s",
-                     name, use == USE_WRITE ? " for writing" : "", trust_level_names[trust],
-                     trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
+    return error_set(
+        err, EPERM,
+        "'%.70s' isn't %s by the %s role on this host. Allow it in ferryd.conf: host-dir = %s=%.*s",
+        name, use == USE_WRITE ? "writable" : "accessible", trust_level_names[trust],
+        trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
 }
 
 // Returns the length of the directory to which `out` is confined, 0, or -errno with a message.

@@ -230,9 +230,9 @@ static int quota_compare(const struct comparison *c, struct error *err)
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
         return error_refuse(err, "quota", EDQUOT,
-                            "quota exceeded for tenant '%s' (%s: limit %s, other machines use %s, "
-                            "requested %s). For details, run: ferry cluster tenant show %s",
-                            c->tenant, strcmp(key, "cpus") == 0 ? "vCPUs" : key,
+                            "tenant '%s' would exceed its %s quota of %s (%s allocated, %s more "
+                            "requested). For details, run: ferry cluster tenant show %s",
+                            c->tenant, strcmp(key, "cpus") == 0 ? "vCPU" : key,
                             format(key, most, texts[0], sizeof(texts[0])),
                             format(key, others, texts[1], sizeof(texts[1])),
                             format(key, sum - others, texts[2], sizeof(texts[2])), c->tenant);

@@ -206,7 +206,7 @@ static int record_client_failed(struct record_client *records, const struct stor
                                                    : EAGAIN;
     records->oldest = result->oldest;
     if (err && !err->code)
-        error_set(err, code, "store: %s", store_status_text(result->status));
+        error_set(err, code, "store request failed: %s", store_status_text(result->status));
     return -code;
 }
 

@@ -34,9 +34,9 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
     uint64_t fenced = s->lease_ns / (million + s->drift_ppm) * million;
     if (stopped >= fenced)
         return error_set(err, EINVAL,
-                         "the lease (%lu ms) must be longer than the deadline (%lu ms) plus the "
-                         "stop time (%lu ms), allowing for %u ppm of clock drift. Otherwise, a "
-                         "machine could still be running when its host is declared dead",
+                         "the lease (%lu ms) is too short, so machines could keep running on a "
+                         "host that was declared dead. It must be longer than the deadline (%lu "
+                         "ms) plus the stop time (%lu ms) and clock drift (%u ppm)",
                          s->lease_ns / million, s->deadline_ns / million, s->stop_ns / million,
                          s->drift_ppm);
     if (s->renew_ns > s->deadline_ns / 2)
@@ -77,10 +77,9 @@ int settings_check_failsafe(const struct settings_record *s, struct error *err)
         return 0;
     return error_set(
         err, EINVAL,
-        "the deadline is too short for failsafe mode, so machines would stop before their host is "
-        "confirmed alive. Either keep the %lu ms deadline and lower the renewal interval to %lu ms "
-        "or less, or keep the %lu ms interval and raise the deadline to at least %lu ms",
-        deadline, deadline > answers ? (deadline - answers) / 3 : 0, renew, 3 * renew + answers);
+        "a --deadline of %lu ms is too short for failsafe mode and would stop machines on healthy "
+        "hosts. Raise it to at least %lu ms, or lower the renewal interval to %lu ms or less",
+        deadline, 3 * renew + answers, deadline > answers ? (deadline - answers) / 3 : 0);
 }
 
 int settings_check_new(const struct settings_record *s, uint64_t election_max_ns, struct error *err)

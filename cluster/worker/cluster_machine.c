@@ -122,9 +122,8 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
             const char *type = json_string_value(json_object_get(pool, "type"));
             if (name && type && wanted && strcmp(name, wanted) == 0)
                 error_refuse(err, "invalid-params", EINVAL,
-                             "--pool: '%s' is of type '%s', but an image-based machine's system "
-                             "disk requires a directory pool. You can still use this pool for "
-                             "other disks: --disk %s:20G",
+                             "the system disk requires a directory pool, but '%s' is of type '%s'. "
+                             "To use it for a data disk, pass --disk %s:20G",
                              name, type, name);
             if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))
@@ -172,7 +171,7 @@ int cluster_machine_check_pool(const char *pool, struct error *err)
         err, "invalid-params", EINVAL,
         "invalid --pool '%s': expected a pool name. Add `host-pool = %s=%s` to ferryd.conf on each "
         "host (append `,local` unless they share the directory), reload ferryd, and pass --pool "
-        "%s. Remote operators can access all files in a pool",
+        "%s. Note that this gives remote operators access to every file in that directory",
         pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 

@@ -510,7 +510,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
     if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
-        r = error_prefix(err, "the machine would fail to start");
+        r = error_prefix(err, "cannot restore the machine");
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&
@@ -746,7 +746,7 @@ static int restore_replace(const struct snapshot_dir *location, int job, const c
                                   .is_managed = true,
                                   .new_disks = UINT32_MAX};
     if (!r && snapshot_restore_try(&restore, &trial, err) != 0)
-        r = error_prefix(err, "the machine would fail to start");
+        r = error_prefix(err, "cannot restore the machine");
     if (!r)
         r = snapshot_restore_claim(&restore, err);
     if (!r) // the locks keep the machine from starting until the files are replaced

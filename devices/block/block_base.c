@@ -124,7 +124,7 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
         return 0;
     int r = base_compute(fd, st, digest, err);
     if (r) {
-        error_prefix(err, "cannot checksum backing file '%s'", base);
+        error_prefix(err, "cannot verify backing file '%s'", base);
         return r;
     }
     wants_cache |= st->st_blocks >= CACHE_WORTH_BYTES / 512;
@@ -174,8 +174,8 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
 static int base_refuse(const char *base, const char *path, const char *how, struct error *err)
 {
     return error_set(err, ESTALE,
-                     "cannot use backing file '%s' because it has %s since disk '%s' was created. "
-                     "Using it would corrupt the disk. Restore the original backing file",
+                     "backing file '%s' has %s since disk '%s' was created, so using it would "
+                     "corrupt the disk. Restore the original backing file",
                      base, how, path);
 }
 
@@ -196,7 +196,7 @@ int block_base_check(int base_fd, const char *base, const char *path,
     // A map without a digest has only the time, of which tar keeps the seconds.
     if (!known->is_known && now.base_changed_ns != then &&
         now.base_changed_ns != then - then % NSEC_PER_SEC)
-        return base_refuse(base, path, "had its modification time changed", err);
+        return base_refuse(base, path, "been modified (according to its timestamp)", err);
     r = S_ISREG(st.st_mode) ? base_find_digest(base_fd, base, &st, false, &found, err) : 0;
     if (!r && known->is_known && memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0)
         r = base_refuse(base, path, "changed", err);

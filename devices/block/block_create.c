@@ -118,8 +118,8 @@ static int block_create_fill(int fd, const char *path, const char *base, uint64_
     if (block_overlay_map_path(path, map) == 0 && stat(map, &st) == 0 && st.st_size &&
         block_overlay_find_kind(path, NULL) < 0)
         return error_set(err, EEXIST,
-                         "cannot create disk image '%s': an unrelated file already exists at '%s', "
-                         "where ferry stores the disk's map. Move that file first",
+                         "cannot create disk image '%s': ferry needs '%s' for metadata, but that "
+                         "file already exists. Move it first",
                          path, map);
     if (!base) { // after a crash, there may be a map without an image
         const int r = block_overlay_map_path(path, map) == 0 ? path_remove(map) : 0;

@@ -42,11 +42,10 @@ int block_image_refuse_unfilled(const char *path, struct error *err)
     char target[sizeof(mark) + 1] = "";
     if (readlink(path, target, sizeof(target) - 1) < 0 || strcmp(target, mark) != 0)
         return 0;
-    return error_set(
-        err, EUCLEAN,
-        "the disk was left incomplete by ferry 0.3.0. Run the machine with 0.3.0 until the image "
-        "transfer finishes, or delete '%s' to discard the guest's data",
-        path);
+    return error_set(err, EUCLEAN,
+                     "ferry 0.3.0 didn't finish copying the image to '%s'. Run the machine with "
+                     "0.3.0 to finish the copy, or delete the file (the guest's data will be lost)",
+                     path);
 }
 
 int block_image_open(const char *path, const struct block_file_config *config, struct error *err)
@@ -185,12 +184,11 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
         return error_set_errno(err, -rc, "cannot lock disk image '%s'", path);
     char holder[80];
     block_image_find_holder(fd, read_only, holder, sizeof(holder));
-    return error_set(
-        err, EAGAIN,
-        "disk image '%s' is %s by %s. Stop the machine or program that's using the image%s", path,
-        read_only ? "locked for writing" : "in use",
-        holder[0] ? holder : "another process (possibly on another host)",
-        read_only ? "" : ". To share it read-only, add ',ro' to --disk on both machines");
+    return error_set(err, EAGAIN, "disk image '%s' is %s by %s. Stop that process first%s", path,
+                     read_only ? "locked for writing" : "in use",
+                     holder[0] ? holder : "another process (possibly on another host)",
+                     read_only ? ""
+                               : ", or open the image read-only everywhere (add ',ro' to --disk)");
 }
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)

@@ -143,7 +143,7 @@ int block_map_read_header(int fd, const char *name, struct block_map_header *hea
     if (n < 0)
         return error_set_errno(err, errno, "cannot read '%s'", name);
     if (n != (ssize_t)sizeof(page) || memcmp(page, magic, MAGIC_SIZE) != 0)
-        return error_set(err, EBADMSG, "'%s' is not an overlay map", name);
+        return error_set(err, EBADMSG, "'%s' is not a valid disk metadata file", name);
     uint32_t version = bytes_get_u32(page + VERSION_AT), kind = bytes_get_u32(page + KIND_AT);
     if (version != VERSION)
         return error_set(err, EPROTONOSUPPORT,

@@ -130,9 +130,9 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     if (found == -ENODATA)
         return error_set(err, ENODATA,
                          "overlay '%s' was truncated or replaced by another program. If you "
-                         "overwrote it with a standalone image, delete its .map file. If you "
-                         "didn't, keep the .map file and restore a snapshot or backup. To recover "
-                         "the remaining data, run: ferry disk export --salvage %s recovered.img",
+                         "overwrote it with a standalone image, delete the .map file next to it. "
+                         "Otherwise, keep that file and restore a snapshot or backup. To salvage "
+                         "what's left, run: ferry disk export --salvage %s recovered.img",
                          path, path);
     if (found < 0)
         return error_set_errno(err, (int)-found, "cannot read '%s'", path);
@@ -141,7 +141,7 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     const int locked = fd < 0 ? fd : block_image_claim(fd, path, false, err);
     if (locked == -EAGAIN)
         return error_set(err, EAGAIN,
-                         "another program grew '%s' while it was in use. To apply the new size, "
+                         "'%s' was resized outside ferry while in use. To accept the new size, "
                          "run: ferry set NAME --disk ID,size=auto",
                          path);
     if (locked || block_map_check_size(map, path, size, err))
@@ -159,8 +159,8 @@ int overlay_mark_check(const char *path, const struct block_map_header *map, str
     const bool is_marked = overlay_mark_read(fd, &id);
     if (is_marked && !uuid_equal(&id, &map->id))
         return error_set(err, ESTALE,
-                         "disk image '%s' and its map file belong to different disks. Copy the "
-                         "matching map to '%s.map'",
+                         "map file '%s.map' was created for a different disk image. Replace it "
+                         "with the one for '%s'",
                          path, path);
     // The code that uses the image reports a missing file.
     if (fd < 0 || is_marked || !map->has_mark)

@@ -80,12 +80,11 @@ static int making_refuse_twin(const struct making *m, const json_t *newest, stru
         machine_lineage_compare(&twin.lineage, &m->config->lineage) != 0 ||
         saved_migration_read(home->runtime_dir, owner) == SAVED_MIGRATED)
         return 0;
-    return error_set(
-        err, ESTALE,
-        "refusing to back up '%s' because it has the same UUID as '%s' and would supersede that "
-        "machine's backups. Use a different repository, or run `ferry clone %s` and back up the "
-        "clone. You can also remove '%s' if you no longer need it",
-        name, owner, name, owner);
+    return error_set(err, ESTALE,
+                     "cannot back up '%s': it has the same UUID as '%s' and would replace that "
+                     "machine's backups. Use another repository, remove '%s' if you no longer need "
+                     "it, or back up a clone: ferry clone %s",
+                     name, owner, owner, name);
 }
 
 // The repository is locked, so the backup that this finds can't be pruned meanwhile.

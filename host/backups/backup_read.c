@@ -105,13 +105,13 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
     }
     if (json_object_size(namesakes) == 1)
         return error_set(err, ENOTUNIQ,
-                         "the backups named '%s' belong to a different machine. To use them, "
-                         "specify that machine's UUID instead: %s",
+                         "these backups are from a different machine that was also named '%s'. To "
+                         "use them, specify its UUID: %s",
                          name, list);
     return error_set(err, ENOTUNIQ,
-                     "machine name '%s' is ambiguous (see `ferry backup ls --wide`). Specify one "
-                     "of these UUIDs: %s",
-                     name, list);
+                     "several machines named '%s' have backups, so specify one by UUID. To list "
+                     "them, run: ferry backup ls --wide",
+                     name);
 }
 
 int backup_resolve(const json_t *list, const struct backup_choice *choice,
@@ -246,8 +246,8 @@ int backup_open_choice(struct backup *backup, const struct backup_target *target
     json_t *summary = r ? NULL : backup_choose(backup->list, choice->at, NULL);
     if (damage.code && !(summary && backup_is_id(choice->at)))
         return error_set(err, damage.code, "%s%s", damage.message,
-                         summary ? ". It may be the backup you requested. Select a different one "
-                                   "with --at ID, or move the file out of the repository"
+                         summary ? ", so ferry can't tell which backup to use. Select one with "
+                                   "--at ID, or move the file out of the repository"
                                  : "");
     if (!r && !summary)
         r = backup_refuse_choice(choice, err);
@@ -320,10 +320,11 @@ int backup_check_file(const struct backup *backup, const char *file, struct erro
     if (!json_object_get(backup->files, file))
         return error_set(err, ENOENT, "backup %.8s doesn't contain %s", id, file);
     if (!json_object_get(backup->used, file))
-        return error_set(err, EBADMSG,
-                         "backup %.8s is corrupt: %s has missing blocks. Take a new backup, try "
-                         "`restic rebuild-index`, or select a different backup with --at",
-                         id, file);
+        return error_set(
+            err, EBADMSG,
+            "backup %.8s is corrupt: %s has missing blocks. Select another backup with --at, or "
+            "try `restic rebuild-index`. If the machine is intact, back it up again",
+            id, file);
     return 0;
 }
 

@@ -32,8 +32,8 @@ static int retention_parse(const char *keep, unsigned counts[KEEP_UNITS], struct
         at = end + 1;
     }
     return error_set(err, EINVAL,
-                     "invalid retention policy '%s': expected counts with an h, d, w, m or y "
-                     "suffix (such as 7d,4w,12m), or the number of recent backups to keep",
+                     "invalid retention policy '%s': expected a number of backups (at least 1) or "
+                     "a policy such as 24h,7d,4w,12m,2y",
                      keep);
 }
 
@@ -163,7 +163,7 @@ static int retention_check_dates(const json_t *list, struct error *err)
         clock_realtime_ns() + CLOCK_SKEW_SECONDS * NSEC_PER_SEC)
         return 0;
     return error_set(err, ERANGE,
-                     "cannot determine backup ages: backup %.8s is dated in the future. Check the "
+                     "backup %.8s is dated in the future. Check the "
                      "host clocks, then remove future-dated backups with `restic forget ID`",
                      json_field_text(latest, "id"));
 }
@@ -209,7 +209,8 @@ static int retention_apply_rule(struct backup *backup, const char *uuid, const j
     if (!r && json_array_size(list))
         r = retention_check_newest(backup, backup_choose(list, NULL, NULL), rule, err);
     if (r)
-        return error_prefix(err, "%s", json_field_text(json_array_get(list, 0), "machine"));
+        return error_prefix(err, "cannot prune '%s'",
+                            json_field_text(json_array_get(list, 0), "machine"));
     return json_array_extend(ids, old) ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 

@@ -311,10 +311,11 @@ int backup_target_prepare(struct backup_target *target, const char *runtime_dir,
     r = backup_target_try(target, err);
     // A new repository in an empty mount point would be on the very disk that it is to protect.
     if (r == -ENOENT && has_existed)
-        return error_set(err, ENOENT,
-                         "repository '%s' is missing. Check that its storage is mounted. To create "
-                         "a new repository there, delete '%s/key'",
-                         target->location, directory);
+        return error_set(
+            err, ENOENT,
+            "repository '%s' is missing. Check that its storage is mounted. If it's permanently "
+            "lost and you want to start a new one, delete the old repository's key file '%s/key'",
+            target->location, directory);
     if (r == -ENOENT) {
         *err = (struct error){0};
         r = target_create(target, directory, err);

@@ -164,7 +164,7 @@ static int source_running_check_file(const struct source_disk *disk, const json_
         (fstat(disk->files.fds[BLOCK_IN_MAP], &st) != 0 ||
          st.st_ino != (ino_t)json_integer_value(json_object_get(answer, "overlay_inode"))))
         return error_set(err, ESTALE,
-                         "the map file for disk '%s' was replaced while the machine was using it. "
+                         "disk metadata file '%s.map' was replaced while the machine was using it. "
                          "Put the original file back",
                          disk->config->path);
     if (disk->config->is_qcow2) // only the machine can resize it, and its map is void then

@@ -96,5 +96,5 @@ int disk_files_restore(const char *staged, const char *path, bool keep_links, st
     // files are missing, their storage is unavailable.
     if (!r || (r == -ENOENT && exists))
         r = sync_directory_of(path);
-    return r ? error_set_errno(err, -r, "cannot move '%s' into place", staged) : 0;
+    return r ? error_set_errno(err, -r, "cannot finish restoring a disk from '%s'", staged) : 0;
 }

@@ -84,8 +84,8 @@ int incoming_disks_check_variables(const struct inventory *inventory,
     struct error why = {0};
     if (stamp.size && !incoming_disks_predates_outgoing(machine, &stamp))
         return error_set(err, EEXIST,
-                         "cannot overwrite UEFI variables '%s' on the destination: the file may "
-                         "have changed since the machine migrated away. Move it aside",
+                         "UEFI variables file '%s' already exists on the destination and may have "
+                         "been modified there. Move it aside",
                          path);
     return inventory_check_unneeded(inventory, path, machine, &why)
                ? error_set(err, EBUSY,
@@ -169,10 +169,11 @@ static int incoming_disks_judge(const struct inventory *inventory,
     if (refusal && old->made_by_ferry && old->read_only && disk->read_only)
         return INCOMING_NEW;
     if (refusal)
-        return error_set(err, EEXIST,
-                         "disk%u can't overwrite '%s' because %s. To keep that file, rename it. To "
-                         "discard it, run this on the destination: ferry disk outdate %s",
-                         disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
+        return error_set(
+            err, EEXIST,
+            "copying disk%u would overwrite '%s', but %s. Rename the file to keep it. To allow "
+            "overwriting it, run this on the destination: ferry disk outdate %s",
+            disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
     if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)
         return (int)incoming_disks_find_way(old);
     return old->made_by_ferry

@@ -540,7 +540,8 @@ static int inventory_read_machine(struct inventory *inventory, int root, const c
     if (is_link && (dir < 0 || faccessat(dir, "description.json", F_OK, 0) != 0)) {
         machine->has_unknown_needs = machine->is_unreachable = true;
         error_set(&machine->damage, ENODEV,
-                  "link '%s' doesn't point to a machine. Mount its storage, or delete the link",
+                  "symlink '%s' doesn't point to a machine directory. Mount its target, or delete "
+                  "the link",
                   directory);
         return 0;
     }

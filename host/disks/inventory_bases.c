@@ -8,7 +8,7 @@
 
 #define WOULD_DESTROY(WHAT)                                                                        \
     "writing to '%s' would corrupt " WHAT " '%s', which uses it as a backing file. Use a copy of " \
-    "the file, or append ',ro' to its path. Alternatively, "
+    "the file, or append ',ro' to attach it read-only. Alternatively, "
 
 bool inventory_needs_base(const char *path, const char *base)
 {
@@ -59,11 +59,12 @@ static int inventory_check_overlays(const char *root, const char *machine_name, 
         inventory_name_disk(machine, disk, name);
         if (is_used)
             return error_set(err, EBUSY,
-                             WOULD_DESTROY("disk") "detach the disk with `ferry set %s --remove "
-                                                   "disk%d`, then remove it with `ferry disk rm`",
+                             WOULD_DESTROY("disk") "delete the dependent disk with `ferry set %s "
+                                                   "--remove disk%d` and `ferry disk rm`",
                              path, name, machine->name, disk->number);
-        return error_set(err, EBUSY, WOULD_DESTROY("disk") "remove the disk: ferry disk rm %s",
-                         path, name, name);
+        return error_set(err, EBUSY,
+                         WOULD_DESTROY("disk") "remove the dependent disk: ferry disk rm %s", path,
+                         name, name);
     }
     return 0;
 }

@@ -35,12 +35,12 @@ static int inventory_check_file(const struct inventory_machine *machine,
     if (force || wanted->read_only || disk->read_only || disk->made_by_ferry ||
         disk->state == DISK_STATE_SHARED || disk->state == DISK_STATE_DETACHED)
         return 0;
-    return error_set(
-        err, EBUSY,
-        "'%s' %s an old copy left behind when machine '%s' migrated to another host. Migrate the "
-        "machine back. To use the file anyway, first make ferry stop tracking it: ferry disk rm %s",
-        wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is", machine->name,
-        inventory_name_disk(machine, disk, name));
+    return error_set(err, EBUSY,
+                     "'%s' %s an old copy left behind when machine '%s' migrated to another host. "
+                     "To get the current data, migrate the machine back. To use this copy anyway, "
+                     "unregister it (the file is kept): ferry disk rm %s",
+                     wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
+                     machine->name, inventory_name_disk(machine, disk, name));
 }
 
 int inventory_check_usable(const char *root, const struct machine_config *config, bool force,
@@ -175,12 +175,12 @@ static int inventory_check_not_left_behind(const char *root, const char *owner, 
         (disk->state != DISK_STATE_OLD && !disk->is_touched))
         return r;
     return error_set(err, EBUSY,
-                     "'%s' is an old copy, because machine '%s' migrated away and returned without "
-                     "this disk. To attach it read-only, append ',ro' to its path. To write to it, "
-                     "first run: ferry disk %s %s%s",
-                     path, owner, disk->made_by_ferry ? "export" : "rm",
+                     "'%s' is an old copy left over from migrating '%s'. Append ',ro' to attach it "
+                     "read-only. To write to it, first %s it: ferry disk %s %s%s",
+                     path, owner, disk->made_by_ferry ? "export" : "unregister",
+                     disk->made_by_ferry ? "export" : "rm",
                      inventory_name_disk(machine, disk, name),
-                     disk->made_by_ferry ? " NEW-FILE" : " (this doesn't delete the file)");
+                     disk->made_by_ferry ? " NEW-FILE" : " (the file is kept)");
 }
 
 static int inventory_check_not_old(const char *root, const char *name,
@@ -452,10 +452,10 @@ static int inventory_check_strays(const struct inventory_machine *machine, struc
     }
     if (!stray || !is_described)
         return 0;
-    return error_set(
-        err, EPERM,
-        "'%s/%s' wasn't created by ferry. Move it out of the machine's directory, or delete it",
-        machine->directory, stray);
+    return error_set(err, EPERM,
+                     "cannot delete the machine's directory: '%s/%s' wasn't created by ferry. Move "
+                     "or delete that file first",
+                     machine->directory, stray);
 }
 
 // Whether ferry's file may be the only current copy of a machine that is on another host now.
@@ -501,23 +501,24 @@ int inventory_check_removal(const struct inventory *inventory,
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(
                 err, EBUSY,
-                "'%s' may be on another host and still using '%s'. Removing the machine here would "
-                "delete the only copy of that disk. First run `ferry disk move` on the machine's "
+                "'%s' may be on another host, still using '%s' over shared storage. Removing it "
+                "here would delete the disk's only copy. First run `ferry disk move` on the "
+                "machine's "
                 "current host. If the machine no longer exists anywhere, run: ferry disk rm %s",
                 machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&
                  inventory_is_other_file(machine, disk))
-            r = error_set(
-                err, EPERM,
-                "'%s' was replaced after the machine last used it. Move or delete the file",
-                disk->path);
+            r = error_set(err, EPERM,
+                          "'%s' was replaced by a different file, so ferry won't delete it. Move "
+                          "or delete it yourself, then try again",
+                          disk->path);
         else if (inventory_deletes_with(machine, disk))
             r = is_running ? 0 : disk_files_check_deletion(disk->path, &facts, err);
         else if (inventory_is_inside(machine, disk->path))
             r = error_set(err, EPERM,
-                          "disk '%s' wasn't created by ferry. Move it out of the machine's "
-                          "directory, or delete it",
+                          "cannot delete the machine's directory: disk '%s' wasn't created by "
+                          "ferry. Move or delete that file first",
                           disk->path);
     }
     if (!r && inventory_is_mount_point(machine->directory))

@@ -95,8 +95,8 @@ int inventory_check_storage(const struct inventory_disk *disk, struct error *err
     if (inventory_is_uncovered(disk))
         return error_set(
             err, ENODEV,
-            "'%s' isn't mounted, so '%s' may be an outdated copy. Mount the storage. If you moved "
-            "the disk to that path yourself, run `ferry start --force` once instead",
+            "'%s' isn't mounted, so the file found at '%s' may be an outdated copy. Mount the "
+            "storage or, if you put the file there yourself, use `ferry start --force`",
             disk->mount, disk->path);
     if (disk->mount && disk->is_missing && !inventory_is_mount_point(disk->mount))
         return error_set(err, ENODEV, "'%s' isn't mounted, so '%s' is unavailable", disk->mount,
@@ -140,10 +140,11 @@ static int inventory_check_mounted_for(const char *root, const char *name, const
         if (disk->is_forgotten || (disk->number < 0 && !disk->is_missing))
             continue;
         if (inventory_shares_mount(disk, path, directory) && inventory_check_storage(disk, NULL))
-            return error_set(err, ENODEV,
-                             "'%s' holds a disk for '%s' but isn't mounted. Mount it first. If the "
-                             "storage is permanently lost, run: mount --bind %s %s",
-                             disk->mount, name, disk->mount, disk->mount);
+            return error_set(
+                err, ENODEV,
+                "'%s' isn't mounted, and machine '%s' has a disk there. Mount it and try again. If "
+                "the storage is permanently lost, bypass this check with: mount --bind %s %s",
+                disk->mount, name, disk->mount, disk->mount);
     }
     return r;
 }

@@ -151,8 +151,8 @@ int inventory_check_readable(const struct inventory *inventory,
         const struct inventory_machine *machine = &inventory->machines[m];
         if (machine != except && machine->has_unknown_needs)
             return error_set(err, EBUSY,
-                             "cannot determine which files machine '%s' uses until its unreadable "
-                             "metadata is repaired or removed: %s",
+                             "cannot determine which files machine '%s' still needs because its "
+                             "metadata is unreadable (%s). Repair or remove the metadata first",
                              machine->name, machine->damage.message);
     }
     return 0;
@@ -179,9 +179,8 @@ int inventory_check_not_base(const struct inventory *inventory, const char *path
         const char *user = json_field_text(need, "user");
         if (!json_is_true(json_object_get(need, "attached")) &&
             inventory_is_same_file(path, json_field_text(need, "path")))
-            return error_set(err, EBUSY,
-                             "'%s' depends on the contents of '%s'. Modify a copy instead", user,
-                             path);
+            return error_set(err, EBUSY, "'%s' depends on the contents of '%s'. Use a copy instead",
+                             user, path);
     }
     return needs ? inventory_check_readable(inventory, NULL, err)
                  : error_set(err, ENOMEM, "out of memory");

@@ -13,7 +13,7 @@
 
 #define STORAGE_MARKER_NAME ".ferry-storage"
 #define STORAGE_IS_COPY                                                                            \
-    "this is a possibly outdated copy of the cluster's storage. Mount the original, or run: "      \
+    "is a copy of the cluster's storage and may be stale. Mount the original, or run: "            \
     "ferry cluster adopt-storage HOST POOL"
 
 struct storage_marker {

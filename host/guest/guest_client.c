@@ -374,10 +374,9 @@ int guest_client_check_port(const struct control_client *control, struct error *
 {
     return control_client_has_feature(control, "guest-program")
                ? 0
-               : error_set(
-                     err, ENOTSUP,
-                     "the machine has no guest agent port. ferry's own agent is only available on "
-                     "machines created from an image, and `--agent off` disables it");
+               : error_set(err, ENOTSUP,
+                           "the machine doesn't have ferry's guest agent. It either uses `--agent "
+                           "off` or wasn't created from an image");
 }
 
 int guest_client_open(struct guest_client **client, const struct runtime_dir *dir, const char *name,
@@ -462,7 +461,7 @@ static int client_check_machine(const struct guest_client *c, struct error *err)
     if (state->has_crashed)
         return error_set(err, ECONNRESET, "the guest crashed");
     if (state->has_stopped)
-        return error_set(err, ECONNRESET, "the machine stopped (%s)", state->reason);
+        return error_set(err, ECONNRESET, "the machine is no longer running (%s)", state->reason);
     if (state->is_lost)
         return error_set(err, ECONNRESET, "lost connection to the machine%s",
                          state->has_migrated ? " after it migrated" : "'s process");
@@ -538,7 +537,7 @@ int guest_client_explain(struct guest_client *c, int result, struct error *err)
     else if (client_check_machine(c, err) == 0)
         error_set(err, ECONNRESET, "%s",
                   c->state.was_reset
-                      ? "the guest rebooted or was reset"
+                      ? "lost the connection because the guest rebooted or was reset"
                       : "the guest agent was stopped, or the guest is shutting down");
     pthread_mutex_unlock(&c->lock);
     return result;

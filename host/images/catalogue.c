@@ -329,7 +329,7 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     const char *similar = name ? NULL : find_similar(catalogue, reference);
     if (!name)
         return error_refuse(err, "invalid-params", ENOENT,
-                            "image '%s' not found in the catalog%s%s%s. To list available images, "
+                            "no image named '%s' in the catalog%s%s%s. To list available images, "
                             "run: ferry image search",
                             reference, similar ? " (did you mean '" : "", similar ? similar : "",
                             similar ? "'?)" : "");
@@ -361,7 +361,7 @@ int catalogue_find(const struct catalogue *catalogue, const char *reference,
     if (!*fixed && !*image->checksums)
         return error_set(
             err, EINVAL,
-            "catalog image '%s': 'checksum' or 'checksums' is required to verify the download",
+            "cannot verify image '%s': its catalog entry has no 'checksum' or 'checksums' field",
             name);
     snprintf(image->checksum, sizeof(image->checksum), "%s", fixed);
     return 0;

@@ -52,8 +52,7 @@ static int refuse_size(uint64_t size, uint64_t limit, struct error *err)
 static int refuse_growth(struct error *err)
 {
     return error_set(err, EFBIG,
-                     "the file expands to over %d times its size, which is abnormal for an OS "
-                     "image and could fill the host's disk",
+                     "the file expands to over %d times its size and could fill the host's disk",
                      GROWTH);
 }
 
@@ -318,8 +317,10 @@ static int convert_check_tables(int box, struct conversion *c, struct error *err
         return 0;
     return r <= 0
                ? r
-               : error_set(err, EINVAL, "the file is corrupt or truncated (%s). Get a fresh copy",
-                           program.complaint);
+               : error_set(
+                     err, EINVAL,
+                     "the file is corrupt or truncated. Get a fresh copy. qemu-img reported \"%s\"",
+                     program.complaint);
 }
 
 // Whether the range in a line of `qemu-img map` lies within its file. Compressed ranges have no
@@ -494,8 +495,8 @@ static const char *convert_find_refusal(int fd, enum image_format format)
 {
     switch (format) {
     case IMAGE_FORMAT_CDROM:
-        return "the file is a CD or installer (ISO 9660), not a disk image. Boot the uncompressed "
-               "file with: ferry run FILE";
+        return "the file is a CD or installer (ISO 9660), not a disk image. To boot it, decompress "
+               "it if needed and run: ferry run FILE";
     case IMAGE_FORMAT_KERNEL:
         return "the file is a kernel, not a disk image. Boot it with: ferry run FILE";
     case IMAGE_FORMAT_ARCHIVE:
@@ -636,11 +637,10 @@ static int convert_check_content(const struct image_work *work, bool was_raw, ui
     if (needed <= size)
         return 0;
     if (was_raw)
-        return error_set(
-            err, EINVAL,
-            "the file ends in the middle of a partition or file system. Get a fresh copy. If the "
-            "missing part is unused, you can instead extend the file with `truncate -s %llu`",
-            needed);
+        return error_set(err, EINVAL,
+                         "the file is truncated. Get a fresh copy or, if only free space was cut "
+                         "off, pad it with `truncate -s %llu`",
+                         needed);
     image_report_note(c->report,
                       "the disk may be truncated: a partition or file system requires %llu bytes "
                       "(see --disk-size)",

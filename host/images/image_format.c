@@ -170,7 +170,8 @@ int image_format_find(const uint8_t *bytes, size_t length, const struct boot_dis
     else if (image_format_is_xml(bytes, length))
         *format = IMAGE_FORMAT_XML;
     else if (!is_disk(bytes, length))
-        return error_set(err, ENODATA, "not a disk image: no partition table or file system found");
+        return error_set(err, ENODATA,
+                         "the file is not a disk image (it has no partition table or file system)");
     return 0;
 }
 

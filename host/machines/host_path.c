@@ -57,7 +57,7 @@ static int host_path_refuse_shared(const char *path, const json_t *links,
         const char *location = json_string_value(json_array_get(json_array_get(links, i), 0));
         const size_t length = host_path_find_share(location, config);
         if (length && location[length]) // a link to the folder itself lies outside
-            return error_set(err, ELOOP, "'%s': " GUESTS_LINK, path, basename(location));
+            return error_set(err, ELOOP, GUESTS_LINK, location);
     }
     return 0;
 }
@@ -256,7 +256,7 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
 static int host_path_refuse_socket(const char *path, struct error *err)
 {
     return error_set(err, EPERM,
-                     "refusing to use socket '%s' because it is in a shared folder, where the "
+                     "socket '%s' can't be in a shared folder because the "
                      "guest could redirect it to any host socket. Use a different directory",
                      path);
 }
@@ -331,9 +331,9 @@ static int host_path_check_neighbour(const char *machine, void *opaque)
         saved_machine_read(check->runtime_dir, machine, &other, NULL) != 0)
         return 0;
     if (host_path_check_sockets_from(check->config, &other, check->err) != 0)
-        return error_prefix(check->err, "conflict with a folder shared with '%s'", machine);
+        return error_prefix(check->err, "cannot use a folder shared with '%s'", machine);
     if (host_path_check_sockets_from(&other, check->config, check->err) != 0)
-        return error_prefix(check->err, "conflict with a device on '%s'", machine);
+        return error_prefix(check->err, "cannot share a folder that '%s' uses", machine);
     return 0;
 }
 
@@ -404,11 +404,11 @@ int host_path_check_config(const char *path, const struct machine_config *config
                            host_path_check_private(resolved, runtime_dir, NULL, NULL) == -EPERM;
     if (!is_shared && !path_links_changed_since_shared(resolved))
         return 0;
-    return error_set(err, EPERM,
-                     "refusing to load '%s' because it is in a current or former shared folder. A "
-                     "guest could have edited it to gain access to any host file. Review the "
-                     "configuration, then move it to another directory",
-                     path);
+    return error_set(
+        err, EPERM,
+        "refusing to load '%s' because its directory has been shared with a guest, which could "
+        "have edited it to access any host file. Review the file, then move it elsewhere",
+        path);
 }
 
 int host_path_check_socket(const char *path, const char *runtime_dir, struct error *err)
@@ -560,7 +560,9 @@ int host_path_check_unshared(const char *path, const char *pattern,
     for (unsigned i = 0; i < config->share_count; i++)
         meets |= !config->shares[i].read_only &&
                  host_path_contains(path, pattern, config->shares[i].path);
-    return meets ? error_set(err, EPERM, "'%s' contains or is inside a shared folder", path) : 0;
+    return meets ? error_set(err, EPERM,
+                             "cannot safely use '%s' because it overlaps a shared folder", path)
+                 : 0;
 }
 
 struct tree_check {

@@ -59,17 +59,21 @@ int image_check(const struct runtime_dir *dir, const struct machine_config *conf
     if (r || cpl3 || config->force)
         return r;
     if (config->firmware)
-        return error_set(err, ENOTSUP,
-                         "KVM on this host emulates ring 0, which is too slow to boot firmware. "
-                         "Use another host or pass --force. " KVM_DEVICE_ADVICE);
+        return error_set(
+            err, ENOTSUP,
+            "KVM on this host lacks full hardware acceleration and is too slow to boot firmware. "
+            "Use another host or pass --force. " KVM_DEVICE_ADVICE);
     if (!config->debug_exit)
-        return error_set(err, ENOTSUP,
-                         "cannot boot kernel '%s': KVM on this host emulates ring 0, which is too "
-                         "slow for Linux. Use another host or pass --force. " KVM_DEVICE_ADVICE,
-                         config->kernel);
-    fprintf(stderr, "warning: KVM on this host emulates ring 0, so '%s' will be very slow\n",
+        return error_set(
+            err, ENOTSUP,
+            "cannot boot kernel '%s': KVM on this host lacks full hardware acceleration and is too "
+            "slow for Linux. Use another host or pass --force. " KVM_DEVICE_ADVICE,
             config->kernel);
-    log_warning("KVM on this host emulates ring 0");
+    fprintf(
+        stderr,
+        "warning: KVM on this host lacks full hardware acceleration, so '%s' will be very slow\n",
+        config->kernel);
+    log_warning("KVM on this host lacks full hardware acceleration");
     return 0;
 }
 
@@ -132,7 +136,8 @@ int image_check_cpu(const char *name, const struct machine_config *config, struc
                           name, level, feature->name);
         else if (!is_in_model)
             r = error_set(err, ENOTSUP,
-                          "%s requires x86-64-v%u, but the machine's CPU model doesn't include %s. "
+                          "image '%s' requires x86-64-v%u, but the machine's CPU model doesn't "
+                          "have the '%s' feature. "
                           "Use --cpu x86-64-v%u",
                           name, level, feature->name, level);
     }
@@ -151,8 +156,8 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
         return error_set(err, EINVAL,
-                         "'%s' is %s, not a disk image. Import it with `ferry run FILE`. To use it "
-                         "as raw data, add ',format=raw' after its path",
+                         "'%s' is %s, not a disk image. Import it with `ferry image import`, or "
+                         "append ',format=raw' to attach it as is",
                          disk->path,
                          format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a metadata file");
     return error_set(err, EINVAL,
@@ -196,9 +201,8 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
                              disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(
-            err, "invalid disk image '%s' (add ',format=raw' after its path to use it as raw data)",
-            disk->base ?: disk->path);
+        return error_prefix(err, "cannot use '%s' except as raw data (format=raw)",
+                            disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;
     if (r == -ENODATA && !is_raw)

@@ -143,7 +143,7 @@ static void preview_open_nics(const struct preview *p)
             continue;
         const char *network = why.code == EADDRINUSE ? net->interface : "NETWORK";
         const char *kind = net->kind == NET_NAMED ? network : "user";
-        error_set(&err, why.code, "net%u: %s (to reconfigure the NIC, use --net net%u=%s%s)",
+        error_set(&err, why.code, "net%u: %s (or override this NIC with --net net%u=%s%s)",
                   net->number, why.message, net->number, net->forwards ? kind : "KIND",
                   net->forwards ? ",tcp=PORT:GUESTPORT" : "");
         incoming_check_append(p->obstacles, &err);
@@ -244,9 +244,9 @@ int incoming_check_refuse_name(const char *runtime_dir, const char *name, const 
                                struct error *err)
 {
     const bool is_old = saved_migration_read(runtime_dir, name) == SAVED_MIGRATED;
-    return error_set(
-        err, EEXIST, "machine '%s' already exists on the destination%s. Remove it first, or %s",
-        name, is_old ? " (left behind when a different machine migrated away)" : "", remedy);
+    return error_set(err, EEXIST,
+                     "machine '%s' already exists on this host%s. Remove that machine, or %s", name,
+                     is_old ? " (left behind when a different machine migrated away)" : "", remedy);
 }
 
 int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
@@ -430,7 +430,7 @@ static int preview_complete(struct preview *p, struct error *err)
         error_prefix(err, "the machine will fail to restart on the destination");
         incoming_check_append(p->notes, err);
     }
-    int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the source",
+    int r = grants_apply(request->grants, &p->description.offer, &p->source, config, "the machine",
                          "migrate", err);
     if (r)
         return r;

@@ -275,7 +275,7 @@ static int incoming_files_check_size(const struct incoming_files *incoming,
             return error_set(err, EFBIG, "the machine's disks exceed this host's %s limit (%s)",
                              units_format_size(incoming->size_limit, limit, sizeof(limit)),
                              incoming->lease ? "the size declared by the other cluster"
-                                             : "ferry receive --new-disks");
+                                             : "set with --new-disks");
         left -= size;
     }
     return 0;
@@ -382,7 +382,7 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
                 units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
                 incoming->disks.ways[i] == INCOMING_STAGED
-                    ? "delete the old copy on this host (see `ferry disk ls`)"
+                    ? "delete the disks it previously left on this host (see `ferry disk ls`)"
                     : "free up space");
     }
     return 0;

@@ -541,7 +541,7 @@ int login_import(struct machine_config *config, const char *directory, const jso
     public_key = json_string_value(json_object_get(login, "ssh_key.pub"));
     host = json_string_value(json_object_get(login, "ssh_host_key.pub"));
     if (!user || !seed_user_is_valid(user) || !key || !public_key || !host)
-        return error_set(err, EPROTO, "the source sent incomplete SSH keys for the machine");
+        return error_set(err, EPROTO, "the machine's SSH keys are incomplete");
     auto_free char *line = strndup(host, strcspn(host, "\n"));
     struct login_files files = {.directory = directory, .suffix = suffix, .public_host_key = line};
     int r = line ? 0 : error_set(err, ENOMEM, "out of memory");

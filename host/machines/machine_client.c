@@ -59,7 +59,7 @@ static int machine_client_describe_dead(const struct runtime_dir *dir, const cha
         error_set(err, ESRCH, "'%s' is not running (%s)", name, reason);
     else {
         runtime_dir_read_death(dir, name, death);
-        error_set(err, ESRCH, "'%s' is not running (its process %s)", name, death);
+        error_set(err, ESRCH, "'%s' is not running because its process %s", name, death);
     }
     return -ESRCH;
 }
@@ -77,8 +77,8 @@ int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name
     if (runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
         return error_set(err, ENOENT, "'%s' is not running (start failed): %s", name, why.message);
     return error_set(err, ENOENT,
-                     "'%s' is not running (not started since it was created or migrated here, or "
-                     "since the host rebooted). To start it, run: ferry start %s",
+                     "'%s' is not running and has no recorded runs since this host booted. To "
+                     "start it, run: ferry start %s",
                      name, name);
 }
 

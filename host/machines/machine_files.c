@@ -113,8 +113,8 @@ static int settle_base(struct disk_config *disk, struct error *err)
         return 0; // open() reports the missing file later
     if (kind == BLOCK_OVERLAY_NONE)
         return error_set(err, EINVAL,
-                         "disk image '%s' already exists and isn't an overlay ('%s.map' is "
-                         "missing). Omit 'base', or specify a new file",
+                         "'base=' requires an overlay, but the existing file '%s' isn't an overlay "
+                         "('%s.map' is missing). Choose a new path, or omit 'base='",
                          disk->path, disk->path);
     if (kind != BLOCK_OVERLAY_COPY)
         return kind < 0 ? kind : 0;
@@ -338,7 +338,7 @@ static int open_vsock(struct machine_files *files, const char *path,
 {
     files->vsock_fd = trial ? trial_listen(trial, path, err) : local_socket_listen(path, err);
     if (files->vsock_fd < 0)
-        return error_prefix(err, "vsock");
+        return files->vsock_fd;
     return helper_vsock_start(path, &files->vsock_helper_fd, err);
 }
 
@@ -446,10 +446,10 @@ int machine_files_check_unmanaged(const struct machine_config *config, struct er
 {
     for (unsigned i = 0; i < config->disk_count; i++)
         if (!config->disks[i].read_only && disk_epoch_exists(config->disks[i].path))
-            return error_set(err, EPERM,
-                             "disk image '%s' belongs to a cluster machine (it has an '.epoch' "
-                             "file). Start the machine through the cluster, or use --force only "
-                             "after verifying that no cluster host is running it",
-                             config->disks[i].path);
+            return error_set(
+                err, EPERM,
+                "disk image '%s' belongs to a cluster machine. Start the machine through the "
+                "cluster. Only pass --force if you're sure that no host is running it",
+                config->disks[i].path);
     return 0;
 }

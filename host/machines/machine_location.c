@@ -98,9 +98,9 @@ int machine_location_ask(struct machine_location *location, struct control_clien
 int machine_location_admit(const struct machine_location *location, const char *name,
                            enum machine_need need, struct error *err)
 {
-    char host[sizeof(location->host) + sizeof(" as ") + NAME_LIMIT];
+    char host[sizeof(location->host) + sizeof(" under the name ") + NAME_LIMIT];
     snprintf(host, sizeof(host), "%s%s%s", *location->host ? location->host : "another host",
-             *location->new_name ? " as " : "", location->new_name);
+             *location->new_name ? " under the name " : "", location->new_name);
     const enum location_state state = location->state;
     if (state == LOCATION_HERE || need == NEED_NOTHING)
         return 0;
@@ -125,20 +125,19 @@ int machine_location_admit(const struct machine_location *location, const char *
     if (need == NEED_NO_MIGRATION)
         return 0;
     if (state == LOCATION_IN_DOUBT)
-        return error_set(err, EBUSY,
-                         "'%s' may be running on %s because its migration was interrupted during "
-                         "switchover. Check `ferry ps -a` on that host. If the machine exists on "
-                         "another host, even if stopped, remove this copy with `ferry rm -f %s`. "
-                         "If you're sure it exists nowhere else, run: ferry %s --force %s",
-                         name, host, name, location->has_process ? "resume" : "start", name);
+        return error_set(
+            err, EBUSY,
+            "'%s' may be running on %s after an interrupted migration. Check `ferry ps -a` on the "
+            "destination. If any other host lists it, even as stopped, run `ferry rm -f %s` here. "
+            "If you're sure that none does, run: ferry %s --force %s",
+            name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
-        return error_set(err, EBUSY,
-                         "'%s' was migrated to %s, so start it there. If you've verified that it "
-                         "no longer exists on any other host, you can start the outdated local "
-                         "copy instead: ferry start --force %s",
-                         name, host, name);
-    return error_set(err, EBUSY, "'%s' was migrated to %s and is no longer on this host", name,
-                     host);
+        return error_set(
+            err, EBUSY,
+            "'%s' was migrated to %s. Start it there. If you're sure that no other host has it, "
+            "you can start the outdated local copy: ferry start --force %s",
+            name, host, name);
+    return error_set(err, EBUSY, "'%s' was migrated to %s", name, host);
 }
 
 int machine_location_require(const char *runtime_dir, const char *name, enum machine_need need,

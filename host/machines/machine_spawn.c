@@ -139,7 +139,7 @@ static int spawn_write_request(const json_t *object, struct error *err)
     const int fd = json_file_in_memory(object);
     if (fd >= 0)
         fcntl(fd, F_SETFD, 0);
-    return fd < 0 ? error_set_errno(err, -fd, "cannot write the start request") : fd;
+    return fd < 0 ? error_set_errno(err, -fd, "cannot launch the machine") : fd;
 }
 
 // ---- the program ----

@@ -338,8 +338,8 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
         if (!disk->read_only && running_disks_is_unlocked(disk) &&
             !running_disks_is_remounted(&files, disk->path))
             return error_set(err, ESTALE,
-                             "'%s' is no longer the file the machine is writing to. Move the "
-                             "original back. If it was deleted, stop the machine to save its data",
+                             "'%s' was moved or replaced while in use. Put the original file back. "
+                             "If it was deleted, stop the machine so that ferry can recover it",
                              disk->path);
     }
     return 0;

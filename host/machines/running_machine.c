@@ -130,7 +130,8 @@ static void running_machine_note_unknown(struct error *unknown, const char *name
     if (unknown->code)
         return;
     error_set(unknown, EPERM,
-              "'%s' has a device (%s%u) that is unknown to this host. Remove the device and add it "
+              "the saved configuration of '%s' doesn't match its attached %s%u. Remove the device "
+              "and add it "
               "again with `ferry set`",
               name, kind, number);
 }
@@ -185,8 +186,7 @@ static int running_machine_complete_nics(struct machine_config *record,
     }
     if (*missing)
         error_set(unknown, EPERM,
-                  "'%s' has a NIC that is unknown to this host. Specify its network on the "
-                  "destination with %s",
+                  "ferry can't tell which network '%s' uses. Choose one on the destination with %s",
                   record->name, missing);
     return 0;
 }
@@ -245,7 +245,7 @@ int running_machine_describe_with(struct control_client *machine, const char *ru
         return error_set(err, ENOMEM, "out of memory");
     int r = running_machine_ask(machine, &offer, err);
     if (r)
-        return error_prefix(err, "'%s'", name);
+        return error_prefix(err, "cannot inspect '%s'", name);
     json_auto_t *run = run_record_read(machine);
     if (!run && !saved_machine_exists(runtime_dir, name))
         return error_set(err, ENODATA,

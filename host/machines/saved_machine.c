@@ -126,13 +126,13 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
 {
     if (saved_migration_read(runtime_dir, name) == SAVED_MIGRATED)
         return error_set(err, EEXIST,
-                         "the name '%s' is in use by the old copy of a migrated machine (see "
-                         "`ferry ps -a`). Choose another --name, or remove the copy: ferry rm %s",
+                         "the name '%s' is in use by the old copy of a machine that moved to "
+                         "another host. Choose another --name, or remove the copy: ferry rm %s",
                          name, name);
     return error_set(err, EEXIST,
-                     "machine '%s' already exists. Choose another --name or, if it's stopped, "
-                     "start it with `ferry start %s` or remove it with `ferry rm %s`",
-                     name, name, name);
+                     "machine '%s' already exists. Use a different --name, or remove the existing "
+                     "machine first: ferry rm %s",
+                     name, name);
 }
 
 int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err)
@@ -468,11 +468,11 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     }
     if (why.code)
         return error_set(err, EBUSY, "%s", why.message);
-    return error_set(err, EBUSY,
-                     "'%s' is being created, renamed, backed up or restored, or is running under a "
-                     "different --runtime-dir. Try again later, or stop the machine first. Each "
-                     "runtime directory needs its own FERRY_DATA_DIR",
-                     name);
+    return error_set(
+        err, EBUSY,
+        "'%s' is locked by another ferry process. Try again later. If it's running under a "
+        "different --runtime-dir, stop it there or use a separate FERRY_DATA_DIR",
+        name);
 }
 
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name)

@@ -63,8 +63,8 @@ int saved_memory_admit_boot(const char *runtime_dir, const char *machine, struct
     if (place == SAVED_MEMORY_OWN_FILE)
         return error_set(
             err, EBUSY,
-            "refusing to boot '%s' because its saved memory would be lost. Resume the machine with "
-            "`ferry start %s`, or discard the memory with `virsh managedsave-remove`",
+            "refusing to cold-boot '%s' because its saved memory would be lost. Resume it with a "
+            "plain `ferry start %s`, or discard the memory with `virsh managedsave-remove`",
             machine, machine);
     return place == SAVED_MEMORY_NONE ? 0 : saved_memory_discard(runtime_dir, machine, err);
 }
@@ -73,11 +73,10 @@ int saved_memory_admit_disk_change(const char *runtime_dir, const char *machine,
 {
     if (saved_memory_find(runtime_dir, machine) == SAVED_MEMORY_NONE)
         return 0;
-    return error_set(
-        err, EBUSY,
-        "disks can't be changed while '%s' has saved memory. Start the machine first with `ferry "
-        "start %s`. If you saved it with `virsh save`, use `virsh restore FILE` instead",
-        machine, machine);
+    return error_set(err, EBUSY,
+                     "disks can't be changed while '%s' is in a saved state. Resume it first with "
+                     "`ferry start %s` (or `virsh restore FILE` if you used `virsh save`)",
+                     machine, machine);
 }
 
 // Returns the file of the memory, which may be in `own`, or NULL with a message.

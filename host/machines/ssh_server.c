@@ -124,7 +124,7 @@ int ssh_server_connect(struct control_client *machine, const struct machine_conf
             machine_config_remove_net(&config, i);
     if (!ssh_server_is_reachable(&config))
         return error_set(err, ENETUNREACH,
-                         "the machine isn't connected to a 'user' network or a network with DHCP "
+                         "the machine isn't connected to a user-mode or DHCP network "
                          "(see `ferry net ls`)");
     return ssh_server_find(&config, &server) ? ssh_server_connect_server(&server) : -EAGAIN;
 }

@@ -12,7 +12,7 @@ int start_request_manage(struct machine_config *config, const struct machine_lea
     if (uuid_equal(&config->uuid, &none))
         config->uuid = lease->uuid;
     if (!uuid_equal(&config->uuid, &lease->uuid))
-        return error_set(err, EINVAL, "the lease belongs to another machine (this one is %s)",
+        return error_set(err, EINVAL, "the lease belongs to another machine (expected UUID %s)",
                          uuid_format(&config->uuid, text));
     snprintf(config->network_name, sizeof(config->network_name), "%s", lease->name);
     return 0;

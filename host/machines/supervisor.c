@@ -67,7 +67,7 @@ static int supervisor_request_start(const char *program, const struct supervisor
     int status = 0;
     pid_t child;
     if (input < 0 || output < 0 || json_file_write(input, request) != 0)
-        return error_set_errno(err, errno, "cannot write the start request");
+        return error_set_errno(err, errno, "cannot launch the machine");
     lseek(input, 0, SEEK_SET);
     int r = program_start(arguments, input, output, -1, &child);
     if (r)

@@ -245,10 +245,10 @@ static int trial_open_nbd_disk(struct machine_trial *trial, const struct disk_co
         return 0; // the machine's creation waits for the server, as in a real start
     block_files_close(files);
     if (strcmp(held->path, disk->path) == 0 && trial_server_hangs(trial, held))
-        return error_set(err, ETIMEDOUT,
-                         "the server for disk '%s' isn't responding to new connections or to the "
-                         "running machine. Fix or restart the server",
-                         disk->path);
+        return error_set(
+            err, ETIMEDOUT,
+            "the server for disk '%s' has stopped responding. Check or restart the server",
+            disk->path);
     text_list_add(trial->untried, sizeof(trial->untried), "; ",
                   "disk%u (server doesn't accept a second client)", disk->number);
     return 1;

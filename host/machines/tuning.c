@@ -81,9 +81,8 @@ int tuning_check_host(const struct machine_config *config, const struct machine_
         return tuning_check_huge_pages(config, freed, err);
     if (!t->prealloc || config->memory <= freed)
         return 0;
-    return host_memory_check(
-        t, config->memory - freed,
-        freed ? "--prealloc: the machine needs another" : "--prealloc: the machine needs", err);
+    return host_memory_check(t, config->memory - freed,
+                             freed ? "--prealloc needs another" : "--prealloc needs", err);
 }
 
 int tuning_bind_process(const struct machine_config *config, struct error *err)

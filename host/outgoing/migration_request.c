@@ -88,7 +88,8 @@ static void request_check_nic(const struct migration_request *q, const struct ne
                        "--net can't remove a NIC. Instead, run: ferry set %s --remove net%u",
                        q->name, net->number);
     else if (!nic)
-        request_report(q->obstacles, "--net: NIC net%u not found", net->number);
+        request_report(q->obstacles, "invalid --net: the machine has no NIC named net%u",
+                       net->number);
     else if (nic->queues > 1 && !net_has_tap(net))
         request_report(q->obstacles,
                        "--net: net%u uses multiqueue, which requires a tap device or named network",
@@ -98,8 +99,8 @@ static void request_check_nic(const struct migration_request *q, const struct ne
              !request_device_has(q, NET_ID(nic->number), "needs_tap", false))
         request_report(
             q->obstacles,
-            "--net: the guest uses offload or MTU features on net%u that require a tap, macvtap or "
-            "named network. Use one of those, or stop the machine and pass --offline",
+            "the offload or MTU features on net%u require a tap, macvtap or named network on the "
+            "destination. Choose one with --net, or stop the machine and pass --offline",
             net->number);
     else if ((net->queues > 1 && net->queues != nic->queues) ||
              (!bytes_are_zero(net->mac, sizeof(net->mac)) &&
@@ -115,7 +116,8 @@ static void request_check_options(const struct migration_request *q)
         request_check_nic(q, &changes->nets[i]);
     for (unsigned i = 0; i < changes->disk_count; i++)
         if (!machine_config_find_disk(&q->config, changes->disks[i].number))
-            request_report(q->obstacles, "--disk: disk%u not found", changes->disks[i].number);
+            request_report(q->obstacles, "invalid --disk: the machine has no disk%u",
+                           changes->disks[i].number);
     if (changes->vsock.socket && changes->vsock.cid != q->config.vsock.cid)
         request_report(q->obstacles, "--vsock: the machine has no vsock device with cid=%u",
                        changes->vsock.cid);
@@ -397,7 +399,8 @@ static void request_check_answer(const struct migration_request *q, const json_t
         request_report(q->obstacles, "this host has no record of the machine's files and networks, "
                                      "so a dry run can't check them");
     if (request_is_outdated(q))
-        request_report(q->obstacles, "the machine was just modified or stopped. Try again");
+        request_report(q->obstacles,
+                       "the machine was reconfigured or stopped as the migration began. Try again");
 }
 
 // Returns a new list of the snapshots that will be sent, and notes those that stay behind.

@@ -182,9 +182,9 @@ int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
         if (!only_claimed ||
             (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
             return error_set(err, EBUSY,
-                             "cannot overwrite or delete '%s': it's the backing file for '%s'. "
-                             "Delete that disk first if you no longer need it",
-                             basename(path), basename(overlay));
+                             "'%s' is the backing file for '%s' and must remain unchanged. Delete "
+                             "'%s' first if you no longer need it",
+                             basename(path), basename(overlay), basename(overlay));
     }
     return 0;
 }

@@ -69,7 +69,7 @@ static int disk_move_check_not_runtime(const struct move *move, const char *dire
         return r;
     if (inventory_is_inside(&(struct inventory_machine){.directory = runtime.path}, directory))
         r = error_set(err, EINVAL,
-                      "files in '%s' are deleted automatically. Choose another location",
+                      "cannot move the disk to '%s': files there are deleted automatically",
                       runtime.path);
     runtime_dir_close(&runtime);
     return r;
@@ -107,7 +107,7 @@ static int disk_move_check_users(const struct move *move, struct error *err)
         return error_set(err, EPERM, "the file belongs to a cluster-managed machine");
     if (move->is_there && !move->disk->read_only && !inventory_is_same_file(move->to, from))
         return inventory_check_not_base(move->inventory, move->to, err)
-                   ? error_prefix(err, "cannot use the file for this disk")
+                   ? error_prefix(err, "cannot use the destination as a writable disk")
                    : 0;
     if (move->is_there)
         return 0;
@@ -145,8 +145,8 @@ static int disk_move_check(struct move *move, struct error *err)
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
         return error_set(err, EEXIST,
-                         "'%s' already exists. Choose another path. If that file is a copy of the "
-                         "disk and you want to switch to it, move the original '%s' aside first",
+                         "'%s' already exists. Choose another path or, if it's a copy of the disk "
+                         "that you want to switch to, rename '%s' and try again",
                          move->to, disk->path);
     if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
         return error_set(err, EINVAL,
@@ -158,7 +158,7 @@ static int disk_move_check(struct move *move, struct error *err)
     if (block_overlay_map_path(move->to, map) == 0 && lstat(map, &st) == 0 &&
         !block_overlay_has_map(move->to))
         return error_set(err, EEXIST,
-                         "'%s' would be mistaken for the disk's map file. Choose another path",
+                         "'%s' would be mistaken for the disk's metadata file. Choose another path",
                          map);
     return disk_move_check_users(move, err);
 }

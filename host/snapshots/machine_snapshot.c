@@ -56,8 +56,8 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
                          machine);
     if (!is_saved)
         return error_set(err, ENOENT,
-                         "'%s' has no snapshot directory because it was started without a name or "
-                         "specified by UUID. Save to a file instead: ferry snapshot %s ./%s",
+                         "named snapshots aren't available for '%s' because it's unnamed or you "
+                         "referred to it by UUID. Save to a file instead: ferry snapshot %s ./%s",
                          machine, machine, request->name);
     int r = machine_client_connect(request->dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
@@ -114,12 +114,13 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);
     if (r && !restore->has_memory)
-        return error_set(err, -r, "cannot start the machine: %s. Nothing was changed", why.message);
-    if (r)
-        return error_set(err, -r,
-                         "cannot resume the guest: %s. Nothing was changed. Fix the problem, or "
-                         "use --disks-only",
+        return error_set(err, -r, "cannot start the machine: %s. Nothing was restored",
                          why.message);
+    if (r)
+        return error_set(
+            err, -r,
+            "%s. Nothing was restored. To restore without resuming the guest, use --disks-only",
+            why.message);
     if (*trial.untried)
         json_array_append_new(notes,
                               json_sprintf("not covered by the trial start: %s", trial.untried));
@@ -150,7 +151,8 @@ static int machine_snapshot_fail(const struct machine_snapshot *request, struct 
     const char *name = request->machine;
     if (runtime_dir_may_run(request->dir, name))
         return -err->code;
-    return error_prefix(err, "'%s' was left stopped (start it with `ferry start %s`)", name, name);
+    return error_set(err, err->code, "%s. '%s' is now stopped. To start it, run: ferry start %s",
+                     err->message, name, name);
 }
 
 // The user gives up the current data of the disks that a restore replaces, but not that of others.
@@ -161,11 +163,11 @@ static int machine_snapshot_check_deleted(const struct machine_snapshot *request
     for (size_t i = 0; i < json_array_size(deleted); i++) {
         const char *path = json_field_text(json_array_get(deleted, i), "path");
         if (snapshot_find_file(restore->record, path, NULL) < 0)
-            return error_set(
-                err, ESTALE,
-                "'%s' holds the only copy of deleted disk '%s', which isn't in the snapshot and "
-                "would be lost. To save the disk, first run: ferry stop %s",
-                request->machine, path, request->machine);
+            return error_set(err, ESTALE,
+                             "restoring would lose disk '%s', which was deleted while in use and "
+                             "isn't in the snapshot. Stop the machine first so that ferry can "
+                             "recover the disk: ferry stop %s",
+                             path, request->machine);
     }
     return 0;
 }
@@ -196,8 +198,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     r = snapshot_restore_begin(&restore, &home, name, err);
     if (!r && is_running && restore.before.temporary)
         r = error_set(err, EINVAL,
-                      "'%s' is temporary (--rm), so it can't be restored in place without deleting "
-                      "it and its snapshots. Use --name to restore a copy",
+                      "cannot restore '%s' in place: the machine is temporary (--rm), so stopping "
+                      "it would delete it and its snapshots. Use --name to restore a copy",
                       machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);

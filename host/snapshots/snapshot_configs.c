@@ -118,8 +118,8 @@ static int describe_check_same_file(const struct snapshot_home *home,
         describe_is_in_copied_directory(machine, known))
         return r;
     return error_set(err, EEXIST,
-                     "'%s' isn't the file that the machine used as disk%u. Move it aside, or pass "
-                     "--force to overwrite it",
+                     "restoring would overwrite '%s', which isn't the file that the machine used "
+                     "as disk%u. Move it aside, or pass --force",
                      disk->path, disk->number);
 }
 
@@ -258,7 +258,8 @@ static int describe_check_read_only(const struct snapshot_source *source,
     if (machine_file_fingerprint(fd, &size, &changed_ns) != 0 || size != size_then ||
         (changed_ns != changed_then_ns &&
          !snapshot_seal_fits_read_only_disk(source->record, disk->number, fd)))
-        r = error_set(err, ESTALE, "read-only disk '%s' was modified", disk->path);
+        r = error_set(err, ESTALE, "read-only disk '%s' was modified after the snapshot",
+                      disk->path);
     block_files_close(&files);
     return r;
 }
@@ -495,10 +496,10 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
     if (refused == -EEXIST) // --disks-only is no way out
         return error_set(err, EEXIST, "%s", why.message);
     if (refused)
-        return error_set(err, why.code,
-                         "cannot resume the guest: %s. Nothing was changed. Fix the problem, or "
-                         "use --disks-only",
-                         why.message);
+        return error_set(
+            err, why.code,
+            "%s. Nothing was restored. To restore without resuming the guest, use --disks-only",
+            why.message);
     if (!memory && source->home.with_hardware &&
         describe_former_hardware(&plan->config, source, err))
         return -ENOMEM;

@@ -341,14 +341,14 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
         // Whoever can write to the pool could choose the file that a link leads to.
         if (!snapshots_is_plain_file(now))
             return error_set(err, EINVAL,
-                             "cannot restore disk%u: it's a symbolic link or not a regular file. "
-                             "Move the actual file to '%s'",
+                             "cannot restore disk%u: '%s' isn't a regular file. If it's a symbolic "
+                             "link, replace it with its target",
                              now->number, now->path);
         if (snapshots_is_on_shared_storage(&source->home, now->path) && stat(now->path, &st) == 0 &&
             st.st_nlink > 1 && !restore_is_made_by_ferry(&source->home, now->path))
             return error_set(err, EMLINK,
-                             "cannot restore disk%u: hard links can't be preserved in a shared "
-                             "pool. Remove the other links to '%s'",
+                             "cannot restore disk%u: '%s' has other hard links, which a restore in "
+                             "a shared pool would break. Remove them first",
                              now->number, now->path);
         plan->from[now - source->present.disks] = then;
         any = true;
@@ -831,8 +831,8 @@ static int restore_give_up(struct snapshot_restore *restore, const struct restor
                             "rollback failed (%s), so the machine now has the snapshot's disks. "
                             "The guest couldn't be resumed",
                             why.message);
-    return error_prefix(err, "the disks were rolled back to their pre-restore state because the "
-                             "guest couldn't be resumed");
+    return error_set(err, err->code, "%s. The guest couldn't be resumed, so the restore was undone",
+                     err->message);
 }
 
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,

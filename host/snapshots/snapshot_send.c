@@ -190,10 +190,9 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
 // The advice comes first, because a cluster keeps only the beginning of a long message.
 static int send_advise_removal(struct sender *s, const char *name)
 {
-    return error_prefix(
-        &s->link.err,
-        "snapshot '%s' is unusable. Repair it, or remove it with `ferry snapshot rm %s %s`. Cause",
-        name, s->home->config ? "MACHINE" : s->home->machine, name);
+    return error_prefix(&s->link.err,
+                        "snapshot '%s' must be repaired or removed (`ferry snapshot rm %s %s`)",
+                        name, s->home->config ? "MACHINE" : s->home->machine, name);
 }
 
 // `entry` comes from snapshot_list().

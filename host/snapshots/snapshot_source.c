@@ -101,7 +101,8 @@ bool snapshot_disk_is_seed(const struct disk_config *disk, const struct uuid *ma
 static int source_explain(const struct snapshot_source *source, const char *path, int result,
                           struct error *err)
 {
-    return result ? error_prefix(err, "cannot read '%s' in snapshot '%s'", path, source->name) : 0;
+    return result ? error_prefix(err, "cannot extract '%s' from snapshot '%s'", path, source->name)
+                  : 0;
 }
 
 int snapshot_source_copy_file(const struct snapshot_source *source, const char *path,

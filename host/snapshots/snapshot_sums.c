@@ -157,11 +157,11 @@ int snapshot_sums_compare(struct snapshot_sums *found, const struct snapshot_sum
 {
     if (sums_combine(found, expected) != 0)
         return error_set(err, ENOMEM, "out of memory");
-    return !found->count ? 0
-                         : error_set(err, EBADMSG,
-                                     "the data is corrupt: %zu MiB failed checksum verification, "
-                                     "starting at offset %" PRIu64 " MiB",
-                                     found->count, found->pieces[0].piece);
+    return !found->count
+               ? 0
+               : error_set(err, EBADMSG,
+                           "%zu MiB of data is corrupt, starting at offset %" PRIu64 " MiB",
+                           found->count, found->pieces[0].piece);
 }
 
 uint32_t snapshot_sums_crc(const struct snapshot_sums *sums)

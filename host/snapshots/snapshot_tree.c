@@ -423,7 +423,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     // The merge changes the snapshot's files, so the removal must be durable.
     int r = snapshot_tree_remove(snapshots, name);
     if (r)
-        return error_set_errno(err, -r, "cannot mark it as removed");
+        return error_set_errno(err, -r, "cannot update its metadata");
     unlinkat(dir, "state", 0); // no child needs the memory file, and the merge may need its space
     r = tree_find_children(snapshots, name, children, err);
     size_t count = json_array_size(children);
@@ -455,7 +455,7 @@ static bool tree_merge_round(int snapshots, bool only_leaves, struct error *err)
                     ? tree_merge_one(snapshots, name, only_leaves, &why)
                     : 0;
         if (r < 0)
-            error_set(err, -r, "cannot merge removed snapshot '%s': %s", name, why.message);
+            error_set(err, -r, "cannot finish removing snapshot '%s': %s", name, why.message);
         progress |= r > 0;
     }
     return progress;

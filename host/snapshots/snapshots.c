@@ -753,7 +753,7 @@ int snapshot_merge(const struct snapshot_home *home, struct error *err)
                      why.message,
                      why.code == ENOSPC || why.code == EDQUOT
                          ? "Free up space"
-                         : "Fix the problem or remove the affected snapshot",
+                         : "Fix the problem or remove any damaged snapshot",
                      home->machine);
 }
 

@@ -48,7 +48,7 @@ static int check_layout(const struct snapshot_file *f, struct error *err)
     uint64_t total = 0;
     for (unsigned i = 0; i < 2; i++)
         if (!lies_in_file(f, f->layout.image_offset[i], f->description.image_size[i]))
-            return error_set(err, EPROTO, "a boot image is out of bounds");
+            return error_set(err, EPROTO, "its boot files are truncated or corrupt");
     for (uint32_t i = 0; i < f->layout.region_count; i++) {
         const struct snapshot_region *r = &f->layout.regions[i];
         if (r->offset % GUEST_PAGE_SIZE || !lies_in_file(f, r->offset, r->size))
@@ -204,7 +204,8 @@ int snapshot_check_disk(const struct snapshot_file *f, unsigned index, int fd, s
         return error_set_errno(err, -rc, "cannot access disk '%s'", path);
     if (size != f->layout.disks[index].size || changed_ns != f->layout.disks[index].changed_ns)
         return error_set(err, ESTALE,
-                         "disk '%s' has changed since the snapshot, so restoring would corrupt it. "
+                         "disk '%s' has changed since the snapshot and no longer matches the saved "
+                         "memory, so the guest would corrupt it. "
                          "To restore anyway, pass --force",
                          path);
     return 0;

@@ -388,8 +388,8 @@ void snapshot_explain_lack_of_space(struct error *err)
     const struct error why = *err;
     if (why.code == ENOSPC || why.code == EDQUOT)
         error_set(err, why.code,
-                  "%s. The machine and its existing snapshots are unaffected. Free up space or "
-                  "remove a snapshot (ferry snapshot rm), then try again",
+                  "%s. Existing data and snapshots are unaffected. Free up space (see `ferry "
+                  "snapshot rm`), then try again",
                   why.message);
 }
 

@@ -34,7 +34,7 @@ check_server() {
             "Add the line 'Port 22' to the guest's sshd_config"
     fi
     [ "$stage" = $BOOTING ] ||
-        fault "the guest has booted, but nothing is listening on port 22. Check whether the user data moves, disables or misconfigures sshd"
+        fault "the guest has booted, but nothing is listening on port 22. Check the sshd settings in your user data"
 }
 
 # Succeeds if the list of algorithms includes the key type, or if sshd can't report that list.

@@ -294,7 +294,7 @@ static int start_supervisor(struct process *p, unsigned new_disks, struct error 
     char trial[PATH_MAX] = ""; // fail now rather than after the switchover
     if (task.takes_command && *task.takes_command &&
         saved_command_results(request->runtime_dir, p->config->name, NULL, trial, err) != 0)
-        return error_prefix(err, "cannot store the command's results (check the data directory)");
+        return error_prefix(err, "cannot store the guest command's results");
     rmdir(trial);
     return supervisor_start(&task, &p->supervisor, err);
 }

@@ -157,7 +157,8 @@ int machine_launch(struct machine_config *config, struct start_request *request,
     const struct machine_lease_params *lease = request->lease;
     // This process was started late. The cluster may have given up this start long ago.
     if (lease && lease->begin_until_ns && clock_boottime_ns() >= lease->begin_until_ns) {
-        error_set(err, ETIMEDOUT, "the lease expired before the machine started");
+        error_set(err, ETIMEDOUT,
+                  "the host's cluster lease expired before the machine could start");
         return failure;
     }
     if (request->command)
@@ -299,10 +300,11 @@ static int machine_launch_check_copies(const struct start_request *request,
                         ? sent->number == disk->number && sent->read_only == disk->read_only
                         : disk->read_only;
         if (request->lease->new_disks & 1u << i && !fits)
-            return error_set(err, EPERM,
-                             "cannot copy disk%u: the machine's disks don't match its cluster "
-                             "record. If the guest ejected a disk, use `ferry vm restart`",
-                             disk->number);
+            return error_set(
+                err, EPERM,
+                "disk%u can't be copied because the attached disks don't match the machine's "
+                "configuration. If the guest ejected a disk, use `ferry vm restart`",
+                disk->number);
     }
     return 0;
 }
@@ -314,11 +316,13 @@ static int machine_launch_check_options(const struct machine_config *options,
 {
     for (unsigned i = 0; i < options->disk_count; i++)
         if (!machine_config_find_disk(config, options->disks[i].number))
-            return error_set(err, ENODEV, "--disk: disk%u not found", options->disks[i].number);
+            return error_set(err, ENODEV, "invalid --disk: the machine has no disk%u",
+                             options->disks[i].number);
     for (unsigned i = 0; i < options->net_count; i++)
         if (options->nets[i].kind != NET_NONE &&
             !machine_config_find_net(config, options->nets[i].number))
-            return error_set(err, ENODEV, "--net: NIC net%u not found", options->nets[i].number);
+            return error_set(err, ENODEV, "invalid --net: the machine has no NIC named net%u",
+                             options->nets[i].number);
     return options->vsock.socket && !config->vsock.socket
                ? error_set(err, ENODEV, "--vsock: the machine has no vsock device")
                : 0;

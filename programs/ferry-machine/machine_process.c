@@ -114,7 +114,8 @@ static void process_on_time_limit(uv_timer_t *timer)
     if (p->ending)
         return;
     p->has_timed_out = timer == &p->timeout_timer;
-    notify(p, p->has_timed_out ? "timed out" : "the guest didn't shut down in time");
+    notify(p, p->has_timed_out ? "timed out waiting for the guest to exit"
+                               : "the guest didn't shut down in time");
     machine_finish(p->machine);
     process_limit_reader(p);
 }

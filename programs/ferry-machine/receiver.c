@@ -122,7 +122,8 @@ static int receiver_prepare(struct receiver *receiver, struct error *err)
         return error_set(err, EINVAL, "missing listen address. Pass --listen tcp://ADDRESS:PORT");
     const struct machine_config *own = &receiver->request.grants->devices;
     if (receiver->needs_variables && !variables_are_locked(own->firmware_vars))
-        return error_set(err, EXDEV, "'%s' isn't the same file on both hosts", own->firmware_vars);
+        return error_set(err, EXDEV, "'%s' must be on storage shared by both hosts",
+                         own->firmware_vars);
     params->discard_images = receiver->request.grants->config &&
                              !((receiver->creatable_files | receiver->unshared_files) & 3);
     receiver->request.incoming_files = receiver_plan_files(receiver);
@@ -213,7 +214,7 @@ static int receiver_provide_boot_file(struct receiver *receiver, unsigned which,
     return error_set(
         err, EXDEV,
         "'%s' differs between the source and the destination. Replace or move the destination's "
-        "copy. If you updated the file on both hosts, restart the machine instead",
+        "copy. If you updated the file on both hosts, restart the machine to load the new version",
         path);
 }
 
@@ -249,7 +250,7 @@ static int receiver_become(struct receiver *receiver, struct migration_target *t
     const char *command = receiver->has_migrate_options ? "migrate" : "receive";
     int status = STATUS_FAILED;
     receiver->request.incoming = target;
-    if (machine_launch_admit(config, &receiver->request, "the source", command, err) ||
+    if (machine_launch_admit(config, &receiver->request, "the machine", command, err) ||
         (receiver->request.lease && receiver_provide_files(receiver, config, err))) {
         machine_saving_undo_return(&(struct machine_saving){config, .request = &receiver->request});
         migration_target_refuse(target, err);

@@ -240,7 +240,7 @@ static int bench_resolve_outputs(json_t *request, struct error *err)
         if (!path || !*path)
             continue;
         if (path_links_resolve(path, resolved, NULL, err) != 0)
-            return error_prefix(err, "--%s", options[i]);
+            return error_prefix(err, "invalid --%s", options[i]);
         snprintf(key, sizeof(key), "resolved-%s", options[i]);
         if (json_object_set_new(request, key, json_string(resolved)) != 0)
             return error_set(err, EILSEQ, "--%s: path '%s' isn't valid UTF-8", options[i],

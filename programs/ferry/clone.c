@@ -193,9 +193,9 @@ static int clone_end_job(struct clone_batch *b, struct error *err)
     }
     close(job->pipe);
     program_wait(job->process, NULL);
-    return outcome->err.code
-               ? error_set(err, outcome->err.code, "'%s': %s", job->name, outcome->err.message)
-               : 0;
+    return outcome->err.code ? error_set(err, outcome->err.code, "%s (clone '%s')",
+                                         outcome->err.message, job->name)
+                             : 0;
 }
 
 // ---- all clones, or none ----

@@ -255,9 +255,7 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     if (!r)
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
-        error_prefix(
-            &err,
-            "the QEMU guest agent only supports --interactive and --timeout (try `ferry ssh`)");
+        error_prefix(&err, "cannot use options other than --interactive and --timeout");
     if (!r)
         r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
     if (!r) {

@@ -706,9 +706,9 @@ static int migrate_here(const struct runtime_dir *dir, const char *name, void *o
         r = migrate_cancel(dir, name, client, err);
     else if (host_is_cluster(o->to) && ssh_target_is_meant(o->to))
         r = error_set(err, EINVAL,
-                      "'%s' refers to another cluster, but '%s' isn't a cluster machine. Specify "
-                      "an SSH host, without the colon",
-                      o->to, name);
+                      "cannot migrate standalone machine '%s' to a cluster ('%s'). If you meant an "
+                      "SSH host, omit the colon",
+                      name, o->to);
     else if (o->dry_run)
         r = migrate_dry_run(o, name, client, err);
     else

@@ -31,9 +31,10 @@ static int receive_set_new_disks(void *values, const char *text, struct error *e
     if (strncmp(comma, ",size=", 6) != 0 ||
         units_parse_size(comma + 6, &receiver->new_disks_size) || !receiver->new_disks_size ||
         comma == text || strncmp(text, "off,", 4) == 0)
-        return error_set(
-            err, EINVAL,
-            "invalid value '%s': expected DIR,size=SIZE, such as /srv/machines,size=100G", text);
+        return error_set(err, EINVAL,
+                         "invalid value '%s': expected DIR,size=SIZE with a nonzero size, such as "
+                         "/srv/machines,size=100G",
+                         text);
     receiver->new_disks = strndup(text, (size_t)(comma - text)); // needed until the process exits
     return receiver->new_disks ? 0 : error_set(err, ENOMEM, "out of memory");
 }
@@ -148,9 +149,10 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
     else if (name && receiver->keep)
         error_set(&err, EINVAL, "--keep and NAME cannot be used together");
     else if (receiver->token && receiver->keep)
-        error_set(&err, EINVAL,
-                  "--keep cannot be used with a single-use token. Listen on a tls:// address, or "
-                  "use --insecure");
+        error_set(
+            &err, EINVAL,
+            "--keep accepts multiple migrations, so it can't use a single-use token. Listen on a "
+            "tls:// address to authenticate with certificates instead, or pass --insecure");
     else if (receive_resolve_paths(&o, &err) == 0)
         status = machine_spawn_receiver(receiver, &err);
     fprintf(stderr, "ferry receive: %s\n", err.message);

@@ -29,17 +29,16 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     struct machine_trial trial = {
         .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
     if (is_known && running_disks_check_same_files(dir, name, &running, err) != 0)
-        return error_prefix(err, "cannot restart '%s' (left running)", name);
+        return error_prefix(err, "cannot restart '%s' (still running)", name);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
         return error_set(err, ESTALE,
                          "cannot restart '%s': one of its disk files was deleted, so a restart "
-                         "would lose that disk's data. The machine was left running. To save the "
-                         "disk and stop, use `ferry stop`",
+                         "would lose that disk's data. The machine was left running. Run `ferry "
+                         "stop` first, which recovers the deleted file",
                          name);
     if (machine_trial_run(&trial, err) != 0)
-        return error_prefix(
-            err, "'%s' wasn't restarted and was left running. A pre-restart check failed", name);
+        return error_prefix(err, "cannot restart '%s' (still running)", name);
     if (*trial.untried)
         fprintf(stderr, "note: skipped in the trial start of '%s': %s\n", name, trial.untried);
     return 0;
@@ -67,7 +66,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
         r = error_set(err, EINVAL,
-                      "cannot restart '%s': transient domains are removed when they stop", name);
+                      "cannot restart '%s': it's transient, so stopping it would remove it", name);
     if (!r && !no_command) {
         struct saved_command command;
         r = saved_command_read_for(runtime_dir, &config, &command, err);
@@ -88,8 +87,7 @@ static int restart_fail_after_stop(const struct runtime_dir *dir, const char *na
 {
     if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
         return -err->code;
-    return error_prefix(err, "'%s' stopped but didn't restart (retry with `ferry start %s`)", name,
-                        name);
+    return error_prefix(err, "'%s' stopped, but `ferry start %s` then failed", name, name);
 }
 
 static void restart_warn_of_kill(const char *name, const char *how)
@@ -107,10 +105,11 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
     if (is_alive && o->timeout == VM_TIMEOUT_UNSET && stop_waits_for_space(dir, name))
-        return error_set(err, ENOSPC,
-                         "cannot restart '%s': it's waiting for disk space and will resume once "
-                         "you free some. To discard its pending writes instead, pass --timeout 0",
-                         name);
+        return error_set(
+            err, ENOSPC,
+            "cannot restart '%s': it's waiting for disk space and will resume once "
+            "you free some. To force a restart and lose its pending writes, pass --timeout 0",
+            name);
     auto_held_devices struct held_devices held = {0};
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
     if (r)

@@ -121,15 +121,14 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
             name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
         return error_set(err, EPERM,
-                         "refusing to delete '%s' because it holds the latest data of a disk that "
-                         "you supplied or moved. Save the disk with `ferry disk export`, or pass "
+                         "'%s' is the most recent copy of one of your disks. Save it with `ferry "
+                         "disk export`, or pass "
                          "--yes to delete it along with '%s'",
                          disk->path, name);
-    return error_set(
-        err, EPERM,
-        "refusing to delete disk '%s', which is in state '%s' and may be the only copy of its data "
-        "(see `ferry disk ls`). Pass --yes to delete it along with '%s'",
-        disk->path, disk_state_names[disk->state], name);
+    return error_set(err, EPERM,
+                     "disk '%s' (%s) may be the only copy of its data. Check it with `ferry disk "
+                     "ls`, or pass --yes to delete it along with '%s'",
+                     disk->path, disk_state_names[disk->state], name);
 }
 
 // Says what will be deleted, and asks if necessary. The removal checks again, under its locks.

@@ -322,19 +322,19 @@ static int run_check_command(struct run_options *o, struct error *err)
     if (run_wants_shell(o) && o->new_machine.from_image)
         o->command.arguments = (char **)shell;
     else if (run_wants_shell(o))
-        return error_set(
-            err, EINVAL,
-            "-i and -t only apply to commands run in an image. Omit both, because the console is "
-            "attached by default. If you meant an initial RAM disk, use --initrd");
+        return error_set(err, EINVAL,
+                         "-i and -t only apply to image-based machines (the console is attached by "
+                         "default). Did you mean --initrd?");
     if (!o->command.arguments)
         return 0;
     if (!o->new_machine.from_image)
         return error_set(err, EINVAL,
-                         "cannot run '%s': commands require an image with cloud-init. To create an "
-                         "image from a disk, use `ferry image import`%s",
+                         "cannot run '%s' in the guest without a cloud-init image. To import a "
+                         "disk as an image, use `ferry image import`%s",
                          o->command.arguments[0],
-                         o->command.options.interactive ? ". Note that -i isn't short for --initrd"
-                                                        : "");
+                         o->command.options.interactive
+                             ? ". To load an initrd, use --initrd instead of -i"
+                             : "");
     if (!o->config.guest_program)
         return error_set(err, EINVAL,
                          "cannot run a command: ferry-guest is disabled by --agent off or by the "

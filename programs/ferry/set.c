@@ -697,7 +697,7 @@ static int set_change_machine(struct change *change, struct error *err)
                 "info %s`)\n",
                 change->name);
     if (is_pending)
-        return error_prefix(err, DEVICE_REMOVAL_PENDING ". No other changes were made",
+        return error_prefix(err, DEVICE_REMOVAL_PENDING " (nothing else was changed)",
                             change->unreleased, change->name);
     return error_prefix(err, "cannot change '%s'", change->name);
 }

@@ -44,10 +44,10 @@ static int ssh_find_login(const struct common_options *common, const char *name,
         return r;
     if (!saved_machine_exists(common->runtime_dir, name))
         return error_set(err, ENOENT,
-                         "cannot log in to '%s': no such saved machine (see `ferry ps -a`)", name);
+                         "cannot log in to '%s': machine not found (see `ferry ps -a`)", name);
     return error_set(err, ENOENT,
-                     "cannot log in to '%s': no SSH key found on this host. Only image-based "
-                     "machines have a key, and migrating with `ferry receive` doesn't transfer it",
+                     "cannot log in to '%s': this host has no SSH key for it. The machine either "
+                     "wasn't created from an image or arrived through `ferry receive`",
                      name);
 }
 
@@ -73,8 +73,8 @@ static int await_server(const struct login_check *check, struct error *err)
                          name);
     if (!ssh_server_is_reachable(check->config))
         return error_set(err, ENETUNREACH,
-                         "'%s' isn't connected to a 'user' network or a network with DHCP, which "
-                         "`ferry ssh` requires. If you just added a NIC, restart the machine. To "
+                         "cannot reach '%s' over SSH: it isn't connected to a user-mode or DHCP "
+                         "network. If you just added a NIC, restart the machine. To "
                          "list networks, run: ferry net ls",
                          name);
     int r = login_check_await_server(check, err);
@@ -306,8 +306,8 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
               host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
     return error_set(err, why.code,
-                     "%s. Refusing to copy because the transfer requires scp, which would follow "
-                     "the guest's symlinks. Copy from inside the guest, or use another directory",
+                     "%s. This copy requires scp, which could follow symlinks planted by the "
+                     "guest. Use another directory, or copy from inside the guest",
                      why.message);
 }
 
@@ -374,8 +374,8 @@ static int cp_check_source(char *const *sources, size_t index, struct error *err
     for (size_t i = 0; i < index && entry[strspn(entry, ".")] && !strpbrk(entry, "*?"); i++) {
         if (strcmp(cp_entry_name(sources[i], other), entry) == 0)
             return error_set(err, EEXIST,
-                             "cannot copy '%s': it would overwrite the copy of '%s'. Copy them to "
-                             "different targets",
+                             "'%s' and '%s' have the same name, so one would overwrite the other. "
+                             "Copy them to different destinations",
                              sources[index], sources[i]);
     }
     return 0;
@@ -405,7 +405,7 @@ static int cp_several(const struct subcommand *command, struct ssh_options *o, s
             return error_set_errno(err, errno, "cannot copy '%s'", sources[i]);
         if (status != 0)
             return error_set(err, EIO,
-                             "cannot copy '%s' to directory '%s': stopped after %zu of %zu sources",
+                             "cannot copy '%s' to directory '%s' (%zu of %zu items were copied)",
                              sources[i], sources[count], i, count);
     }
     return 0;

@@ -35,7 +35,7 @@ static int type_one(struct machine_link *link, void *opaque, struct error *err)
         } else if (clock_monotonic_ns() - progress >= o->timeout_ns) {
             return error_set(
                 err, ETIMEDOUT,
-                "the guest stopped accepting input after %zu characters. It may be paused or busy",
+                "the guest isn't accepting input (%zu characters typed). It may be paused or busy",
                 (size_t)(o->rest - o->text));
         }
     }

@@ -158,11 +158,11 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
     run_files_note_results(o->common.runtime_dir, name, command);
     if (!has_migrated && command < 0 && json_object_get(status, "has_owner")) {
         o->has_lost_command = true;
-        return error_set(err, EREMOTE,
-                         "cannot get the exit status of '%s': the machine migrated here, but its "
-                         "command didn't move with it. Run `ferry wait` on the host where the "
-                         "command ran. If you used --rm, the status is no longer available",
-                         name);
+        return error_set(
+            err, EREMOTE,
+            "the exit status of '%s' wasn't transferred when it migrated here. Run `ferry wait` on "
+            "the host where the command ran (unless you used --rm, which discards the status)",
+            name);
     }
     return has_migrated ? -err->code : 0;
 }

@@ -561,7 +561,7 @@ static int ferryd_check_options(const struct daemon *daemon, const struct member
     if (r)
         return r;
     if (metrics && !runs_anyway && !host_port_parse(metrics, &endpoint))
-        return error_set(err, EINVAL, "--metrics: invalid address '%s': expected HOST:PORT",
+        return error_set(err, EINVAL, "invalid address '%s' for --metrics: expected HOST:PORT",
                          metrics);
     if (!runs_anyway)
         r = check_web(daemon, o, err);

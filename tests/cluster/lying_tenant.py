@@ -127,7 +127,7 @@ def methods():
                     assert lie == other["uuid"] or path == "/v1/audit" or other["uuid"] not in [
                         one.get("uuid") for part in answer.values() if isinstance(part, list)
                         for one in part if isinstance(one, dict)], (path, name, lie)
-                elif "and is not allowed to call" in answer["detail"]:
+                elif "of tenant" in answer["detail"] and "not allowed to perform" in answer["detail"]:
                     break  # before ferryd looks at the parameters
     assert {("post", "/v1/machines"), ("post", "/v1/tokens"), ("get", "/v1/machines")} <= served, served
     assert protected() == before
@@ -164,7 +164,7 @@ def canaries():
     for name in "broken", "stranded", "large":
         check("clone", request("apart", "POST", f"/v1/machines/{name}/clone")[1])
 
-    for mistake, words in (({"name": "large"}, "'large' already exists"), ({"image": "nothing"}, "image 'nothing' not found"),
+    for mistake, words in (({"name": "large"}, "'large' already exists"), ({"image": "nothing"}, "no image named 'nothing'"),
                            ({"ssh_keys": ["x"]}, "key"), ({"user": "a b"}, "a b"), ({"pool": "a/b"}, "pool name"),
                            ({"description": {"cpus": "x"}}, "cpus"), ({"placement": {"typo": 1}}, "typo")):
         answer = request("apart", "POST", "/v1/machines", truth("/v1/machines") | mistake)[1]

@@ -43,7 +43,7 @@ require "a disk is imported" import new near:import.img,size="$(stat -c %s "$wor
 check "another host doesn't replace it with an empty one" refuses "not found on host 'h1'" on 1 set new --host h1
 check "another machine can't write to it" refuses "would corrupt a disk used by 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
 import late near:late.img,size=1M && truncate -s 1M "$work/near1/late.img" "$work/near2/late.img"
-check "a first start looks for disks that were copied later" refuses "another copy" on 1 start late
+check "a first start looks for disks that were copied later" refuses "found on both" on 1 start late
 quiet on 1 vm delete late --wait && rm "$work"/near?/late.img
 quiet on 1 backup schedule new --every day --at "$(date -d +12hours +%R)" --to "$nas"
 check "a schedule backs it up" eval 'await nothing_is_due && await has_backups new 1'
@@ -174,7 +174,7 @@ check "a named local disk might be on the lost host" refuses "with --host" on 1 
 mixed=$(machine_field mixed uuid)
 quiet on 1 vm delete mixed --wait
 says "the deletion of a local disk waits for its host" 0 "*h2*" machine_field "$mixed" pending_cleanup
-says "a silent host isn't enough" 1 "*may still be recovered*host 'h2'*" on 1 vm backup restore db --from "$nas"
+says "a silent host isn't enough" 1 "*host 'h2'*may have newer data*" on 1 vm backup restore db --from "$nas"
 quiet on 1 cluster declare-dead h2 --yes 2>/dev/null
 says "after the declaration, the machine starts from its backup" 0 "*disk2 isn't in the backup*'data:db-*' will be detached*" \
     on 1 vm backup restore db --from "$nas"

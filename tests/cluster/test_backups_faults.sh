@@ -101,12 +101,12 @@ check "it doesn't learn where operators keep backups" eval '! as ada cluster api
 check "it restores a copy" quiet as ada backup restore box --name copy
 check "with a new seed" grep -aq "$(machine_field acme/copy uuid)" "$(disk_of acme/copy 1)"
 check "which has the original's user data" grep -q own-script "$(disk_of acme/copy 1)"
-says "within its quota" 1 "*quota exceeded for tenant 'acme' (disk*" as ada backup restore box --name third
+says "within its quota" 1 "*tenant 'acme' would exceed its disk quota*" as ada backup restore box --name third
 truncate -s 6M "$work/cd"
 quiet alone run --kernel "$guest" --append test=idle --memory 32M --disk "$work/cd,ro,format=raw" --name cd -d
 quiet alone kill cd
 quiet alone backup cd --to "$work/acme" --password-file "$work/password" 2>/dev/null
-says "which counts read-only disks" 1 "*quota exceeded for tenant 'acme' (disk*" as ada backup restore cd --pool near
+says "which counts read-only disks" 1 "*tenant 'acme' would exceed its disk quota*" as ada backup restore cd --pool near
 quiet on 1 cluster undrain h1
 check "a restored machine migrates with its local disks" quiet on 1 vm migrate acme/copy --wait
 

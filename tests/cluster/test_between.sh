@@ -65,7 +65,7 @@ check "nor to one that hasn't agreed" is_refused "doesn't accept machines"
 check "which has that in its audit" sh -c "'$ferry' cluster audit --runtime-dir '$work/run2' | grep -q 'berlin.*arrival.offer.*refused'"
 agree 2 berlin far
 on 2 cluster tenant set berlin --disk 8M >/dev/null
-check "nor beyond the limits of its tenant there" is_refused "quota exceeded for tenant 'berlin' (disk"
+check "nor beyond the limits of its tenant there" is_refused "tenant 'berlin' would exceed its disk quota"
 on 2 cluster tenant set berlin --disk 1G --accept-pool other >/dev/null
 check "nor to a pool that no host has" is_refused "no host in the destination cluster"
 agree 2 berlin far
@@ -105,8 +105,8 @@ paths_are_own() {
         '.description | .kernel == "/kernels/shadow" and (.disks[0] | (.path | test("^far:evil-.{8}/disk$")) and .base == null)' >/dev/null
 }
 check "paris chooses all paths itself" paths_are_own
-check "a decision needs the ticket" refuses "offer not found" in_berlin cluster api arrival.commit name=evil ticket=guess
-check "berlin's certificate changes nothing else" refuses "is not allowed to call" in_berlin vm delete evil
+check "a decision needs the ticket" refuses "no matching incoming migration" in_berlin cluster api arrival.commit name=evil ticket=guess
+check "berlin's certificate changes nothing else" refuses "is not allowed to perform" in_berlin vm delete evil
 check "berlin withdraws its offer" quiet in_berlin cluster api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
 check "which leaves nothing" await is_empty 2
 agree 2 berlin far
@@ -160,7 +160,7 @@ owners_are() { [ "$(machine_field "$1" host 1) $(machine_field "berlin/$1" host 
 check "without the link, each cluster leaves a machine to the other" await owners_are goes "paris: berlin:"
 check "and the second one" await owners_are stays "paris: berlin:"
 check "and the third" await owners_are forced "paris: berlin:"
-check "berlin doesn't take it back by itself" refuses "may already be running in 'paris:'" on 1 vm migrate goes --cancel
+check "berlin doesn't take it back by itself" refuses "cluster 'paris:' .* may already be running" on 1 vm migrate goes --cancel
 on 2 vm delete --no-wait berlin/forced >/dev/null
 check "but an operator can" quiet on 1 vm migrate forced --cancel --force
 on 2 vm stop --no-wait berlin/stays >/dev/null

@@ -90,7 +90,7 @@ check "and has waited for that" test "$(counts)" = "2 1 0"
 quiet on 1 set c --host h1 --away label:noisy
 says "set warns of the rule that it violates" 0 "*warning: 'c' violates*" on 1 set a --any-host --label noisy
 check "the status reports the violated rule" await status_warns "'c' violates a placement rule: it must run away from 'a'"
-check "a restart is refused if no host would fit afterwards" refuses "would fail to restart: no host fits" on 1 restart c
+check "a restart is refused if no host would fit afterwards" refuses "cannot restart 'c': no host fits" on 1 restart c
 check "and the machine runs on" machine_is c running
 check "no machine ran twice" check_traces
 finish

@@ -161,10 +161,10 @@ quiet store_as 1 del ferry/hosts/future
 check "has no snapshot" refuses "permission denied" host4 snapshot "$work/snapshot"
 check "removes no member" refuses "permission denied" host4 members remove h1
 said_where() {
-    refuses "is a client host.*on a store member" on 4 cluster "$@"
+    refuses "is a client host.*on a member host" on 4 cluster "$@"
 }
 check "what members do is refused there" said_where token
-check "or from where the store lets it" refuses "certificate belongs to a client host" on 4 cluster backup "$work/saved"
+check "or from where the store lets it" refuses "requires the certificate.*member hosts" on 4 cluster backup "$work/saved"
 check "the refusal doesn't advise that a member leaves" refuses "cluster remove h4" on 4 cluster leave
 check "also to drain others" said_where drain h1
 check "itself it may drain" quiet on 4 cluster drain h4
@@ -173,7 +173,7 @@ drained() {
 }
 check "then its machine leaves" await drained
 quiet on 4 cluster undrain h4
-check "it can't be made a voter, and the error says how it could be" refuses "no copy of the store's log.*drain it" on 1 cluster voter add h4
+check "it can't be made a voter, and the error says how it could be" refuses "joined as a client.*drain it" on 1 cluster voter add h4
 lines() { # what its certificate allows at a member's port for clients
     cp "$work/data4/tls/host.pem" "$work/data4/tls/cert.pem"
     cp "$work/data4/tls/host.key" "$work/data4/tls/key.pem"

@@ -52,7 +52,7 @@ quiet on 1 cluster tenant set acme --cpus 4 --disk 1G
 quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
 echo '#!/bin/own-script' >"$work/user-data"
 require "a tenant has a machine" create box idle --user-data "$work/user-data" --tenant acme --image own --pool data --disk-size 2M --net none
-says "100 clones don't fit into its quota" 1 "*100 clones*quota exceeded for tenant 'acme' (vCPUs*" as ada clone box -n 100
+says "100 clones don't fit into its quota" 1 "*100 clones*tenant 'acme' would exceed its vCPU quota*" as ada clone box -n 100
 check "so none is made" eval 'has_machines box && has_no_templates'
 says "an operator names the machine with its tenant" 0 "*acme/box-1*" on 2 clone acme/box
 check "the clone has the original's data" cmp "$(disk_of acme/box)" "$(disk_of acme/box-1)"
@@ -68,7 +68,7 @@ for i in 1 2 3 4 5 6; do
 done
 wait $clients
 invariant "of six simultaneous requests, two fit" has_machines "box box-1 box-2 box-3"
-check "the others name the limit" test "$(cat "$work"/race? | grep -c 'quota exceeded for tenant')" = 4
+check "the others name the limit" test "$(cat "$work"/race? | grep -c 'would exceed its .* quota')" = 4
 quiet on 1 vm kill acme/box acme/box-1 acme/box-2 acme/box-3
 says "the tenant clones a stopped machine" 0 "cold" as ada clone box --name cold
 check "no template is left" has_no_templates

@@ -16,7 +16,7 @@ on 1 clone acme/a -n 100 >"$work/first" 2>&1 &
 first=$!
 on 2 clone acme/b -n 100 >"$work/second" 2>&1
 wait $first
-check "at least one request meets the limit" grep -q "quota exceeded for tenant" "$work/first" "$work/second"
+check "at least one request meets the limit" grep -q "would exceed its .* quota" "$work/first" "$work/second"
 made=$(cat "$work/first" "$work/second" | grep -c '^acme/')
 invariant "and leaves no clone" test "$(count '.state != "deleting"')" = $((made + 2))
 [ "$made" = 100 ] || check "alone, a request fits" quiet on 1 clone acme/a -n 100 --name c

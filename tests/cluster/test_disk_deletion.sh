@@ -21,7 +21,7 @@ require "a machine has five volumes" create old --host h1 --wait --disk all:1M -
 quiet on 1 kill old
 written=$(volume old 0) linked=$(volume old 1) base=$(volume old 2) lent=$(volume old 3) unused=$(volume old 4)
 create new --stopped --disk "all:$written"
-check "it isn't deleted with a disk that another machine has got" refuses "'new' uses a disk" on 1 vm delete old
+check "it isn't deleted with a disk that another machine has got" refuses "'new' uses one of its disks" on 1 vm delete old
 quiet on 1 vm delete new --wait
 ln -s "all/$linked" "$work/link"
 require "other machines name its volumes by other paths" create new --host h1 --stopped --disk "$work/all/$written"
@@ -77,12 +77,12 @@ check "a missing file is rejected" refuses "file not found" try x --disk own:typ
 check "even if a host other than the chosen one has it" refuses "not found on host 'h1'" try x --disk own:cd.iso,ro --host h1
 check "a qcow2 image is recognized by its contents" refuses qcow2 try x --disk own:cow.img
 check "unless it's declared raw" create cow --disk own:cow.img,format=raw --stopped
-check "set creates no empty disk in place of another host's" refuses "it's on host 'h1'" on 1 set erp --disk own:first.img,size=1M
+check "set creates no empty disk in place of another host's" refuses "found on both 'h1'" on 1 set erp --disk own:first.img,size=1M
 create heir --host h1 --wait && quiet on 1 kill erp heir && quiet on 1 set erp --remove disk0 && rm "$work/own2/erp.img.epoch"
 check "another machine takes over a released disk" eval 'quiet on 1 set heir --host h2 --disk own:erp.img && quiet on 1 start heir'
 says "on the host that has it" 0 h2 machine_field heir host
 truncate -s 1M "$work/split2/db.img"
-check "a pool that only claims to be shared needs --host" refuses "contents differ between hosts" try x --disk split:db.img,size=1M
+check "a pool that only claims to be shared needs --host" refuses "hosts see different files" try x --disk split:db.img,size=1M
 require "a machine ran in that pool" create db --disk split:db.img --host h2 --wait
 quiet on 1 kill db && quiet on 1 set db --any-host
 check "a new file doesn't move it away from its disk" refuses "is on 'h2'" on 1 set db --disk own:first.img,ro

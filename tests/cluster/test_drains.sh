@@ -47,7 +47,7 @@ rm -f "$work"/near3/web.img*
 
 require "another migration is under way" migrate_until agent-before-switching
 sent=$(grep -c ": migrating to 'h3'" "$work/log2")
-check "a drain of its target waits for it" refuses "confirm that host 'h3' is empty" on 1 cluster drain h3 --wait --timeout 1s
+check "a drain of its target waits for it" refuses "waiting for host 'h3' to drain" on 1 cluster drain h3 --wait --timeout 1s
 ferryd_continue 2
 check "and cancels it" quiet on 1 cluster drain h3 --wait
 check "so the machine stays where it was" await is_resumed

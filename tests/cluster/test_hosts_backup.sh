@@ -43,7 +43,7 @@ sleep 4
 check "the host of the old cluster isn't let in" test "$(on 1 cluster hosts --format json | jq -c '[.[].state]')" = '["alive","unreported"]'
 check "it is missing, and the status shows that" test "$(on 1 cluster status --format json | jq -c .unreported)" = '["h2"]'
 check "a client that followed events learns that it missed some" refuses "events from that revision are no longer available" on 1 vm events --once --since "$((since + 5))"
-check "a missing host isn't removed" refuses "hasn't rejoined since the restore" on 1 cluster remove h2
+check "a missing host isn't removed" refuses "hasn't rejoined since the cluster was restored" on 1 cluster remove h2
 check "machines wait for a person's word" test "$(machine_field a host)$(machine_field p host)" = ""
 check "its last host is known, because its disks may be there" test "$(last_host a)" = "$home"
 check "which can be given after a lease" await on 1 cluster release --yes

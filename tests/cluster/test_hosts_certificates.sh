@@ -48,13 +48,13 @@ check "but not with the old one" await refuses "TLS" as "$work/old2" 1
 # ---- errors name the real cause ----
 
 ip netns exec "$net-1" nft add rule inet cut in ip saddr "$subnet.2" tcp dport 7001 reject with tcp reset
-says "a leader that can't be reached isn't a lost majority" 1 "*reach the store leader*$subnet.1:7001*refused*" on 2 vm ls
+says "a leader that can't be reached isn't a lost majority" 1 "*$subnet.1:7001*refused*the leader is unreachable*" on 2 vm ls
 heal
 ferryd_kill 2
 cp "$work/old2/host.pem" "$work/data2/tls/host.pem"
 ferryd_start 2
-check "the status names a certificate that has expired" await status_warns "host 'h2' is .*certificate was rejected: it's valid from"
-check "and so does its own host" await refuses "this host's certificate expired" on 2 cluster status
+check "the status names a certificate that has expired" await status_warns "host 'h2' is .*certificate is valid from"
+check "and so does its own host" await refuses "this host's certificate, which expired" on 2 cluster status
 echo "127.0.1.1 new" >"$work/hosts"
 says "a new host doesn't listen at a name that means loopback" 1 "*'new' resolves to the loopback address 127.0.1.1*" \
     unshare --mount sh -c 'mount --bind "$0" /etc/hosts && exec timeout 60 "$@"' "$work/hosts" "$ferryd" --data "$work/new" \

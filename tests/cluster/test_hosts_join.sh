@@ -47,7 +47,7 @@ token=$(on 1 cluster token --quiet)
 wrong=$(echo "$token" | tr 0-9a-f 1-9a-f0)
 secret=${token%.*}
 # The token has the fingerprint of another CA: the host sends nothing to the member that answers.
-check "a token of another cluster goes nowhere" refuses "TLS.*the peer's certificate was rejected" \
+check "a token of another cluster goes nowhere" refuses "TLS.*certificate.*untrusted CA" \
     on 2 cluster join "$secret.${wrong#*.}@$(member_address 1)"
 for command in release clients "drain h1" "voter add h1"; do
     # shellcheck disable=SC2086
@@ -75,7 +75,7 @@ crowd_end
 if command -v openssl >/dev/null; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other \
         -keyout "$work/other.key" -out "$work/other.pem" 2>/dev/null
-    check "a certificate of another CA isn't let in" refuses "permission denied: the certificate" \
+    check "a certificate of another CA isn't let in" refuses "permission denied.*requires the certificate" \
         ip netns exec "$net-4" "$ferry" cluster store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
         "$work/other.pem" --tls-key "$work/other.key" --tls-ca "$work/data1/tls/ca.pem"
 fi

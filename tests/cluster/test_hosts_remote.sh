@@ -67,12 +67,12 @@ refused() { # WHY HOST OPTION...
     quiet far "$work/alice" vm delete spy --wait
     return $result
 }
-check "no file of a host as its kernel" refused "isn't available to the operator role on this host. Allow it in ferryd.conf: host-dir = operator=" \
+check "no file of a host as its kernel" refused "isn't accessible by the operator role on this host. Allow it in ferryd.conf: host-dir = operator=" \
     h1 --kernel "$guest"
-check "nor the CA's key as its initrd" refused "isn't available.* to the operator role" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
+check "nor the CA's key as its initrd" refused "isn't .*ble by the operator role" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "also if the host offers a directory above it" refused "Operation not permitted" \
     h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
-check "nor a disk outside of it" refused "isn't available for writing" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
+check "nor a disk outside of it" refused "isn't writable" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
 ln -s "$work/data2/tls/ca.key" "$work/offered/link"
 check "a link leads nowhere" refused "symbolic link" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
 check "nor the hosts' addresses for its guest" refused "only an administrator" h1 --kernel "$work/offered/guest" --net user,allow=host
@@ -85,7 +85,7 @@ check "what they offer can be used" runs_offered
 check "the record doesn't take it for a local user's" test "$(machine_field mine origins)" = "{}"
 quiet far "$work/alice" vm stop mine --wait
 restores() {
-    refuses "isn't available.* to the operator role" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
+    refuses "isn't .*ble by the operator role" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
 }
 check "a snapshot is such a file, too" restores
 quiet far "$work/alice" vm delete mine --wait
@@ -121,10 +121,10 @@ no_sense() {
 }
 check "and so is garbage" no_sense
 no_certificate() {
-    raw 1 </dev/null | grep -q '"refused".*no certificate .* this cluster'
+    raw 1 </dev/null | grep -q '"refused".*certificate .*wasn.t issued by this cluster'
 }
 check "without a certificate one gets nothing" no_certificate
-check "it reads no store" refuses "permission denied: .*isn't a host certificate" hub "$ferry" cluster store get a \
+check "it reads no store" refuses "permission denied.*certificate.*member hosts" hub "$ferry" cluster store get a \
     --store "$(member_address 1)" --timeout 3s --tls-cert "$work/alice/cert.pem" --tls-key \
     "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem"
 as_member() { # a whole ferryd that has the client's certificate in place of a host's
@@ -136,20 +136,20 @@ check "it becomes no member" refuses "token is invalid" as_member
 told_at_members_port() {
     refuses "TLS" hub "$ferry" cluster store get a --store 10.77.0.1:7000 --timeout 3s --tls-cert "$work/alice/cert.pem" \
         --tls-key "$work/alice/key.pem" --tls-ca "$work/alice/ca.pem" &&
-        grep -q "peer connection from 10.77.0.254:.*got a client certificate" "$work/log1"
+        grep -q "peer connection from 10.77.0.254:.*is a client certificate" "$work/log1"
 }
 check "it doesn't get in at the port for members, whose log says why" await told_at_members_port
 
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 check "a certificate may be for looking only" quiet far "$work/bob" vm ls
-check "then nothing is changed by it" refuses "is not allowed to call" far "$work/bob" cluster drain h2
+check "then nothing is changed by it" refuses "is not allowed to perform" far "$work/bob" cluster drain h2
 
 # Unknown certificates.
 mkdir "$work/other"
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=alice \
     -keyout "$work/other/key.pem" -out "$work/other/cert.pem" 2>/dev/null
 cp "$work/alice/ca.pem" "$work/alice/addresses" "$work/other"
-check "a certificate of another CA is turned away" refuses "no certificate .* this cluster" far "$work/other" vm ls
+check "a certificate of another CA is turned away" refuses "certificate .*wasn't issued by this cluster" far "$work/other" vm ls
 cp -r "$work/alice" "$work/mistaken"
 cp "$work/other/cert.pem" "$work/mistaken/ca.pem"
 check "and a cluster of another CA isn't spoken with" refuses "untrusted CA" far "$work/mistaken" vm ls
@@ -235,7 +235,7 @@ removed() {
 }
 check "the host is removed" await removed
 worthless() { # HOST-ASKED
-    refuses "permission denied: the certificate" stolen "$1"
+    refuses "permission denied.*requires the certificate" stolen "$1"
 }
 check "then its certificate is worth nothing" await worthless 1
 check "at any host" await worthless 2

@@ -32,7 +32,7 @@ check "of three all are" await roles_are "h1 h2 h3"
 add_host 4
 check "a fourth learns" await status_says "h4: learner"
 check "it isn't made a voter alone" refuses "would have 4 voters" on 1 cluster voter add h4
-check "nor is an unknown one" refuses "host 'h9' is not a store member" on 1 cluster voter replace h1 h9
+check "nor is an unknown one" refuses "host 'h9' is not a cluster member" on 1 cluster voter replace h1 h9
 check "nor are all dismissed" refuses "at least one voter" on 1 cluster voter remove h1 h2 h3
 
 check "a voter is replaced" on 1 cluster voter replace h2 h4

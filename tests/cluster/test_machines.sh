@@ -67,7 +67,7 @@ unwanted_stops() { on "$other" vm stop --no-wait unwanted >/dev/null 2>&1; }
 await unwanted_stops
 check "a lost host's machine runs elsewhere" await machine_runs_off "$name" "h$lost" "$other"
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
-check "a lost host that may run machines without a deadline isn't removed" refuses "has no deadline" on "$other" cluster remove "h$lost"
+check "a lost host that may run machines without a deadline isn't removed" refuses "doesn't stop when its host loses contact" on "$other" cluster remove "h$lost"
 on "$other" cluster declare-dead "h$lost" --yes >/dev/null 2>&1
 check "one that isn't wanted any more is shown as stopped" await machine_is unwanted stopped "$other"
 on "$other" vm delete --no-wait unwanted >/dev/null
@@ -162,7 +162,7 @@ has_event() { on "$ask" vm events --since 1 --once | grep -q "duplicate of host 
 check "and there is an event" has_event
 # A disk that was moved, or copied, to other hardware.
 ferryd_kill 4
-elsewhere() { on 4 cluster status 2>&1 | grep -q "belongs to another system"; }
+elsewhere() { on 4 cluster status 2>&1 | grep -q "moved from another system"; }
 if grep -qs . /sys/class/dmi/id/product_uuid /etc/machine-id; then
     sed -Ei 's/^(dmi|machine) .+/\1 0123456789abcdef/' "$work/data4/computer"
     ferryd_start 4 --name "h$twice"

@@ -24,7 +24,7 @@ far_log() { # CLIENT
 }
 check "also to a client that is no host" far_log alice
 check "and to one that may only read" far_log bob
-check "which gets no console" refuses "not allowed to call vm.console.connect" far bob vm console web
+check "which gets no console" refuses "not allowed to perform.*vm.console.connect" far bob vm console web
 check "the host says what slows it down" sh -c "'$ferry' why web --interval 100ms --runtime-dir '$work/run1' | grep -q ."
 far_why() {
     far bob why web --interval 100ms --format json | jq -e '.findings | length > 0' >/dev/null
@@ -49,7 +49,7 @@ strange() { # WHAT
     echo "{\"machine\":\"$1\",\"what\":\"log\"}" |
         hub "tests/cluster/tls_lines.py" "$(member_address 2)" ferry-stream/1 "$work/alice" | grep -q "$2"
 }
-check "so is one of another machine" strange 00000000-0000-4000-8000-000000000000 "not found on this host"
+check "so is one of another machine" strange 00000000-0000-4000-8000-000000000000 "not found. It may have moved"
 check "or of a path" strange ../../etc invalid-request
 check "the host's log names the reader" await grep -q "client 'alice' at .*: console of $uuid" "$work/log2"
 on 2 cluster client-revoke alice >/dev/null

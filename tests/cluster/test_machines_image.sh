@@ -115,7 +115,7 @@ ask_ferryd "{\"name\": \"curious\", \"image\": \"test:1\", \"start\": false,
     \"description\": {\"memory\": 67108864, \"disks\": [{\"path\": \"$web/test.qcow2\"}]}}"
 check "the answer doesn't say what a file of the host is" grep -q '"uuid"' "$work/output"
 ask_ferryd '{"name": "bad", "image": "none:1"}'
-check "an unknown image is an error with the reason" grep -q "image 'none:1' not found" "$work/output"
+check "an unknown image is an error with the reason" grep -q "no image named 'none:1'" "$work/output"
 ask_ferryd '{"name": "bad", "description": {"cpus": 1, "memory": 67108864}, "user": "anna"}'
 check "users are for images" grep -q "requires .*image" "$work/output"
 on 1 vm delete api --wait >/dev/null
@@ -242,7 +242,7 @@ for i in 1 2 3; do echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$wor
 start_server
 require "a machine with firmware is created" hub env XDG_CONFIG_HOME="$work/config" FERRY_IMAGE_DIR="$work/images" \
     "$ferry" vm create slow --image test:1 --memory 64M --net none --runtime-dir "$work/run$ask"
-check "a host whose KVM can't run the image says so" await why slow "emulates ring 0" "$ask"
+check "a host whose KVM can't run the image says so" await why slow "lacks full hardware acceleration" "$ask"
 check "before it makes the disk" not test -e "$(directory slow)/disk"
 
 check "no machine ran twice" check_traces

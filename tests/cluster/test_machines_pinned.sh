@@ -121,7 +121,7 @@ if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # an offline migration doesn't r
             '{kernel: null, append: null, firmware: "uefi", firmware_vars: $file, memory: 134217728, force: true}')"
     }
     use_variables "$own/vars"
-    says "a pinned variable store isn't copied" 1 "*isn't the same file*" on 1 migrate uefi h1 --offline
+    says "a pinned variable store isn't copied" 1 "*must be on storage shared*" on 1 migrate uefi h1 --offline
     use_variables "$work/vars"
     check "but one that both hosts reach migrates" await quiet on 1 migrate uefi h1 --offline
 fi
@@ -154,7 +154,7 @@ quiet on 1 kill guarded
 
 # ---- the loss of the host ----
 power_off 2
-check "the host isn't removed with a machine's only disk" await refuses "only host with the disks.*'alone'" on 1 cluster remove h2
+check "the host isn't removed with a machine's only disk" await refuses "disks.*only on host.*'alone'" on 1 cluster remove h2
 quiet on 1 cluster declare-dead h2 --yes
 require "until it's declared dead" on 1 cluster remove h2
 check "the stopped machine is stuck" await status_warns "'alone' is stuck: only the lost host 'h2' had"

@@ -37,10 +37,10 @@ on 1 vm create grows --wait --kernel "$guest" --append test=idle --memory 32M --
 truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:added", base: "data:origin"'
 rm "$work/pool/origin"
-check "a restart needs the base of a new disk" refuses "would fail to restart.*origin" on 1 restart grows
+check "a restart needs the base of a new disk" refuses "cannot restart.*origin" on 1 restart grows
 truncate -s 1M "$work/pool/origin"
 add_next_disk grows 'path: "data:nowhere/added", base: "data:origin"'
-check "and its directory" refuses "would fail to restart.*nowhere" on 1 restart grows
+check "and its directory" refuses "cannot restart.*nowhere" on 1 restart grows
 quiet on 1 vm delete grows --wait
 
 # A machine takes its disks along, while it writes to them and compares all that it has written.
@@ -75,14 +75,14 @@ await on 1 vm declare-dead roams --yes
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: its disks are only on host 'h2'" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
-check "nor is that host removed, although the machine is stopped" refuses "only host with the disks.*'roams'" on 1 cluster remove h2
+check "nor is that host removed, although the machine is stopped" refuses "disks.*only on host.*'roams'" on 1 cluster remove h2
 check "nor does its drain succeed" refuses "roams: its files can't be moved off 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
 on 1 vm start --no-wait roams >"$work/output" 2>&1
 host_boot 2
 check "it continues with its own disk" await machine_is roams running
 invariant "where it was" works_on h2
-check "it doesn't migrate offline while it runs" refuses "isn't stopped" on 1 vm migrate roams --offline
+check "it doesn't migrate offline while it runs" refuses "requires 'roams' to be stopped" on 1 vm migrate roams --offline
 on 1 vm delete roams --wait >"$work/output" 2>&1
 has_no_copies() { [ "$(copies)" = 'near?/roams-????????' ]; }
 check "its deletion removes both copies" await has_no_copies
@@ -109,7 +109,7 @@ on 1 vm set still --any-host >"$work/output" 2>&1
 on 1 cluster api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
 check "it needs --offline to migrate" refuses "isn't running.*--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
-check "which fails if a file is in the way" refuses "'still.img' .*exists.*Rename it; 'still' is still on 'h2'" \
+check "which fails if a file is in the way" refuses "'still.img' .*exists.*Rename it.*'still' remains .* on 'h2'" \
     on 1 vm migrate still --offline --to h1 --wait
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"
@@ -156,7 +156,7 @@ if lvm_works; then
     check "a second disk of the machine" on 1 vm set db --disk fast:4M
     check "is a volume, too" has_volumes "/dev/$group" db 2
     add_next_disk db 'path: "fast:db-0123abcd", size: 1073741824'
-    check "a restart needs space for a new volume" refuses "would fail to restart.*insufficient free space" on 1 restart db
+    check "a restart needs space for a new volume" refuses "cannot restart.*insufficient free space" on 1 restart db
     check "it is deleted with its volumes" on 1 vm delete db --wait
     check "which frees their space" await has_volumes "/dev/$group" db 0
 fi

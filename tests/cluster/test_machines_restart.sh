@@ -45,7 +45,7 @@ check "it gets another one" quiet on 1 set plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
 lacks_disk1() { ! on 1 info plugged | grep ^disk1; }
 quiet on 1 pause plugged
-check "a paused guest doesn't release a disk" refuses "as soon as the guest releases it" on 1 set plugged --remove disk1 --timeout 100ms
+check "a paused guest doesn't release a disk" refuses "will be removed once .* releases it" on 1 set plugged --remove disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
 check "that doesn't prevent a restart" test "$(on 1 cluster api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
@@ -64,11 +64,11 @@ truncate -s 1M "$work/near1/second.img"
 require "a machine has two local disks" create taker --disk near:1M --disk near:second.img
 require "it leaves one on another host" eval 'quiet on 1 migrate taker h2 && quiet on 1 set taker --remove disk1 && quiet on 1 migrate taker h1'
 add_next_disk taker 'path: "near:second.img"'
-says "a restart refuses that disk's old copy" 1 "*would fail to restart*stale or incomplete copy*" on 1 restart taker
+says "a restart refuses that disk's old copy" 1 "*cannot restart*stale or incomplete copy*" on 1 restart taker
 quiet on 1 vm set taker --remove disk1
 epoch=$(ls "$work"/near1/taker-*.epoch)
 cp "$epoch" "$work/epoch" && tr '\0-\377' x <"$work/epoch" >"$epoch"
-says "and a damaged record of a disk's owner" 1 "*would fail to restart*is corrupt*" on 1 restart taker
+says "and a damaged record of a disk's owner" 1 "*cannot restart*is corrupt*" on 1 restart taker
 cat "$work/epoch" >"$epoch"
 check "and the machine runs on" test "$(machine_field taker state)" = running
 delete taker
@@ -79,7 +79,7 @@ require "a machine has no overlay yet" create based --disk data:1M
 says "a qcow2 file isn't plugged in as a base" 1 "*base.qcow2*must be raw*" on 1 set based --disk data:new.img,base=data:base.qcow2
 check "unless it is called raw" quiet on 1 set based --disk data:raw.img,base=data:base.qcow2,format=raw
 add_next_disk based 'path: "data:new.img", base: "data:base.qcow2"'
-says "a restart refuses such a base" 1 "*would fail to restart*must be raw*" on 1 restart based
+says "a restart refuses such a base" 1 "*cannot restart*must be raw*" on 1 restart based
 says "and so does a start" 1 "*must be raw*" eval 'on 1 kill based && on 1 start based --timeout 10s'
 says "a migration to its own host doesn't say that it runs" 0 "*'based' is already on 'h1'*state: [fs]*" \
     eval 'quiet on 1 stop based && quiet on 1 set based --host h1 && quiet on 1 start based --no-wait &&
@@ -91,8 +91,8 @@ delete based
 head -c 1M /dev/urandom >"$work/pool/only.img"
 require "a machine has a disk" create only --disk data:only.img,format=raw
 rm "$work/pool/only.img"
-says "after its deletion, a stop is refused" 1 "*'only' was left running*disk0*only copy*ferry backup only*" on 2 stop only
-says "and so is a restart" 1 "*'only' was left running*disk0*only copy*" on 1 restart only
+says "after its deletion, a stop is refused" 1 "*losing data from 'only'*disk0*only copy*ferry backup only*" on 2 stop only
+says "and so is a restart" 1 "*losing data from 'only'*disk0*only copy*" on 1 restart only
 require "the API accepts a stop" quiet on 1 cluster api vm.stop name=only
 keeps_its_disk() { on 1 vm show "$1" | grep -q "only copy of a deleted disk"; }
 check "but the machine keeps the disk, and says so" await keeps_its_disk only
@@ -114,12 +114,12 @@ if in_host1 mount -t tmpfs -o size=16M tmpfs "$work/near1"; then
     check "a snapshot fits" quiet on 1 snapshot large one --disks-only
     check "but not its restore" refuses "the restore needs 6 MiB" on 1 restore large one --yes
     in_host1 dd if=/dev/zero of="$work/near1/filler" bs=1M count=16 status=none 2>/dev/null
-    check "a restart needs some space, too" refuses "would fail to restart" on 1 restart large
+    check "a restart needs some space, too" refuses "cannot restart" on 1 restart large
     check "so the machine runs on" machine_is large running
 fi
 
 # ---- the host has just died ----
 require "a machine runs on the second host" quiet on 1 vm create last --wait --kernel "$guest" --append test=idle --memory 32M --host h2
 power_off 2
-says "a restart doesn't say that it runs" 1 "*'last' was left unchanged*trial start on host 'h2'*" on 1 restart last
+says "a restart doesn't say that it runs" 1 "*cannot restart 'last': *trial start on host 'h2'*" on 1 restart last
 finish

@@ -30,7 +30,7 @@ check "a screenshot on another host" quiet on $other vm screenshot web "$work/ho
 check "is complete" is_black "$work/host.ppm"
 check "also that of a client" quiet far alice screenshot web "$work/client.ppm"
 check "is complete" is_black "$work/client.ppm"
-check "keys reach the machine" refuses "stopped accepting input after 0" far alice type web secret --timeout 1
+check "keys reach the machine" refuses "isn't accepting input (0" far alice type web secret --timeout 1
 check "also by the API" test "$(far alice cluster api vm.type name=web text=secret --format json | jq -r .rest)" = secret
 type_once() { far alice cluster api vm.type name=web text=hunter2 request=login --format json | jq -r .rest; }
 check "a repeated request gets the same answer" test "$(type_once) $(type_once)" = "hunter2 hunter2"

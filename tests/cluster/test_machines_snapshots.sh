@@ -125,14 +125,14 @@ add_next_disk roams 'path: "near:later.img", size: 1048576'
 check "a disk that the next start creates doesn't prevent a restart" quiet on 1 restart roams
 says "a missing disk is rejected" 1 "*typo.img': file not found on host 'h2'*" on 1 set roams --disk near:typo.img
 truncate -s 1M "$work/near2/typo.img" && add_next_disk roams 'path: "near:typo.img"' && rm "$work/near2/typo.img"
-check "a missing disk for the next start prevents a restart" refuses "would fail to restart: on host 'h2': .*typo.img" on 1 restart roams
+check "a missing disk for the next start prevents a restart" refuses "cannot restart 'roams' on host 'h2': .*typo.img" on 1 restart roams
 quiet on 1 set roams --remove disk2
 mv "$work/near2/later.img" "$work/later.img"
-check "so does a disk that was deleted" refuses "would fail to restart: .*later.img" on 2 restart roams
+check "so does a disk that was deleted" refuses "cannot restart .*later.img" on 2 restart roams
 check "and the machine runs on" machine_is roams running
 edit_next_disks roams 'del(.[1])'
 quiet on 1 set roams --numa-node 63
-check "so does a NUMA node that the host lacks" refuses "would fail to restart: .*node 63 doesn't exist" on 1 restart roams
+check "so does a NUMA node that the host lacks" refuses "cannot restart .*node 63 doesn't exist" on 1 restart roams
 quiet on 1 set roams --remove numa-node
 check "without these, it restarts" quiet on 1 restart roams
 rm -f "$work"/near2/later.img*
@@ -149,7 +149,7 @@ rm -f "$work"/near1/there.img*
 quiet on 1 cluster tenant set acme --cpus 2
 quiet on 1 vm create over --tenant acme --wait --kernel "$guest" --append test=idle --memory 32M --cpus 2
 quiet on 1 cluster tenant set acme --cpus 1
-check "a restart must fit the tenant's limits" refuses "quota exceeded for tenant 'acme' (vCPUs" on 1 restart acme/over --timeout 1s
+check "a restart must fit the tenant's limits" refuses "tenant 'acme' would exceed its vCPU quota" on 1 restart acme/over --timeout 1s
 quiet on 1 vm delete acme/over --wait
 
 # The disks have changed since the snapshot.
@@ -160,10 +160,10 @@ quiet on 1 snapshot varies old --disks-only # with memory, pending changes would
 epoch=$(machine_field varies epoch)
 own=$(find "$work/pool" -maxdepth 1 -name "varies-????????" -size 1024k)
 mv "$own" "$work/away" && cp "$work/away" "$own"
-check "a restart doesn't drop a disk whose path another file has taken" refuses "no longer the file" on 1 restart varies --timeout 1s
-check "nor does a restore overwrite that file" refuses "no longer the file" on 1 restore varies old --yes
+check "a restart doesn't drop a disk whose path another file has taken" refuses "moved or replaced while in use" on 1 restart varies --timeout 1s
+check "nor does a restore overwrite that file" refuses "moved or replaced while in use" on 1 restore varies old --yes
 quiet on 1 vm set varies --host h1
-check "nor a restart on another host" refuses "no longer the file" on 1 restart varies --timeout 1s
+check "nor a restart on another host" refuses "moved or replaced while in use" on 1 restart varies --timeout 1s
 quiet on 1 vm set varies --host h2
 mv "$work/away" "$own"
 truncate -s 1M "$work/pool/typo.img" && add_next_disk varies 'path: "data:typo.img"' && rm "$work/pool/typo.img"

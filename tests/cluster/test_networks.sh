@@ -13,7 +13,7 @@ require "a cluster" hosts_start 1
 create() { on 1 net create --cluster --no-encryption "$@"; }
 stopped() { on 1 vm create --kernel /dev/null --stopped "$@"; }
 if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
-    says "without WireGuard, a network is refused" 1 "*WireGuard is not available*--no-encryption*" on 1 net create shop --cluster
+    says "without WireGuard, a network is refused" 1 "*needs WireGuard*--no-encryption*" on 1 net create shop --cluster
 fi
 require "a network" create shop --nat --subnet 10.5.0.0/24
 says "exists once" 1 "*already exists*" create shop
@@ -65,7 +65,7 @@ has_ports() { [ "$(sends ports evil shop_db)" = "$1" ]; }
 check "ports are closed" on 1 set shop_db --net "net0,open=tcp:22@$(address_of evil),open=udp:53@10.5.0.3"
 check "while the machine runs" await has_ports "tcp22 tcp-answer"
 says "no fragment replaces the flags of TCP" 0 "offset1400" sends fragments evil shop_db
-says "a wrong rule is refused" 2 "*invalid open= rule*" on 1 set shop_db --net net0,open=ssh
+says "a wrong rule is refused" 2 "*invalid rule 'open=*" on 1 set shop_db --net net0,open=ssh
 
 # ---- the cluster's own ports ----
 as_guest() { nsenter --net="$(cat "$work/early")" python3 -B tests/cluster/guest_ports.py "$@"; }
@@ -169,7 +169,7 @@ says "or be reserved" 1 "*is reserved*" create loop --subnet 127.0.0.0/24
 
 # ---- an uplink ----
 require "the hosts have a second interface" office_start
-says "the hosts' own interface is refused" 1 "*'eth0' is in use by the host*no host accepted*" on 1 net create own --cluster --uplink eth0
+says "the hosts' own interface is refused" 1 "*'eth0' is in use by the host*no host could set it up*" on 1 net create own --cluster --uplink eth0
 check "that network is removed" on 1 net rm own
 require "a network on the other one" on 1 net create office --cluster --uplink eth1
 require "its machine" net_guest desk office "ip=10.8.0.5 mode=echo" --host h1

@@ -70,14 +70,14 @@ ip netns exec "$net-4" "$ferryd" --store-only --bootstrap --data "$work/impostor
     --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem" >"$work/impostor-log" 2>&1 &
 impostor=$!
 tls=$work/data1/tls
-check "a store with the certificate of a client host isn't believed" await refuses "client host certificate" \
+check "a store with the certificate of a client host isn't believed" await refuses "certificate is for a client host" \
     hub "$ferry" cluster store put key value --store 10.77.0.4:7011 --timeout 2s \
     --tls-cert "$tls/host.pem" --tls-key "$tls/host.key" --tls-ca "$tls/ca.pem"
 ferryd_kill 4
 sed -i '/^member /d' "$work/data4/client-host"
 echo "member 10.77.0.4:7011" >>"$work/data4/client-host"
 ferryd_start 4
-check "nor by a client host that knows no other member" await grep -q "lost contact .* client host certificate" "$work/log4"
+check "nor by a client host that knows no other member" await grep -q "lost contact .* certificate is for a client host" "$work/log4"
 check "and its proxy doesn't lead there" refuses "store timed out\|timed out waiting for the store" \
     "$ferry" cluster store members --store "unix:$work/run4/.store.sock" --timeout 1s
 kill "$impostor"

@@ -30,7 +30,7 @@ restart_ferryd() { ferryd_kill "$1" && ferryd_start "$1"; } # which examines the
 require "a machine gets a disk in the pool" create db h2 data:1M
 check "two hosts prove the pool by themselves, and the third lacks it" await has_states data: "missing shared shared"
 check "which takes no disk" eval '! create astray h1 data:1M'
-check "and says why" grep -q "storage marker" "$work/output"
+check "and says why" grep -q "recognized as cluster storage" "$work/output"
 check "its directory stays empty" test -z "$(ls -A "$work/copy")"
 quiet on 1 vm delete astray --wait
 
@@ -131,7 +131,7 @@ says "so its machine doesn't restart from it" 1 "*copy of the cluster's storage*
 says "and it can't be adopted while the machine runs" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
 rm "$work/moved/.ferry-storage" # as after `cp old/* new`
 restart_ferryd 1
-require "the host notices that the copy has no marker" await eval 'on 1 cluster storage | grep "storage marker"'
+require "the host notices that the copy has no marker" await eval 'on 1 cluster storage | grep "recognized as cluster storage"'
 says "which doesn't allow its adoption either" 1 "*'db' is still using the original*" on 1 cluster adopt-storage h1 data
 
 check "no machine ran twice" check_traces

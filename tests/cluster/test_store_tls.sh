@@ -71,7 +71,7 @@ weak_out() {
     ! client_in 2>/dev/null
 }
 check "a key that is too short isn't" weak_out
-check "one of another CA isn't, and gets that error" refuses "TLS.*: the peer rejected" as unknown get key
+check "one of another CA isn't, and gets that error" refuses "the peer rejected the TLS" as unknown get key
 check "nor is plain text, which gets the reason" refuses "requires TLS.*--tls-cert" \
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s
 check "also if its length looks like a header of SSL 2" refuses "requires TLS.*--tls-cert" \
@@ -84,7 +84,7 @@ while client.recv(4096): pass' 2>/dev/null &
 check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*reaches a store member" \
     hub "$ferry" cluster store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
-check "nor one that has expired" refuses "TLS.*: the peer rejected" as expired get key
+check "nor one that has expired" refuses "the peer rejected the TLS" as expired get key
 with_ca() { # CA file that the client trusts
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
         "$work/member.pem" --tls-key "$work/member.key" --tls-ca "$work/$1.pem"
@@ -110,7 +110,7 @@ plain_member() { # a client with TLS at a member without
     return "$said"
 }
 check "a client with TLS says so at a member without" plain_member
-check "the member's log says who was turned away" grep -q "rejected a client connection from .*: TLS" "$work/log1"
+check "the member's log says who was turned away" grep -q "rejected a client connection from .*: .*TLS" "$work/log1"
 still_there() {
     [ "$(as member get key)" = value ]
 }

@@ -122,17 +122,17 @@ require "the tenant is removed once its machines are deleted" await quiet on 1 c
 
 # ---- limits ----
 on 1 cluster tenant set acme --machines 6 --cpus 4 --memory 1G --disk 3G --label license:sql=1 >/dev/null
-check "a machine can't have more vCPUs than its tenant" refuses "tenant 'acme' (vCPUs: limit 4" \
+check "a machine can't have more vCPUs than its tenant" refuses "tenant 'acme' would exceed its vCPU quota of 4" \
     on 1 vm create big --kernel /dev/null --tenant acme --cpus 5
 check "which counts only while it runs" quiet stopped big --tenant acme --cpus 5
-check "so it can't start" refuses "tenant 'acme' (vCPUs: limit" on 1 vm start acme/big
+check "so it can't start" refuses "tenant 'acme' would exceed its vCPU quota of" on 1 vm start acme/big
 check "until it is smaller" quiet on 1 vm set acme/big --cpus 3
 check "disks need a size" refuses "needs a known size" stopped d --tenant acme --disk /nowhere
-check "and have to fit" refuses "tenant 'acme' (disk: limit 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
+check "and have to fit" refuses "tenant 'acme' would exceed its disk quota of 3 GiB" stopped d --tenant acme --disk /nowhere,size=4G
 require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
-check "it can't grow beyond the limit" refuses "tenant 'acme' (disk: limit 3 GiB" on 1 set acme/d --disk-size +3G
+check "it can't grow beyond the limit" refuses "tenant 'acme' would exceed its disk quota of 3 GiB" on 1 set acme/d --disk-size +3G
 check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
-check "which counts" refuses "other machines use 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
+check "which counts" refuses "(2 GiB allocated" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
 # Many compete for the last vCPUs, from both hosts.
@@ -152,14 +152,14 @@ race() { # NUMBER
 on 1 cluster tenant set race --cpus 7 >/dev/null
 race 12
 check "of many simultaneous requests as many succeed as fit" test "$won" = 3
-check "and the others get the reason" test "$(grep -l "tenant 'race' (vCPUs: limit" "$work"/race* | wc -l)" = 9
+check "and the others get the reason" test "$(grep -l "tenant 'race' would exceed its vCPU quota of" "$work"/race* | wc -l)" = 9
 check "the use is shown" answers "race *cpus *6 *7" on 2 cluster tenant show race
 
 check "a licence counts for machines that run" quiet on 1 vm create sql1 --kernel /dev/null --tenant acme --label license:sql
-check "so another one can't" refuses "license:sql: limit 1" on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
+check "so another one can't" refuses "license:sql quota of 1" on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
 quiet on 1 vm stop acme/sql1 --wait
 check "until that is free" quiet on 1 vm create sql2 --kernel /dev/null --tenant acme --label license:sql
-check "and the first one waits now" refuses "license:sql: limit 1" on 1 vm start acme/sql1
+check "and the first one waits now" refuses "license:sql quota of 1" on 1 vm start acme/sql1
 check "a limit can be removed" quiet on 1 cluster tenant set acme --label license:sql=none
 check "and then it starts" quiet on 1 vm start --no-wait acme/sql1
 
@@ -284,7 +284,7 @@ check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json 
 check "and from nothing else" refuses "image is required" far vm create other --kernel /etc/shadow
 check "without files of the hosts" refuses "a tenant isn't allowed to set .*\"kernel\"" far vm create other --image own --kernel /etc/shadow
 check "it deletes them" quiet far vm delete --no-wait mine
-check "and not more" refuses "not allowed to call" far cluster drain h1
+check "and not more" refuses "not allowed to perform" far cluster drain h1
 check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 
 # ---- the audit ----
@@ -296,7 +296,7 @@ check "once for each request" test "$(entries '.method == "vm.create" and .targe
 check "also over HTTPS, with the address" \
     test "$(entries '.who == "token '"'otto'"'" and .method == "vm.stop" and .target == "sql1" and (.origin | startswith("10.77.0.254"))')" = 1
 check "also refused attempts" test "$(entries '.who == "token '"'eva'"'" and .method == "vm.start" and .result == "refused"')" = 1
-check "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("quota exceeded for tenant .race."))')" = 9
+check "and those that a limit has refused" test "$(entries '.result == "failed" and (.reason | test("tenant .race. would exceed its .* quota"))')" = 9
 check "what has several steps is there once, too" test "$(entries '.method == "cluster.token_create" and .target == "eva"')" = 1
 check "reading isn't" test "$(entries '.method == "cluster.tokens" or .method == "vm.list"')" = 0
 check "it is printed as a table" answers "otto.*vm.stop *sql1 *done" on 1 cluster audit --since 1h

@@ -37,6 +37,6 @@ check "a machine's record gives no image's name other contents" attack image_nam
 
 on 1 cluster tenant set zeta --cpus 1 --label license:sql=0 >/dev/null
 require "a machine without a licence is started" quiet on 1 vm start --no-wait zeta/other
-check "it doesn't get one by its rules" refuses "license:sql: limit 0" \
+check "it doesn't get one by its rules" refuses "license:sql quota of 0" \
     on 1 cluster api vm.rules name=zeta/other 'placement={"labels": ["license:sql"]}'
 finish

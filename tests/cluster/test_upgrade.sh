@@ -52,8 +52,8 @@ check "the new version removes the first one" quiet with_new vm set slots --remo
 check "the old host starts the machine again" quiet with_new restart slots --no-trial
 check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
 says "it is killed" 0 "slots: killed" with_new kill slots
-says "old hosts couldn't grow its disk" 1 "*running version*doesn't support*" with_new set slots --disk disk1,size=2M
-says "or read a link state" 1 "*running version*doesn't support*" with_new set slots --net user,link=down
+says "old hosts couldn't grow its disk" 1 "*running ferry*doesn't support*" with_new set slots --disk disk1,size=2M
+says "or read a link state" 1 "*running ferry*doesn't support*" with_new set slots --net user,link=down
 quiet with_new vm delete slots --wait
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs

@@ -58,7 +58,7 @@ check "with that line, only one proof for each pool remains" await storage_is "d
 check "and the cluster is healthy" await on 1 cluster status
 check "the machines have deadlines again" await eval 'machine_runs_with web .deadline && machine_runs_with mail .deadline'
 check "none of them was stopped" test "$(epochs)" = "$before"
-check "no host can leave while it may have the import" refuses "may hold the only copy of the disks for 'import'" on 3 cluster leave
+check "no host can leave while it may have the import" refuses "'import'.*disks may exist only on that host" on 3 cluster leave
 check "a change finds the host of the import, so that it can migrate" eval 'on 1 set import --memory 40M && on 1 migrate import h3 --offline'
 power_off 2
 for name in web mail deep; do

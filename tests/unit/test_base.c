@@ -495,6 +495,14 @@ START_TEST(only_the_first_operation_says_cannot)
 }
 END_TEST
 
+START_TEST(relayed_messages_refer_to_the_other_host)
+{
+    char text[] = "this disk doesn't fit on this host. This host's limit is 1 GiB";
+    message_from_peer(text);
+    ck_assert_str_eq(text, "this disk doesn't fit on that host. That host's limit is 1 GiB");
+}
+END_TEST
+
 START_TEST(long_messages_keep_the_command)
 {
     struct error err;
@@ -642,6 +650,7 @@ int main(void)
     tcase_add_test(tests, io_thread_calls);
     tcase_add_test(tests, error_sentences);
     tcase_add_test(tests, only_the_first_operation_says_cannot);
+    tcase_add_test(tests, relayed_messages_refer_to_the_other_host);
     tcase_add_test(tests, long_messages_keep_the_command);
     tcase_add_test(tests, long_log_lines_keep_their_end);
     tcase_add_loop_test(tests, long_paths_keep_the_reason, 0, 2);

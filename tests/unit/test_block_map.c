@@ -174,7 +174,7 @@ static const struct {
     uint8_t byte;
     const char *complaint;
 } damages[] = {
-    {0, 'X', "not an overlay map"},
+    {0, 'X', "not a valid disk metadata file"},
     {8, 2, "version 2"},
     {12, 9, "corrupt"},
     {17, 3, "corrupt"},

@@ -262,7 +262,7 @@ static const struct {
     {CPU_BACKEND_CGROUP1, "weight", "50", 0, -ENOTSUP, "no groups of version 1"},
     {CPU_BACKEND_NONE, "weight", "50", 0, -EINVAL, "'none' doesn't"},
     {CPU_BACKEND_OWN, "weight", "2=50", 0, -EINVAL, "vCPU 2"},
-    {CPU_BACKEND_OWN, "affinity", "255", 0, -EINVAL, "invalid affinity 255"},
+    {CPU_BACKEND_OWN, "affinity", "255", 0, -EINVAL, "pinned to host CPU 255"},
     {CPU_BACKEND_OWN, "affinity", "1=255", 0, -EINVAL, "for vCPU 1"},
 };
 

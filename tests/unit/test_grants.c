@@ -189,7 +189,7 @@ START_TEST(an_allowed_directory_is_not_left)
     describe("{" MACHINE ", \"disks\": [{\"path\": \"%ROOT/images/web.img\"}],"
              "\"nets\": [{\"kind\": \"socket\", \"path\": \"%ROOT/images/wire\"}],"
              "\"vsock\": {\"cid\": 5, \"socket\": \"%ROOT/images/../v\"}}");
-    refused("`ferry receive`: --vsock cid=5,socket=");
+    refused("`ferry receive` with: --vsock cid=5,socket=");
     strcpy(strstr(offer.vsock.unchecked, "/../v"), "/v");
     ck_assert_msg(apply() == 0, "%s", err.message);
     ck_assert_str_eq(config.disks[0].path, in_root("images/web.img"));
@@ -202,9 +202,9 @@ START_TEST(allowed_networks)
     describe("{" MACHINE ", \"nets\": [{\"kind\": \"tap\", \"interface\": \"web1\"},"
              "{\"kind\": \"tap\", \"interface\": \"lan\"}, {\"kind\": \"user\"}]}");
     ck_assert_int_eq(grants_add_net_pattern(&options, "tap=web*", &err), 0);
-    refused("`ferry receive`: --net net1=tap=lan --net net2=user");
+    refused("`ferry receive` with: --net net1=tap=lan --net net2=user");
     ck_assert_int_eq(grants_add_net_pattern(&options, "user", &err), 0);
-    refused("`ferry receive`: --net net1=tap=lan");
+    refused("`ferry receive` with: --net net1=tap=lan");
     ck_assert_int_eq(grants_add_net_pattern(&options, "tap=lan", &err), 0);
     ck_assert_int_eq(apply(), 0);
 }
@@ -268,10 +268,10 @@ START_TEST(allowed_named_networks)
              "{\"kind\": \"tap\", \"interface\": \"lan\"}, {\"kind\": \"user\"}]}");
     refused("--net net0=lan --net net1=tap=lan --net net2=user");
     ck_assert_int_eq(grants_add_net_pattern(&options, "*", &err), 0);
-    refused("`ferry receive`: --net net1=tap=lan --net net2=user");
+    refused("`ferry receive` with: --net net1=tap=lan --net net2=user");
     ck_assert_int_eq(grants_add_net(&options, "net1=other", &err), 0);
     ck_assert_int_eq(grants_add_net(&options, "net2=none", &err), 0);
-    refused("`ferry receive`: --net net2=user");
+    refused("`ferry receive` with: --net net2=user");
 }
 END_TEST
 

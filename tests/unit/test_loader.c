@@ -335,8 +335,7 @@ struct refusal {
 enum { PHDR64 = 64, PHDR32 = 52, MB = TEST_ELF_TEXT + TEST_ELF_MULTIBOOT };
 
 static const struct refusal refusals[] = {
-    {"expected a Linux bzImage, an ELF file with a PVH note, or multiboot", BZIMAGE, 0x202, 4, 0,
-     24},
+    {"expected a bzImage, PVH ELF or multiboot image", BZIMAGE, 0x202, 4, 0, 24},
     {"protocol 2.09: version 2.10", BZIMAGE, 0x206, 2, 0x209, 24},
     {"Use a bzImage", BZIMAGE, 0x211, 1, 0, 24},
     {"setup header length", BZIMAGE, 0x201, 1, 0x10, 24},

@@ -64,7 +64,7 @@ START_TEST(test_claims_as_an_epoch_file)
     ck_assert_int_eq(claim(fd, &mine, 5, true), 0);
     ck_assert_int_eq(claim(fd, &mine, 5, false), 0); // has it already
     ck_assert_int_eq(claim(fd, &mine, 4, false), -ESTALE);
-    ck_assert_ptr_nonnull(strstr(err.message, "newer owner"));
+    ck_assert_ptr_nonnull(strstr(err.message, "newer instance"));
     ck_assert_int_eq(claim(fd, &other, 9, true), -EPERM);
     ck_assert_int_eq(claim(fd, &mine, 9, false), 0);
     close(fd);

@@ -384,8 +384,8 @@ static const struct {
     {hostile_huge_state, "communicate with the source: received an oversized message"},
     {hostile_commit, ""},
     {hostile_abort, ""},
-    {hostile_close_data, "receive RAM from the source: the peer or a network device closed"},
-    {hostile_close_control, "communicate with the source: the peer or a network device closed"},
+    {hostile_close_data, "receive RAM from the source: the connection was lost"},
+    {hostile_close_control, "communicate with the source: the connection was lost"},
 };
 
 START_TEST(test_hostile_source)

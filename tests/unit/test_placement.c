@@ -119,9 +119,9 @@ START_TEST(test_filters)
     ck_assert_str_eq(decide("m"), "good");
     check_reason("m", "dead", PLACEMENT_UNHEALTHY, "isn't responding");
     check_reason("m", "leaving", PLACEMENT_DRAINING, "draining");
-    check_reason("m", "plain", PLACEMENT_LABELS, "missing label 'disk=ssd'");
-    check_reason("m", "poolless", PLACEMENT_POOLS, "missing pool 'fast'");
-    check_reason("m", "netless", PLACEMENT_NETS, "missing net 'br0'");
+    check_reason("m", "plain", PLACEMENT_LABELS, "the host has no label 'disk=ssd'");
+    check_reason("m", "poolless", PLACEMENT_POOLS, "the host has no pool 'fast'");
+    check_reason("m", "netless", PLACEMENT_NETS, "the host has no network 'br0'");
     check_reason("m", "old", PLACEMENT_CPU_MODEL,
                  "36 physical address bits, but the machine requires 39");
     check_reason("m", "bare", PLACEMENT_CPU_MODEL, "avx512f");

@@ -74,8 +74,8 @@ static const struct {
     const char *refusal;
 } starts[] = {
     {0},
-    {"marker", "0123456789abcdef", .refusal = "storage marker"},
-    {"directory", "/", .refusal = "storage marker"},
+    {"marker", "0123456789abcdef", .refusal = "recognized as cluster storage"},
+    {"directory", "/", .refusal = "recognized as cluster storage"},
     {"accepted", "1 0 9.1", .refusal = "outdated copy"},
     {"stamp", "1 0 9.1", .refusal = "cannot verify"},
     {"stamp", "", .refusal = "cannot verify"},

@@ -66,9 +66,8 @@ static int recognise(const struct boot_images *images, struct recognised *kernel
         kernel->info.protocol_name = "multiboot";
         return boot_multiboot_check(images, &kernel->multiboot, is_elf ? &kernel->elf : NULL, err);
     }
-    return error_set(
-        err, ENOEXEC,
-        "unsupported format: expected a Linux bzImage, an ELF file with a PVH note, or multiboot");
+    return error_set(err, ENOEXEC,
+                     "unsupported format (expected a bzImage, PVH ELF or multiboot image)");
 }
 
 int boot_image_probe(const struct boot_images *images, struct boot_image_info *info,

@@ -40,7 +40,7 @@ static int device_edit_parse_option(struct device_edit *edit, const char *option
     char key[32];
     snprintf(key, sizeof(key), "%.*s", (int)length, option);
     if (!text_list_has(keys, ' ', key))
-        return error_set(err, EINVAL, "cannot change '%s' on %s (supported options: %s)", key,
+        return error_set(err, EINVAL, "cannot change '%s' on %s. Supported options: %s", key,
                          edit->id, keys);
     if (strcmp(key, "size") == 0)
         return device_edit_parse_size(edit, value, err);

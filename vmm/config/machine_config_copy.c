@@ -231,5 +231,5 @@ int config_refuse_device_id(const struct machine_config *config, const char *id,
                       i < config->disk_count ? DISK_ID(config->disks[i].number)
                                              : NET_ID(config->nets[i - config->disk_count].number));
     return error_set(err, ENOENT, "device '%.40s' not found%s%s", id,
-                     count ? ". The machine has " : "", devices);
+                     count ? ". Available devices: " : "", devices);
 }

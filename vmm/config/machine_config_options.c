@@ -111,8 +111,8 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         text + (strncmp(text, "path=", 5) == 0 || strncmp(text, "file=", 5) == 0 ? 5 : 0);
     if (strncmp(text, "size=", 5) == 0)
         return error_set(err, EINVAL,
-                         "missing path in disk '%s': expected FILE,%s. To size an image-based "
-                         "machine's disk, use --disk-size",
+                         "missing path in disk '%s': expected FILE,%s. To set the boot disk's size "
+                         "when running an image, use --disk-size",
                          text, text);
     disk->path = config_take_text(&at);
     if (!disk->path)
@@ -125,16 +125,14 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
         bool is_backing = strncmp(option, "backing=", 8) == 0;
         int r = is_backing ? disk_config_allow_backing(disk, option + 8, err)
                            : machine_limits_set_option(&disk->limits, option, strlen(option), err);
-        if (r < 0)
-            error_prefix(err, "disk '%s'", text);
-        else if (!r && !is_backing && !config_set_disk_option(disk, option))
+        if (!r && !is_backing && !config_set_disk_option(disk, option))
             r = error_set(err, EINVAL,
-                          "disk '%s': invalid option '%s' (supported: ro, size=SIZE, base=IMAGE, "
+                          "invalid option '%s' (supported: ro, size=SIZE, base=IMAGE, "
                           "cache=writeback|writethrough|none|unsafe, sector=512, sector=4096, "
                           "serial=TEXT, format=raw, format=qcow2, backing=FILE, backup=off, "
                           "reconnect-delay=TIME, " MACHINE_LIMITS_KEYS
-                          "). To escape a comma in a path, double it",
-                          text, option);
+                          "). If the comma is part of the path, write ',,'",
+                          option);
         free(option);
         if (r < 0)
             return r;
@@ -329,9 +327,11 @@ static int config_options_take_name(struct net_config *net, const char **at, str
     return network_name_is_valid(net->interface)
                ? 0
                : error_set(err, EINVAL,
-                           "expected user, macvtap=IF, tap=IF, socket=PATH, none, or a network "
+                           "invalid network '%s': expected user, macvtap=IF, tap=IF, socket=PATH, "
+                           "none, or a network "
                            "created with `ferry net create NAME`. To use a bridge, run: ferry net "
-                           "create NAME --bridge BRIDGE");
+                           "create NAME --bridge BRIDGE",
+                           net->interface);
 }
 
 static int parse_net(struct net_config *net, const char *text, struct error *err)
@@ -378,7 +378,7 @@ int machine_config_add_net(struct machine_config *config, const char *text, stru
     int r = parse_net(&net, text, err);
     if (r) {
         config_free_net(&net);
-        return error_prefix(err, "network '%s'", text);
+        return r;
     }
     return config_add_net(config, &net, err);
 }
@@ -528,7 +528,7 @@ int machine_config_set_vsock(void *to, const char *text, struct error *err)
     free(number);
     if (r) {
         free(copy);
-        return error_prefix(err, "vsock '%s'", text);
+        return r;
     }
     free(config->vsock.socket);
     config->vsock.socket = copy;

@@ -110,16 +110,17 @@ int machine_config_add_share(void *to, const char *text, struct error *err)
     if (!r && strcmp(at, ",ro") == 0)
         share.read_only = true;
     else if (!r && *at)
-        r = error_set(err, EINVAL,
-                      "unknown option '%s' (supported: ro). To escape a comma in a path, double it",
-                      at + 1);
+        r = error_set(
+            err, EINVAL,
+            "unknown option '%s' (supported: ro). If the comma is part of the path, write ',,'",
+            at + 1);
     if (!r && !*share.path)
         r = error_set(err, EINVAL, "missing directory");
     if (r)
         free_share(&share);
     else
         r = add_share(config, &share, err);
-    return r ? error_prefix(err, "share '%s'", text) : 0;
+    return r;
 }
 
 // ---- JSON ----
@@ -242,7 +243,8 @@ int machine_config_check_no_shares(const struct machine_config *config, const ch
 {
     if (!config->share_count)
         return 0;
-    return error_set(err, ENOTSUP,
-                     "%s: the state of shared folder '%s' (--share) can't be saved or migrated",
-                     what, config->shares[0].path);
+    return error_set(
+        err, ENOTSUP,
+        "%s: it uses --share for '%s', and machines with shared folders can't be saved or migrated",
+        what, config->shares[0].path);
 }

@@ -28,9 +28,9 @@ static const struct {
     const char *wanted;
 } keys[] = {
     {"bps", "bytes_per_second", offsetof(struct rate_limits, bytes_per_second), units_parse_size,
-     "bytes per second, such as 10M or 1G (0 for no limit)"},
+     "bytes per second, such as 10M or 1G, or 0 for no limit"},
     {"iops", "operations_per_second", offsetof(struct rate_limits, operations_per_second),
-     parse_operations, "operations per second (0 for no limit)"},
+     parse_operations, "operations per second, or 0 for no limit"},
     {"burst", "burst_ns", offsetof(struct rate_limits, burst_ns), units_parse_duration,
      "a duration such as 100ms or 2s"},
 };

@@ -250,10 +250,11 @@ int machine_offer_confirm(struct machine_offer *offer, const struct machine_conf
     else if (hardware->vsock_cid != record->vsock.cid)
         other = "vsock";
     if (other)
-        return error_set(err, EPERM,
-                         "the running configuration of '%s' differs from the host's record (%s "
-                         "mismatch). Try again, or restart the machine",
-                         record->name, other);
+        return error_set(
+            err, EPERM,
+            "the running configuration of '%s' differs from its saved configuration (%s "
+            "mismatch). Try again, or restart the machine",
+            record->name, other);
     return machine_offer_take_claims(offer, record, err);
 }
 

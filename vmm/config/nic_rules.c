@@ -83,8 +83,8 @@ static int nic_rules_open(struct nic_rules *rules, const char *text, struct erro
         return error_set(err, EINVAL, "too many open= rules (maximum: %d per NIC)", NIC_OPEN_LIMIT);
     if (!nic_parse_ports(text, &rules->open[rules->open_count]))
         return error_set(err, EINVAL,
-                         "invalid open= rule '%.60s' (examples: tcp:22, udp:5000-5010, "
-                         "tcp:5432@10.1.0.0/24, none)",
+                         "invalid rule 'open=%.60s'. Use a value such as tcp:22, udp:5000-5010, "
+                         "tcp:5432@10.1.0.0/24 or none",
                          text);
     rules->open_count++;
     return 0;

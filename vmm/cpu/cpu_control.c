@@ -74,11 +74,10 @@ static int check_affinity(const struct cpu_settings *settings, unsigned count, s
         for (unsigned word = 0; word < SCHED_CPUS_LIMIT / 64; word++)
             any |= params.affinity.bits[word] & allowed.bits[word];
         if (!any)
-            return error_set(
-                err, EINVAL,
-                "invalid affinity %s for vCPU %u: this process is restricted to CPUs %s",
-                cpu_list_format(&params.affinity, asked, sizeof(asked)), i,
-                cpu_list_format(&allowed, have, sizeof(have)));
+            return error_set(err, EINVAL,
+                             "vCPU %u can't be pinned to host CPU %s (available CPUs: %s)", i,
+                             cpu_list_format(&params.affinity, asked, sizeof(asked)),
+                             cpu_list_format(&allowed, have, sizeof(have)));
     }
     return 0;
 }

@@ -65,7 +65,7 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
     char text[CPU_MODEL_TEXT_SIZE];
     if (cpu_model_parse(model_name, &model, NULL) ||
         !cpuid_reduce_model(wanted, supported, tsc_deadline, &model))
-        return error_set(err, why.code, "%s. The machine needs a cold boot to run on this host",
+        return error_set(err, why.code, "%s. The machine needs a cold boot to switch to that CPU",
                          why.message);
     if (strlen(cpu_model_format(&model, text)) > SHOWN_LIMIT)
         return error_set(
@@ -73,7 +73,7 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
             "%s. Start the machine with the model reported by `ferry cpu-model OTHER-HOST`",
             why.message);
     return error_set(err, why.code,
-                     "%s. Start the machine with `--cpu %s` or the model reported by `ferry "
+                     "%s. Restart the machine with `--cpu %s` or the model from `ferry "
                      "cpu-model OTHER-HOST`",
                      why.message, text);
 }

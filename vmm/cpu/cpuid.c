@@ -299,10 +299,11 @@ static int cpuid_check_model(const struct cpuid_table *supported,
         return error_set(err, ENOTSUP, "CPU vendor mismatch (model: %s, host: %s)", guest.vendor,
                          host.vendor);
     case CPU_LACKS_FEATURE:
-        return error_set(err, ENOTSUP,
-                         "KVM on this host doesn't support CPU feature '%s', which the model "
-                         "requires. To find the best supported model, run: ferry cpu-model",
-                         cpu_profile_missing_feature(&guest, &host)->name);
+        return error_set(
+            err, ENOTSUP,
+            "KVM on this host doesn't support CPU feature '%s', which the machine's CPU model "
+            "requires. To find the best supported model, run: ferry cpu-model",
+            cpu_profile_missing_feature(&guest, &host)->name);
     case CPU_NARROW_ADDRESSES:
         return error_set(err, ENOTSUP,
                          "this host doesn't support the CPU model's %u-bit physical addresses. Add "

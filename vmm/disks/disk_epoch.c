@@ -74,8 +74,8 @@ int disk_epoch_open(int image_fd, const char *path, bool create, struct error *e
         return error_set_errno(err, -fd, "cannot open disk ownership record '%s'", name);
     if (!create)
         return error_set(err, ENOENT,
-                         "disk image '%s' has no '.epoch' file, so ferry can't verify that this "
-                         "machine owns it. Check that the disk's file system is mounted",
+                         "cannot verify that '%s' belongs to this machine: its metadata file "
+                         "(.epoch) is missing. Check that the storage is mounted",
                          path);
     fd = path_open(name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0600);
     if (fd < 0)
@@ -393,8 +393,8 @@ static int disk_epoch_check_record(int found, const struct record *record, const
     char text[UUID_TEXT_SIZE];
     if (found == -EBADMSG)
         return error_set(err, EPERM,
-                         "'%s.epoch' is corrupt, so the disk's owner is unknown. Restore the "
-                         "original '.epoch' file, or remove it and start this as a new machine",
+                         "disk ownership file '%s.epoch' is corrupt. Restore the original, or "
+                         "delete the file and use the disk in a new machine",
                          path);
     if (found > 0 && !uuid_equal(&record->uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine (%s)", path,
@@ -426,12 +426,13 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r < 0)
         return error_set_errno(err, -r, "cannot read '%s.epoch'", path);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "the disk has no owner yet ('%s.epoch' is empty)", path);
+        return error_set(err, EPERM, "cannot tell who owns the disk: '%s.epoch' is empty", path);
     if (r > 0 && record.epoch > most)
-        return error_set(err, ESTALE,
-                         "disk image '%s' was claimed by a newer owner (disk epoch %" PRIu64
-                         ", machine epoch %" PRIu64 ")",
-                         path, record.epoch, epoch);
+        return error_set(
+            err, ESTALE,
+            "disk image '%s' was taken over by a newer instance of the machine (disk epoch %" PRIu64
+            ", machine epoch %" PRIu64 ")",
+            path, record.epoch, epoch);
     // The claim is for a guest that has used the disk before, and whose memory relies on it.
     const bool continues = most < epoch || record.epoch == epoch;
     if (r > 0 && continues && disk_epoch_was_forced(fd, &record))

@@ -49,8 +49,8 @@ int machine_space_check(const struct machine *m, struct error *err)
         if (m->disks[i]->lacking)
             return error_set(
                 err, ENOSPC,
-                "%s for disk '%s' on %s. The machine will resume automatically once you free up "
-                "space%s",
+                "%s for disk '%s' on %s. The machine is paused and will resume when space is "
+                "available%s",
                 m->disks[i]->lacking == -EDQUOT ? "quota exceeded" : "no space left",
                 m->config.disks[i].path,
                 block_nbd_is_address(m->config.disks[i].path) ? "its server" : "this host",

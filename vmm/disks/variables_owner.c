@@ -94,9 +94,9 @@ static const char *variables_owner_find_refusal(const char *path, const struct u
     if (variables_are_locked(path))
         return NULL;
     if (!has_owner)
-        return "may belong to another machine. Rename the file";
+        return "may belong to another machine. Rename that copy";
     return owner.stamp.size && disk_stamp_compare(&owner.stamp, path) != DISK_UNCHANGED
-               ? "was modified after the machine migrated away. Rename the file"
+               ? "was modified after the machine migrated away. Rename that copy"
                : NULL;
 }
 

@@ -110,7 +110,7 @@ static int connect_nbd(struct net_helper *h, int control)
     int machine;
     int fd = *place->path ? connect_path(place->path) : connect_host(control, place, &why);
     if (fd < 0) {
-        snprintf(text, sizeof(text), "cannot reach the server: %s", why ? why : strerror(-fd));
+        snprintf(text, sizeof(text), "the server is unreachable (%s)", why ? why : strerror(-fd));
         helper_report(control, text);
     }
     if (fd < 0 || !place->tls)

@@ -46,7 +46,7 @@ struct nbd_tls {
 
 static int nbd_tls_fail(struct error *err, const char *what, int code)
 {
-    return error_set(err, EINVAL, "TLS: %s: %s", what, gnutls_strerror(code));
+    return error_set(err, EINVAL, "cannot load %s: %s", what, gnutls_strerror(code));
 }
 
 static int load_own_certificate(struct nbd_tls *t, const char *directory, struct error *err)
@@ -66,14 +66,14 @@ static int load_certificates(struct nbd_tls *t, const char *directory, struct er
     char ca[PATH_MAX + 32];
     int code = gnutls_certificate_allocate_credentials(&t->certificates);
     if (code < 0)
-        return nbd_tls_fail(err, "cannot allocate credentials", code);
+        return nbd_tls_fail(err, "the TLS credentials", code);
     if (!*directory) {
         code = gnutls_certificate_set_x509_system_trust(t->certificates);
-        return code < 0 ? nbd_tls_fail(err, "cannot load the system CAs", code) : 0;
+        return code < 0 ? nbd_tls_fail(err, "the system's CA certificates", code) : 0;
     }
     snprintf(ca, sizeof(ca), "%s/ca-cert.pem", directory);
     if (access(ca, R_OK) != 0)
-        return error_set_errno(err, errno, "TLS: cannot read '%s'", ca);
+        return error_set_errno(err, errno, "cannot read CA certificate '%s'", ca);
     code = gnutls_certificate_set_x509_trust_file(t->certificates, ca, GNUTLS_X509_FMT_PEM);
     return code < 0 ? nbd_tls_fail(err, ca, code) : load_own_certificate(t, directory, err);
 }
@@ -98,11 +98,11 @@ static int load_key(struct nbd_tls *t, const struct block_nbd_endpoint *endpoint
     char line[1024];
     FILE *file = fopen(endpoint->psk_file, "re");
     if (!file)
-        return error_set_errno(err, errno, "TLS: cannot read '%s'", endpoint->psk_file);
+        return error_set_errno(err, errno, "cannot read key file '%s'", endpoint->psk_file);
     int r = find_key(file, endpoint->user, line, sizeof(line));
     fclose(file);
     if (r < 0)
-        return error_set(err, ENOENT, "TLS: '%s' contains no key%s%s (expected USER:KEY lines)",
+        return error_set(err, ENOENT, "'%s' contains no key%s%s (expected USER:KEY lines)",
                          endpoint->psk_file, *endpoint->user ? " for user " : "", endpoint->user);
     char *key = line + strlen(line) + 1;
     const gnutls_datum_t datum = {(unsigned char *)key, (unsigned)strlen(key)};
@@ -138,7 +138,7 @@ static int open_session(struct nbd_tls *t, const struct block_nbd_endpoint *endp
                    ? gnutls_credentials_set(t->session, GNUTLS_CRD_PSK, t->key)
                    : gnutls_credentials_set(t->session, GNUTLS_CRD_CERTIFICATE, t->certificates);
     if (code < 0)
-        return nbd_tls_fail(err, "cannot set up a session", code);
+        return nbd_tls_fail(err, "the TLS session settings", code);
     if (!has_key)
         gnutls_session_set_verify_cert(t->session, endpoint->server.host, 0);
     gnutls_transport_set_int2(t->session, t->server.fd, t->server.fd);
@@ -153,22 +153,21 @@ static int nbd_tls_negotiate(struct nbd_tls *t, uint64_t deadline, struct error 
     uint8_t *greeting = t->greeting, request[CLIENT_FLAGS + OPTION] = {0}, reply[REPLY];
     int r = tls_stream_read_all(&t->server, greeting, GREETING, deadline);
     if (r < 0)
-        return error_set(err, -r,
-                         "TLS: no greeting from the server. Check that it's an NBD server");
+        return error_set(err, -r, "no greeting from the server. Check that it's an NBD server");
     if (memcmp(greeting, first_magic, MAGIC_LENGTH) != 0 ||
         memcmp(greeting + 8, option_magic, MAGIC_LENGTH) != 0 || !(greeting[17] & FIXED_NEWSTYLE))
-        return error_set(err, EPROTO, "TLS: the server doesn't support NBD over TLS");
+        return error_set(err, EPROTO, "the server doesn't support NBD over TLS");
     greeting[16] = 0;
     greeting[17] &= KNOWN_FLAGS;
     bytes_put_u32(request, htobe32(greeting[17]));
     memcpy(request + CLIENT_FLAGS, option_magic, MAGIC_LENGTH);
     bytes_put_u32(request + CLIENT_FLAGS + 8, htobe32(STARTTLS));
     if (tls_stream_write(&t->server, request, sizeof(request), deadline) < 0)
-        return error_set(err, EIO, "TLS: the server closed the connection");
+        return error_set(err, EIO, "the server closed the connection");
     // Nothing after the reply is read here, so no plain text can be taken for data of the session.
     r = tls_stream_read_all(&t->server, reply, REPLY, deadline);
     if (r < 0)
-        return error_set(err, -r, "TLS: the server isn't responding");
+        return error_set(err, -r, "the server isn't responding");
     static const uint8_t acknowledged[4] = {0, 0, 0, REPLY_ACKNOWLEDGED};
     return memcmp(reply + 12, acknowledged, 4) == 0
                ? 0
@@ -222,11 +221,11 @@ static int nbd_tls_secure(struct nbd_tls *t, const struct block_nbd_endpoint *en
     t->session = NULL;
     r = tls_stream_handshake(&t->server, deadline);
     if (r < 0)
-        return error_set(err, -r, "TLS: %s", *fault ? fault : strerror(-r));
+        return error_set(err, -r, "%s%s",
+                         *fault ? "" : "TLS handshake failed: ", *fault ? fault : strerror(-r));
     r = nbd_tls_confirm(t, deadline);
     return r < 0 ? error_set(err, -r,
-                             "TLS: the server closed the connection and may require a different "
-                             "client certificate or key (%s)",
+                             "%s. The server may require a different TLS client certificate or key",
                              *fault ? fault : strerror(-r))
                  : 0;
 }
@@ -237,14 +236,14 @@ int nbd_tls_start(struct nbd_tls **out, int fd, const struct block_nbd_endpoint 
     struct nbd_tls *t = calloc(1, sizeof(*t));
     if (!t) {
         close(fd);
-        return error_set(err, ENOMEM, "TLS: out of memory");
+        return error_set(err, ENOMEM, "out of memory");
     }
     t->server.fd = fd;
     t->machine = -1;
     int r = nbd_tls_secure(t, endpoint, err);
     int ends[2] = {-1, -1};
     if (r == 0 && socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC | SOCK_NONBLOCK, 0, ends) < 0)
-        r = error_set_errno(err, errno, "TLS: cannot create a socket");
+        r = error_set_errno(err, errno, "cannot create a socket");
     t->machine = ends[0];
     *machine = ends[1];
     if (r < 0)

@@ -103,9 +103,7 @@ static int port_forward_explain(const struct port_forward *forward, unsigned por
 {
     const char *protocol = tcp ? "TCP" : "UDP";
     if (code == EADDRINUSE)
-        return error_set(err, code,
-                         "%s port %u is already in use on this host. To see which ports ferry is "
-                         "using, run: ferry ps",
+        return error_set(err, code, "%s port %u is already in use on the host (see `ferry ps`)",
                          protocol, port);
     if (code == EADDRNOTAVAIL)
         return error_set(err, code, "cannot publish port %u: %s isn't assigned to this host", port,

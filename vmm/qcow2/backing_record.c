@@ -92,10 +92,10 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     if (!is_refilled && !backing_is_rebased(layers, i))
         return error_set(
             err, ESTALE,
-            "cannot use disk '%s': its backing file '%s' changed, which can corrupt the disk. "
-            "Restore the original file. Accept the change only if you merely recompressed that "
-            "file, updated this disk itself (commit, rebase or recreate), or are about to "
-            "overwrite the disk. To accept it, run: ferry disk accept-backing %s",
+            "using disk '%s' could corrupt it because its backing file '%s' changed. Restore the "
+            "original backing file. The change is safe only if you just recompressed the backing "
+            "file, or if you committed, rebased, recreated or plan to overwrite the disk. In that "
+            "case, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(
@@ -179,9 +179,9 @@ int backing_record_check(const struct qcow2_chain *chain, enum backing_use use, 
     if (fd < 0 || (first.is_known && file_range_read_all(fd, entries, sizeof(entries), 0) != 0))
         return error_set(
             err, EBADMSG,
-            "cannot check the backing files: '%s' is unreadable, corrupt or owned by another user. "
-            "Make sure it has the same owner as the disk. If you're sure the backing files haven't "
-            "changed, you can instead run: ferry disk accept-backing %s",
+            "cannot verify the disk's backing files: metadata file '%s' is unreadable, corrupt or "
+            "not owned by the disk's owner. If you're sure the backing files are unmodified, "
+            "regenerate it: ferry disk accept-backing %s",
             path, chain->layers[0].path);
     const int r = backing_examine(chain, use, entries, err);
     if (!r && use >= BACKING_UPDATE &&

@@ -41,7 +41,7 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
         return 0;
     return error_set(
         err, EAGAIN,
-        "another process is writing to disk image '%s'. Stop the machine that's using it first",
+        "another process is writing to disk image '%s'. Stop that process or machine and try again",
         path);
 }
 
@@ -131,12 +131,11 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
         if (stat(disk->backing[i], &allowed) == 0 && allowed.st_dev == named.st_dev &&
             allowed.st_ino == named.st_ino)
             return disk->backing[i];
-    error_set(
-        err, EPERM,
-        "disk image '%s' refers to a backing file that you haven't allowed. To let the guest read "
-        "that file, add ,backing=%s to --disk and keep any other backing= entries. For an attached "
-        "disk, use `ferry set NAME --disk ID,backing=...`. With libvirt, use <backingStore>",
-        path, backing);
+    error_set(err, EPERM,
+              "disk image '%s' needs access to its backing file. To let the guest read it, append "
+              "',backing=%s' to the disk's existing options (libvirt: <backingStore>). If the disk "
+              "is already attached, use `ferry set NAME --disk ID,backing=...`",
+              path, backing);
     return NULL;
 }
 

@@ -647,18 +647,16 @@ static int prepare_file(const struct run_queue *q, struct error *err)
         return error_set_errno(err, errno, "cannot check the shared run queue");
     if (!S_ISREG(status.st_mode))
         return error_set(err, EPERM,
-                         "the shared run queue (.cpu-board in the runtime directory) is not a "
+                         "'.cpu-board' in the runtime directory is not a "
                          "regular file. Remove it so that ferry can recreate it");
     if (!has_members(q) && ftruncate(q->fd, 0) < 0)
         return error_set_errno(err, errno, "cannot clear the shared run queue");
     if (pread(q->fd, head, sizeof(head), 0) < 0)
         return error_set_errno(err, errno, "cannot read the shared run queue");
     if ((head[0] && head[0] != RUN_QUEUE_MAGIC) || (head[1] && head[1] != RUN_QUEUE_VERSION))
-        return error_set(
-            err, ENOTSUP,
-            "the shared run queue is in use by machines from another version of ferry (format "
-            "%llu, expected %d). Stop them first, or use a different --runtime-dir",
-            (unsigned long long)head[1], RUN_QUEUE_VERSION);
+        return error_set(err, ENOTSUP,
+                         "machines from an incompatible version of ferry are using this runtime "
+                         "directory. Stop them first, or use a different --runtime-dir");
     // It must never become shorter: other members have it mapped.
     if (fstat(q->fd, &status) < 0 ||
         ((size_t)status.st_size < q->size && ftruncate(q->fd, (off_t)q->size) < 0))

@@ -135,11 +135,12 @@ static int vnc_login_begin_tls(const struct vnc_session *login, struct vnc_peer 
         return error_set(err, EPROTO, "the viewer doesn't support TLS with a password (X509Vnc)");
     int r = tls_stream_begin(&viewer->stream, login->credentials, true, NULL);
     if (r < 0)
-        return error_set_errno(err, -r, "TLS");
+        return error_set_errno(err, -r, "cannot set up TLS");
     gnutls_certificate_server_set_request(viewer->stream.session, GNUTLS_CERT_IGNORE);
     r = tls_stream_handshake(&viewer->stream, viewer->deadline_ns);
-    return r < 0 ? error_set(err, -r, "TLS: %s",
-                             r == -EPROTO ? tls_stream_fault(&viewer->stream) : "handshake failed")
+    return r < 0 ? error_set(err, -r, "%s",
+                             r == -EPROTO ? tls_stream_fault(&viewer->stream)
+                                          : "TLS handshake failed")
                  : 0;
 }
 

@@ -93,7 +93,7 @@ static int backup_repository_admit(struct api_call *call, struct record *record)
                             tenant);
     if (call->api->client_host)
         return error_set(&call->err, EPERM,
-                         "'%s' is a client host. Run this on a store member instead: ferry backup "
+                         "'%s' is a client host. Run this on a member host instead: ferry backup "
                          "repository add",
                          call->api->host);
     return 0;

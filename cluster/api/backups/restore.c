@@ -177,10 +177,9 @@ static int restore_decide_known(struct restoring *restoring)
     }
     if (backup_judge_disks(&call->view, entry) == DISKS_UNREACHABLE)
         return api_refuse(call, EBUSY,
-                          "refusing to replace '%s' because it may still be recovered with newer "
-                          "data if host '%s' reconnects. Pass --name to restore a copy, or see "
-                          "`ferry vm why` for how to replace the machine",
-                          name, entry->owner.holder.host);
+                          "cannot replace '%s': host '%s' is unreachable and may have newer data. "
+                          "Pass --name to restore a copy. For other options, run: ferry vm why %s",
+                          name, entry->owner.holder.host, name);
     return error_refuse(&call->err, "exists", EEXIST,
                         "machine '%s' already exists. Pass --name to restore a copy, or remove the "
                         "machine first with `ferry rm --keep-disks`",

@@ -126,7 +126,7 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
     for (const struct api_field *param = call->method->params; param->name; param++)
         has_option |= strcmp(param->name, "use_room") == 0;
     return error_refuse(&call->err, "no-room", EBUSY,
-                        "'%s' isn't allowed to use capacity reserved for failover: %s. Add a host, "
+                        "'%s' would use capacity reserved for failover: %s. Add a host, "
                         "stop some machines, or %s",
                         name, reason,
                         has_option ? "pass --use-room to override"

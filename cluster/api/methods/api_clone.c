@@ -305,7 +305,7 @@ static int api_clone_check_quota(struct cloning *cloning)
         snprintf(key, sizeof(key), "clone-%u", i);
         change_clear(&change);
         if (i == count && api_reserve(call, key, &clone, &change))
-            return error_prefix(&call->err, "cannot create all %u clones", i);
+            return error_prefix(&call->err, "cannot create %u clones", i);
         change_put(&change, RECORD_MACHINE, key)->machine = clone;
         if (record_view_apply(&call->view, &change, call->view.revision))
             r = error_set(&call->err, ENOMEM, "out of memory");

@@ -660,7 +660,7 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
     if (entry->owner.unbounded)
         return error_set(
             &call->err, EBUSY,
-            "host '%s' may still be running '%s', because that machine has no deadline to stop it. "
+            "host '%s' may still be running '%s', which doesn't stop when its host loses contact. "
             "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
             host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
@@ -685,17 +685,17 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                                  host->name);
         const char *bound = entry->machine.host, *name = entry->machine.name;
         if ((!bound[0] || strcmp(bound, host->name) == 0) && whereabouts_tie(&where, RESOURCE_DISK))
-            return error_set(&call->err, EBUSY,
-                             "cannot remove host '%s': it may hold the only copy of the disks for "
-                             "'%s'. That machine has never run, so its disks' location is unknown. "
-                             "To record it, run: ferry set %s %s",
-                             host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
+            return error_set(
+                &call->err, EBUSY,
+                "cannot remove host '%s': machine '%s' has never run, and its disks may exist only "
+                "on that host. To specify where they are, run: ferry set %s %s",
+                host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0]
                ? error_set(&call->err, EBUSY,
-                           "host '%s' is the only host with the disks, files or NICs needed by %s. "
-                           "First drain the host while it's running, or delete those machines. If "
+                           "some machines need disks, files or NICs that exist only on host '%s' "
+                           "(%s). Drain the host while it's running, or delete those machines. If "
                            "the host is permanently lost, run: ferry cluster declare-dead %s",
                            host->name, names, host->name)
                : 0;
@@ -711,10 +711,11 @@ static int fill_removal(struct api_call *call, struct change *change)
     if (!host || (!host->host.mod && !host->status.mod))
         return 1;
     if (restored_host_is_missing(&call->view, host))
-        return error_set(&call->err, EBUSY,
-                         "host '%s' hasn't rejoined since the restore. If it's permanently lost, "
-                         "run: ferry cluster declare-dead %s",
-                         name, name);
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' hasn't rejoined since the cluster was restored. If it's permanently lost, "
+            "run: ferry cluster declare-dead %s",
+            name, name);
     if (host->status.mod && !host->status.fenced && !(call->leaves && host->host.draining))
         return error_set(&call->err, EBUSY,
                          "host '%s' is still alive. Drain it, stop its ferryd, and wait until it's "

@@ -63,7 +63,7 @@ static int device_edit_once(struct api_call *call, struct device_change *change,
         r = error_set(&call->err, EBUSY, "the machine is being deleted");
     if (!r && (machine_spec_read(&record.now, now, &call->err) ||
                machine_spec_read(&record.next, next, &call->err)))
-        r = error_prefix(&call->err, "'%s'", api_text(call, "name"));
+        r = error_prefix(&call->err, "invalid configuration for '%s'", api_text(call, "name"));
     if (!r)
         r = edit(call, change, &record);
     if (!r)
@@ -111,7 +111,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
     if (record->has_host && machine_config_has_device(&record->now.config, change->id))
         return error_set(&call->err, EBUSY,
                          "device ID %s is still in use because the guest hasn't released the old "
-                         "device. Remove that device first (--remove %s) or restart the machine",
+                         "device. Retry --remove %s, or restart the machine",
                          change->id, change->id);
     return volumes_choose_names(config, record->name, &call->err);
 }
@@ -119,9 +119,7 @@ static int device_add_to(struct api_call *call, struct device_change *change,
 // Checks the next configuration after an edit that has returned `result`.
 static int device_check_next(struct api_call *call, const struct device_record *record, int result)
 {
-    return result || machine_config_check(&record->next.config, &call->err)
-               ? error_prefix(&call->err, "'%s'", api_text(call, "name"))
-               : 0;
+    return result || machine_config_check(&record->next.config, &call->err) ? -call->err.code : 0;
 }
 
 static int device_edit_add(struct api_call *call, struct device_change *change,

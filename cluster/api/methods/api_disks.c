@@ -87,8 +87,7 @@ static int api_disks_call(struct api_call *call, const char *action)
     if (is_here)
         return api_disks_ask_worker(call, host, action);
     if (host->status.fenced || !host->host.mod) // a restored cluster has no records of dead hosts
-        return error_refuse(&call->err, "wrong-state", EHOSTUNREACH,
-                            "host '%s' is down, so its disk inventory is unavailable", name);
+        return error_refuse(&call->err, "wrong-state", EHOSTUNREACH, "host '%s' is down", name);
     json_t *params = json_deep_copy(call->params);
     json_object_del(params, "request");
     return reach_host(call, name, call->method->name, params);
@@ -147,11 +146,10 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
                            "delete the clone first",
                            other->machine.name, entry->machine.name);
         else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
-            r = error_set(
-                &call->err, EBUSY,
-                "refusing to delete the machine because '%s' uses a disk that would be deleted "
-                "along with '%s'. Remove the disk from either machine, or pass --keep-disks",
-                other->machine.name, entry->machine.name);
+            r = error_set(&call->err, EBUSY,
+                          "cannot delete '%s': '%s' uses one of its disks. Detach the disk from "
+                          "either machine, or pass --keep-disks",
+                          entry->machine.name, other->machine.name);
     }
     api_all_end(call, &own);
     return r;

@@ -307,9 +307,8 @@ static int api_image_check_address(const char *url, bool *is_http, struct error 
         return error_set(err, EINVAL, "\"url\" must start with https:// or http://");
     const char *server = strstr(url, "//") + 2;
     if (memchr(server, '@', strcspn(server, "/")))
-        return error_set(
-            err, EINVAL,
-            "\"url\" must not contain a password because it is visible to other users");
+        return error_set(err, EINVAL,
+                         "other users can see the URL, so it must not contain a password");
     for (const char *at = url; *at; at++)
         if (*at <= ' ' || *at > '~')
             return error_set(
@@ -335,7 +334,7 @@ static int api_image_read_import(struct api_call *call, struct image_version *ve
         return error_set(&call->err, EINVAL,
                          "image '%s' already exists in the catalog. Choose a different name", name);
     if (checksum_parse(api_text(call, "checksum"), &checksum) != 0)
-        return error_set(&call->err, EINVAL, "\"checksum\" must be sha256:DIGITS or sha512:DIGITS");
+        return error_set(&call->err, EINVAL, "\"checksum\" must be sha256:HEX or sha512:HEX");
     snprintf(version->name, sizeof(version->name), "%s", name);
     snprintf(version->url, sizeof(version->url), "%s", url);
     snprintf(version->checksum, sizeof(version->checksum), "%s:%s",

@@ -120,7 +120,7 @@ static int inbound_take_image(struct api_call *call, struct claim claimed, char 
     if (!directory)
         return inbound_refuse(call, "a kernel unless --accept-kernels is set for the tenant");
     if (!isalnum((unsigned char)*file) || (file > path && !strchr("/:", file[-1])))
-        return inbound_refuse(call, "a kernel or initrd with special characters in its name");
+        return inbound_refuse(call, "special characters in their kernel or initrd file names");
     if (asprintf(own, "%s/%s", directory, file) >= 0)
         return 0;
     *own = NULL;
@@ -158,7 +158,7 @@ static int inbound_describe(struct api_call *call, struct machine_record *machin
         constraints_check(NULL, config, &call->err))
         return -call->err.code;
     if (config->debug_exit)
-        return inbound_refuse(call, "--debug-exit");
+        return inbound_refuse(call, "--debug-exit enabled");
     machine->cpus = config->cpus;
     machine->memory = config->memory;
     free(machine->config_text);
@@ -235,8 +235,8 @@ static int inbound_check_deleted(struct api_call *call, const char *uuid, struct
     change_compare(change, RECORD_BACKUP, uuid, backup->mod);
     if (backup->deleted_epoch && strcmp(backup->deleted_tenant, call->caller->tenant) != 0)
         r = error_refuse(&call->err, "exists", EEXIST,
-                         "the destination cluster has backups of a deleted machine with the same "
-                         "UUID. Migrate a clone instead");
+                         "the machine's UUID conflicts with a deleted machine's backups in the "
+                         "destination cluster. Migrate a clone instead");
     record_free(RECORD_BACKUP, &record.value);
     return r;
 }
@@ -312,7 +312,7 @@ static const struct machine_entry *inbound_find(struct api_call *call)
     const struct machine_entry *entry = api_find_machine(call);
     if (inbound_has_ticket(entry, api_text(call, "ticket")))
         return entry;
-    error_refuse(&call->err, "not-found", ENOENT, "migration offer not found");
+    error_refuse(&call->err, "not-found", ENOENT, "no matching incoming migration was found");
     return NULL;
 }
 

@@ -40,8 +40,8 @@ int api_leave_check(struct api_call *call, struct change *change)
     if (machines)
         return error_set(
             &call->err, EBUSY,
-            "host '%s' still has machines (%u). Drain it first: ferry cluster drain %s --wait",
-            name, machines, name);
+            "host '%s' still has machines. Drain it first: ferry cluster drain %s --wait", name,
+            name);
     return host ? api_check_disks(call, host) : 0;
 }
 
@@ -78,7 +78,8 @@ int api_cluster_leave(struct api_call *call)
     struct host_lease *lease = call->api->lease;
     if (!lease)
         return error_set(&call->err, EAGAIN,
-                         "this host is still starting or is a witness. To remove a witness, run "
+                         "cannot leave the cluster. If this host is still starting, try again "
+                         "shortly. If it's a witness, run "
                          "this on another host: ferry cluster remove %s",
                          call->api->host);
     json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);

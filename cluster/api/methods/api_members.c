@@ -36,12 +36,12 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
         if (!json_list_find(json_object_get(answer, "client_hosts"), "name", name))
             return error_refuse(
                 &call->err, "not-found", ENOENT,
-                "host '%s' is not a store member. To list hosts, run: ferry cluster hosts", name);
+                "host '%s' is not a cluster member. To list hosts, run: ferry cluster hosts", name);
         if (strcmp(what, "remove") == 0)
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
         return error_set(
             &call->err, EBUSY,
-            "'%s' is a client host and has no copy of the store's log. To make it a member, drain "
+            "'%s' can't vote because it joined as a client, not a member. To convert it, drain "
             "it and stop its ferryd. Once it's reported as dead, run `ferry cluster remove %s` on "
             "another host. Then empty its data directory and rejoin with --role member",
             name, name);
@@ -105,9 +105,9 @@ int api_check_removal(struct api_call *call, const json_t *members, const char *
     if (voters == 0 || alive > voters / 2)
         return 0;
     return error_set(&call->err, EBUSY,
-                     "cannot remove '%s' because the store would lose quorum (%u voters, only %u "
+                     "cannot remove '%s' because the store would lose quorum (%u of %u voters "
                      "reachable). Start or remove the unreachable voters first",
-                     name, voters, alive);
+                     name, alive, voters);
 }
 
 int api_cluster_voter(struct api_call *call)
@@ -136,9 +136,9 @@ int api_cluster_voter(struct api_call *call)
     if (alive <= voters / 2)
         return error_set(
             &call->err, EBUSY,
-            "cannot change the voters because the store would lose quorum (%u voters, only %u "
-            "reachable). Start the unreachable voters first (see `ferry cluster status`)",
-            voters, alive);
+            "cannot change the voters because the store would lose quorum (%u of %u reachable). "
+            "Start the unreachable voters first (see `ferry cluster status`)",
+            alive, voters);
     r = write_roles(call, roles, count);
     if (!r)
         call->result = json_pack("{s:i}", "voters", (int)voters);

@@ -61,9 +61,9 @@ int api_outbound_take_back(struct api_call *call, const struct machine_entry *en
     if (!json_is_true(json_object_get(call->params, "force")))
         return error_set(
             &call->err, EBUSY,
-            "cannot cancel because '%s' may already be running in '%s', which hasn't responded "
-            "yet. Delete the machine from that cluster, and only then use --cancel --force",
-            name, other);
+            "cannot cancel: cluster '%s' hasn't responded and may already be running '%s'. You "
+            "must delete the machine there before retrying with --cancel --force",
+            other, name);
     log_warning("reclaiming machine '%s' from '%s' at an operator's request", name, other);
     outbound_settle(entry, DECISION_TO_SOURCE, "an operator reclaimed the machine", change);
     return 0;

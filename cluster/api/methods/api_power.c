@@ -226,8 +226,10 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
         return -call->err.code;
     if (plan->trial.obstacle.code) // tenants see the message only if they may see the obstacle
         return error_refuse(&call->err, plan->trial.obstacle.answer ? "wrong-state" : NULL, EBUSY,
-                            "'%s' was left unchanged because it would fail to restart: %s",
-                            entry->machine.name, plan->trial.obstacle.message);
+                            "cannot %s '%s'%s %s", plan->snapshot ? "restore" : "restart",
+                            entry->machine.name,
+                            strncmp(plan->trial.obstacle.message, "on host ", 8) ? ":" : "",
+                            plan->trial.obstacle.message);
     return 0;
 }
 

@@ -147,8 +147,8 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         error_set(&trial->obstacle, EBUSY, "%s", json_field_text(answer, "obstacle"));
     else if (r && trial->needs_answer)
         error_set(&trial->obstacle, EBUSY,
-                  "cannot run a trial start on host '%s' (%s). Run the command on that host, "
-                  "or pass --no-trial",
+                  "a trial start on host '%s' wasn't possible (%s). Retry from that host, or skip "
+                  "the trial with --no-trial",
                   trial->host, call->err.message);
     else if (r)
         message_format(trial->untried, sizeof(trial->untried),

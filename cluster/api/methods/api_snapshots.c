@@ -65,7 +65,8 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
         error_set(&call->err, EBUSY, "host '%s' holds the latest files for '%s' but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
                   where.lacks_pool ? "no longer has their pool configured" : "is unreachable",
-                  tie ? ": " : "", tie ? whereabouts_explain(&where, tie).why : "");
+                  tie ? ". No other host can be used because " : "",
+                  tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }
 
@@ -164,9 +165,9 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
     if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
         return 0;
     return error_set(&call->err, EBUSY,
-                     "'%s' has snapshots in '%.100s', so its first writable disk can't be moved or "
-                     "removed. Remove the snapshots first (see `ferry snapshot ls %s`)",
-                     entry->machine.name, directory, entry->machine.name);
+                     "the machine's first writable disk can't be moved or removed because it has "
+                     "snapshots in '%.100s'. Remove them first (see `ferry snapshot ls %s`)",
+                     directory, entry->machine.name);
 }
 
 int api_snapshots_check_state(const struct machine_entry *entry, struct error *err)

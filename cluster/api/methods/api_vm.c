@@ -471,8 +471,9 @@ static int refuse_migration(struct api_call *call, const struct machine_entry *e
     const struct host_health health = host_health_of(target);
     if (!health.takes_machines)
         return error_set(&call->err, EBUSY,
-                         "host '%s' is %s. For details, run: ferry cluster status", to,
-                         host_condition_name(health.condition));
+                         "host '%s' can't accept machines while it is %s. For details, run: ferry "
+                         "cluster status",
+                         to, host_condition_name(health.condition));
     if (machine->host[0] && strcmp(machine->host, to) != 0)
         return error_set(
             &call->err, EINVAL,
@@ -507,9 +508,10 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (!offline)
         return 0;
     if (wanted || owner->stage != OWNER_NONE)
-        return error_set(&call->err, EBUSY,
-                         "'%s' isn't stopped. Omit --offline, or stop it first: ferry stop %s",
-                         name, name);
+        return error_set(
+            &call->err, EBUSY,
+            "--offline requires '%s' to be stopped. Omit the option, or run: ferry stop %s", name,
+            name);
     if (!has_disks)
         return error_set(&call->err, EBUSY,
                          "'%s' has no local disks, so there is nothing to migrate", name);

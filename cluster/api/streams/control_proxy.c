@@ -216,12 +216,12 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
         return NULL;
     }
     if (proxy->caller.read_only && makes_change(found, params)) {
-        error_set(err, EACCES, "%s is not allowed with a tenant or read-only certificate", name);
+        error_set(err, EACCES, "you can't do this with a tenant or read-only certificate");
         return NULL;
     }
     // Only ferryd's methods count a tenant's changes for its budget.
     if (proxy->caller.is_tenant && (!found->for_tenants || makes_change(found, params))) {
-        error_set(err, EACCES, "%s is not allowed with a tenant certificate", name);
+        error_set(err, EACCES, "you can't do this with a tenant certificate");
         return NULL;
     }
     return found;

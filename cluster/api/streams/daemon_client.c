@@ -12,7 +12,8 @@ int daemon_client_connect(const struct runtime_dir *dir, int timeout_ms,
     int r = control_client_connect(client, path, timeout_ms, err);
     if (r == -ENOENT || r == -ECONNREFUSED)
         error_set(err, ENOENT,
-                  "ferryd isn't running for '%s'. Start it on this host first (see `man ferryd`)",
+                  "ferryd isn't running on this host (no socket is listening in '%s'). To start "
+                  "it, see `man ferryd`",
                   dir->path);
     return r;
 }

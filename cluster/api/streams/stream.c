@@ -164,7 +164,7 @@ static bool stream_is_for_disk(const json_t *question)
     return strcmp(json_field_text(question, "what"), "disk") == 0;
 }
 
-static const char gone[] = "machine not found on this host. It may have moved, so try again";
+static const char gone[] = "machine not found. It may have moved to another host, so try again";
 static const char too_many[] = "too many open console and log streams";
 
 // ---- admission ----
@@ -622,8 +622,8 @@ void streams_call(void *opaque, struct control_request *request, json_t *params)
                              : NULL;
     if (!stream->connection)
         stream_end(stream, "not-supported",
-                   "the cluster has no host certificates, or the machine's host has no address. "
-                   "Run the command on that host");
+                   "cannot connect because the address is unknown or the cluster has no host "
+                   "certificates. Run the command on that host");
 }
 
 void streams_check(struct streams *streams)

@@ -167,7 +167,7 @@ static int link_lost(struct store_link *link, struct store_route *route, int err
         return error_set(err, EPROTO,
                          "the store requires TLS. Pass --tls-cert, --tls-key and --tls-ca");
     if (link->stream.fault[0])
-        return error_set(err, EPROTO, "store: TLS error: %s", link->stream.fault);
+        return error_set(err, EPROTO, "cannot access the store: %s", link->stream.fault);
     return error_set_errno(err, -error, "lost connection to the store");
 }
 
@@ -181,7 +181,7 @@ static int link_refuse_impostor(struct store_link *link, struct error *err)
 {
     store_link_close(link);
     return error_set(err, EPROTO,
-                     "%s claims to be a store member but presented a client host certificate",
+                     "%s claims to be a store member, but its certificate is for a client host",
                      link->address);
 }
 

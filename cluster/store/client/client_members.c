@@ -283,7 +283,7 @@ int store_client_connect_any(struct store_client *client, uint64_t deadline, str
     if (r == -ECONNREFUSED)
         store_route_doubt(client->route, client->link.address);
     if (r && client->link.stream.fault[0])
-        return error_set(err, EPROTO, "cannot connect to the store at %s: TLS error: %s", where,
+        return error_set(err, EPROTO, "cannot connect to the store at %s: %s", where,
                          client->link.stream.fault);
     if (r)
         return error_set_errno(err, -r, "cannot connect to the store at %s", where);

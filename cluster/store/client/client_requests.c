@@ -98,7 +98,9 @@ static bool client_await_answer(struct store_client *client, enum protocol_reque
     else if (r)
         store_link_close(&client->link);
     if (r == -ETIMEDOUT)
-        error_set(err, ETIMEDOUT, "the store timed out: %s", store_status_text(STORE_UNKNOWN));
+        error_set(
+            err, ETIMEDOUT,
+            "the store timed out. The request may have been applied, or may be applied later");
     return !r;
 }
 
@@ -175,9 +177,9 @@ enum store_status store_client_request(struct store_client *client, enum protoco
             client_pause(client, deadline);
     }
     if (refused && status == STORE_NOT_LEADER && unreached.code)
-        error_set(err, ETIMEDOUT, "cannot reach the store leader: %s", unreached.message);
+        error_set(err, ETIMEDOUT, "%s (the leader is unreachable)", unreached.message);
     else if (refused)
-        error_set(err, ETIMEDOUT, "store: %s", store_status_text(status));
+        error_set(err, ETIMEDOUT, "store request failed: %s", store_status_text(status));
     return refused ? status : STORE_NO_LEADER;
 }
 
@@ -219,7 +221,8 @@ int store_client_watch(struct store_client *client, const struct store_watch *wa
     if (status == STORE_OK)
         return 0;
     bool refused = status == STORE_INVALID || (watch->filter && status == STORE_TOO_LARGE);
-    return error_set(err, refused ? EINVAL : EAGAIN, "store: %s", store_status_text(status));
+    return error_set(err, refused ? EINVAL : EAGAIN, "store request failed: %s",
+                     store_status_text(status));
 }
 
 // Sends a request with the id of the last one, and doesn't wait for its answer.

@@ -85,11 +85,10 @@ static void cluster_access_explain(const struct cluster_access *access, struct e
     if (time(NULL) <= (time_t)subject.ends)
         return;
     utc_format((uint64_t)subject.ends, "%Y-%m-%d %H:%M UTC", when, sizeof(when));
-    struct error refusal = *err;
-    error_set(err, refusal.code,
-              "certificate '%.200s' expired on %s (%s). To issue a new one, use `ferry cluster "
+    error_set(err, err->code,
+              "certificate '%.200s' expired on %s. To issue a new one, use `ferry cluster "
               "client-certificate` on a cluster host",
-              path, when, refusal.message);
+              path, when);
 }
 
 int cluster_access_dial(struct cluster_access *access, const char *address, const char *protocol,
@@ -115,7 +114,7 @@ int cluster_access_control_at(struct cluster_access *access, const char *address
         return r;
     r = control_client_begin(client, stream, timeout_ms, err);
     if (r)
-        error_prefix(err, "%s", address);
+        error_prefix(err, "cannot connect to %s", address);
     if (r == -EPROTO)
         cluster_access_explain(access, err);
     return r;

@@ -137,9 +137,7 @@ int tls_session_feed(struct tls_session *session, const void *bytes, size_t leng
 static int session_failed(struct tls_session *session, int code)
 {
     struct connection *connection = session->connection;
-    char text[TLS_FAILURE_SIZE];
-    tls_describe_failure(session->session, code, text);
-    snprintf(connection->tls_reason, sizeof(connection->tls_reason), "TLS: %s", text);
+    tls_describe_failure(session->session, code, connection->tls_reason);
     connection->broken_reason = connection->tls_reason;
     return -EPROTO;
 }

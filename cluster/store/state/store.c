@@ -18,7 +18,8 @@ const char *store_status_text(enum store_status status)
 {
     static const char *const texts[] = {
         [STORE_OK] = "done",
-        [STORE_UNKNOWN] = "no response (the request may have been applied or still be pending)",
+        [STORE_UNKNOWN] =
+            "no response (the request may have been applied, or may be applied later)",
         [STORE_INVALID] = "invalid request",
         [STORE_TOO_LARGE] = "too large (maximum: 128 operations and 1 MiB per request, 4 KiB per "
                             "key, 4 MiB per response)",
@@ -30,13 +31,13 @@ const char *store_status_text(enum store_status status)
         [STORE_FULL] = "the store is full. Delete some keys, then compact it",
         [STORE_DISK_FULL] = "the leader's disk is full",
         [STORE_NOT_LEADER] = "this member isn't the leader",
-        [STORE_BUSY] = "busy, try again later",
+        [STORE_BUSY] = "the cluster store is busy. Try again later",
         [STORE_SLOW] = "the reader was too slow",
         [STORE_MEMBER_NOT_FOUND] = "member not found",
         [STORE_CHANGE_PENDING] = "another membership change is in progress",
-        [STORE_DENIED] = "permission denied: the certificate belongs to a client host or isn't a "
-                         "host certificate for this cluster",
-        [STORE_NO_LEADER] = "no leader is currently elected",
+        [STORE_DENIED] = "permission denied. This operation requires the certificate of one of "
+                         "this cluster's member hosts",
+        [STORE_NO_LEADER] = "no leader has been elected",
         [STORE_NO_CA] = "this cluster uses an external CA and doesn't issue certificates",
         [STORE_MEMBERS_ENOUGH] = "the store has reached its maximum number of members",
         [STORE_NAME_TAKEN] = "that name is in use by another host. Choose a different --name, or "

@@ -87,7 +87,7 @@ static int wal_recover_damaged(struct error *err, const struct segment *segment,
 {
     return error_set(err, EBADMSG,
                      "write-ahead log file '%s' is corrupt at offset %" PRIu64
-                     ": %s. Only interrupted writes can be repaired, and this isn't one. Remove "
+                     ": %s. The log can't be repaired. Remove "
                      "this member from the cluster and add a new one",
                      segment->name, offset, what);
 }

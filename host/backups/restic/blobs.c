@@ -116,8 +116,8 @@ static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
     char name[RESTIC_ID_TEXT_SIZE];
     return error_set(
         err, EBADMSG,
-        "data/%s is corrupt and will be replaced by the next backup. If the storage doesn't allow "
-        "replacing files, move the file out of the repository and run: restic rebuild-index",
+        "data/%s is corrupt. Take a new backup to repair it. If the storage is append-only, move "
+        "the file out of the repository and run: restic rebuild-index",
         restic_id_format(&pack->id, name));
 }
 

@@ -12,7 +12,7 @@ enum { RESTIC_LOCK_RENEWAL_SECONDS = 300 };
 enum { RESTIC_LOCK_HOST_SIZE = 64 };
 
 #define RESTIC_LOCK_ADVICE                                                                         \
-    "Try again later, because abandoned locks expire after 30 minutes. If you're sure the "        \
+    "Try again later (stale locks expire after 30 minutes). If you're sure the "                   \
     "repository isn't in use, run: restic unlock --remove-all"
 
 struct restic_lock {

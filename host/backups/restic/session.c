@@ -224,9 +224,9 @@ static int session_find_key(struct restic_session *session, const struct restic_
         else if (session_unwrap_key(file, derived, session->key))
             return 0;
     }
-    return error_set(err, EKEYREJECTED,
-                     "wrong password%s. Provide the correct password with --password-file",
-                     all_usable ? "" : ", or its key file in keys/ is missing or corrupt");
+    return error_set(
+        err, EKEYREJECTED, "wrong password%s. Provide the correct password with --password-file",
+        all_usable ? "" : ", or a file in the repository's keys/ directory is missing or corrupt");
 }
 
 static int session_check_version(struct restic_session *session, struct error *err)
@@ -252,9 +252,8 @@ int restic_session_open(struct restic_session *session, const char *password,
     if (!r)
         r = session_fetch(session, "config", NULL, RESTIC_SMALL_FILE_LIMIT, err);
     if (r == -ENOENT && keys.count)
-        r = error_set(
-            err, EBADMSG,
-            "found keys but no 'config' file. Restore the file, or choose an empty location");
+        r = error_set(err, EBADMSG,
+                      "its 'config' file is missing. Restore it, or use a different repository");
     if (!r && !*password)
         r = error_set(err, ENOKEY,
                       "no password is saved on this host. Provide one with --password-file");

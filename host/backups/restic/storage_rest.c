@@ -134,7 +134,8 @@ static int rest_try(struct rest_call *call, struct error *err)
                          is_temporary    ? EAGAIN
                          : status == 404 ? ENOENT
                                          : EACCES,
-                         "%s %s failed with HTTP status %ld", call->method, call->path, status);
+                         "the server returned HTTP status %ld for a %s request to '%s'", status,
+                         call->method, call->path);
     }
     if (status == 416 || code == CURLE_WRITE_ERROR || (code == CURLE_OK && is_short))
         return error_set(err, EBADMSG, "%s is corrupt (wrong size)", call->path);

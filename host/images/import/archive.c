@@ -107,9 +107,10 @@ static int archive_run(void *arguments, struct error *err)
             status = ARCHIVE_FATAL;
     }
     const char *why = lib->error_string(archive) ? lib->error_string(archive) : "corrupt data";
-    return status == ARCHIVE_EOF ? 0
-                                 : error_set(err, EINVAL, "cannot extract the archive: %.*s",
-                                             (int)strcspn(why, "\n"), why);
+    return status == ARCHIVE_EOF
+               ? 0
+               : error_set(err, EINVAL, "the archive couldn't be extracted (%.*s)",
+                           (int)strcspn(why, "\n"), why);
 }
 
 HELPER_KIND(archive_helper, .name = "ferry-archive", .prepare = archive_prepare,

@@ -97,10 +97,10 @@ static int import_best_member(struct import_files *files, unsigned depth,
     if (!chosen)
         return error_set(err, EINVAL, "no disk image or OVF descriptor found");
     if (rival)
-        return error_set(
-            err, EINVAL,
-            "found multiple candidates ('%s' and '%s'). Extract the files and import one of them",
-            chosen, rival);
+        return error_set(err, EINVAL,
+                         "it contains multiple possible images ('%s' and '%s'). Extract it and "
+                         "import one of them",
+                         chosen, rival);
     return best == RANK_DESCRIPTION ? import_description(files, chosen, target, err)
                                     : import_any(files, chosen, depth + 1, target, err);
 }

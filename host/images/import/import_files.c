@@ -119,9 +119,10 @@ int import_files_get_consent(const struct import_files *files, char (*paths)[PAT
             others[asked++] = paths[i];
     if (!asked || (options && options->ask && options->ask(others, asked)))
         return 0;
-    return error_set(err, EPERM,
-                     "the descriptor refers to files on this host. To allow the guest to read "
-                     "them, pass each path or its directory to `ferry image import --allow-file`");
+    return error_set(
+        err, EPERM,
+        "it refers to other files on this host, which the guest would be able to read. To allow "
+        "that, pass each file or its directory to `ferry image import --allow-file`");
 }
 
 bool import_files_is_public_sibling(const char *description, const char *path)
@@ -168,11 +169,12 @@ static int import_files_verify(const struct import_files *files, const char *pat
     image_report_begin(files->report, IMAGE_STEP_VERIFY, files->source);
     int r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
                         files->report, err);
-    return r == -EBADMSG ? error_set(err, EBADMSG,
-                                     "'%s' doesn't match its checksum in the manifest. Get a fresh "
-                                     "copy or, if you edited it, remove the .mf file",
-                                     path)
-                         : r;
+    return r == -EBADMSG
+               ? error_set(err, EBADMSG,
+                           "'%s' doesn't match its checksum in the manifest. Get a fresh "
+                           "copy or, if you edited the file on purpose, remove the .mf file",
+                           path)
+               : r;
 }
 
 int import_files_open(struct import_files *files, const char *path, struct error *err)

@@ -40,10 +40,11 @@ static int import_check_raw(int fd, struct error *err)
     const enum image_format format = image_format_of(fd);
     return image_format_is_plain(format)
                ? 0
-               : error_set(err, EINVAL,
-                           "the disk is declared as raw but looks like %s. Fix the descriptor, or "
-                           "convert the disk first with `qemu-img convert -f raw -O qcow2`",
-                           image_format_name(format));
+               : error_set(
+                     err, EINVAL,
+                     "it's declared as raw but looks like %s. Correct the declared format or, if "
+                     "it really is raw, convert it with `qemu-img convert -f raw -O qcow2`",
+                     image_format_name(format));
 }
 
 int import_disk(struct import_files *files, const char *path, bool is_raw,
@@ -67,9 +68,10 @@ static int import_empty_disk(const struct import_files *files, uint64_t size,
                              const struct import_target *target, struct error *err)
 {
     if (size > files->limit)
-        return error_set(err, EFBIG,
-                         "an empty disk (%llu MiB) exceeds the %llu MiB limit (--max-size)",
-                         (unsigned long long)size >> 20, (unsigned long long)files->limit >> 20);
+        return error_set(
+            err, EFBIG,
+            "it defines a blank %llu MiB disk, but the limit is %llu MiB. Increase --max-size",
+            (unsigned long long)size >> 20, (unsigned long long)files->limit >> 20);
     auto_close int fd = openat(files->store->fd, ".", O_RDWR | O_TMPFILE | O_CLOEXEC, 0600);
     return fd < 0 || ftruncate(fd, (off_t)size) != 0
                ? error_set_errno(err, errno, "cannot create a file in '%s'", files->store->path)
@@ -96,10 +98,10 @@ static int import_machine_disk(struct machine_import *m, unsigned index,
     if (!*disk->path)
         return import_empty_disk(m->files, disk->capacity, target, err);
     int r = import_disk(m->files, m->paths[index], disk->is_raw, target, err);
-    if (r) {
+    if (r && !strstr(err->message, m->paths[index]))
         error_prefix(err, "disk '%s'", disk->path);
+    if (r)
         return r;
-    }
     auto_close int fd = import_files_peek(m->files, m->paths[index], NULL);
     if (target->image->size < disk->capacity || (uint64_t)lseek(fd, 0, SEEK_END) < disk->file_size)
         appliance_report(m->appliance,

@@ -32,7 +32,8 @@ static int add_key(int ring, const char *name, struct error *err)
         text = file;
     }
     if (!text)
-        return error_set(err, EINVAL, "the catalog refers to unknown key '%s'", name);
+        return error_set(err, EINVAL,
+                         "unknown signing key '%s'. Check the key name in the image catalog", name);
     auto_free uint8_t *binary = malloc(length + 1);
     long n = binary ? armour_decode(text, length, binary) : -ENOMEM;
     int r = n < 0 ? (int)n : file_stream_write(ring, binary, (size_t)n);
@@ -47,9 +48,9 @@ static int refuse_without_key(const struct published_image *image, const char *w
     char missing[300] = "";
     for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++)
         text_list_add(missing, sizeof(missing), " or ", "'%s'", image->keys[i]);
-    return error_set(
-        err, ENOKEY, "the signing key for the %s of '%s' isn't installed: %s not found%s%s", what,
-        image->name, missing, image->key_help ? "; " : "", image->key_help ? image->key_help : "");
+    return error_set(err, ENOKEY, "cannot verify the %s of '%s': signing key %s not found%s%s",
+                     what, image->name, missing, image->key_help ? ". Hint: " : "",
+                     image->key_help ? image->key_help : "");
 }
 
 static int write_keys(int box, const struct published_image *image, const char *what,
@@ -86,12 +87,11 @@ static int signature_judge(const struct published_image *image, const struct sig
     const char *key = strstr(status, unknown);
     const char *what = data->what;
     if (strstr(status, "[GNUPG:] BADSIG "))
-        return data->is_missing
-                   ? 0
-                   : error_set(
-                         err, EBADMSG,
-                         "bad signature on the %s of '%s': the %s were modified after signing",
-                         what, image->name, what);
+        return data->is_missing ? 0
+                                : error_set(err, EBADMSG,
+                                            "the %s of '%s' don't match their signature and may "
+                                            "have been tampered with",
+                                            what, image->name);
     if (strstr(status, good))
         return 0;
     if (strstr(status, "[GNUPG:] EXPKEYSIG ") || strstr(status, "[GNUPG:] REVKEYSIG "))
@@ -100,11 +100,11 @@ static int signature_judge(const struct published_image *image, const struct sig
                          "key to the catalog",
                          what, image->name);
     if (key)
-        return error_set(err, ENOKEY,
-                         "the %s of '%s' are signed with key %.16s, which isn't one of the "
-                         "catalog's keys (%s)%s%s",
-                         what, image->name, key + strlen(unknown), image->keys[0],
-                         image->key_help ? "; " : "", image->key_help ? image->key_help : "");
+        return error_set(
+            err, ENOKEY,
+            "cannot verify the %s of '%s': signing key %.16s isn't in keyring '%s'%s%s", what,
+            image->name, key + strlen(unknown), image->keys[0], image->key_help ? ". Hint: " : "",
+            image->key_help ? image->key_help : "");
     return error_set(err, EBADMSG, "no valid signature found for the %s of '%s'", what,
                      image->name);
 }

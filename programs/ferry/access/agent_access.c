@@ -28,7 +28,7 @@ int agent_link_open(struct agent_link *agent, const struct common_options *commo
             : agent_client_connect(agent->link.client, thaw, AGENT_TURN_MS, &agent->client, err);
     if (r)
         machine_link_close(&agent->link);
-    return r ? error_prefix(err, "'%s'", name) : 0;
+    return r;
 }
 
 void agent_link_close(struct agent_link *agent)
@@ -51,5 +51,5 @@ int agent_link_call(const struct common_options *common, const char *name, const
     }
     r = agent_client_call(agent.client, command, arguments, timeout_ms, result, err);
     agent_link_close(&agent);
-    return r ? error_prefix(err, "'%s'", name) : 0;
+    return r;
 }

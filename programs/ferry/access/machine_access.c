@@ -45,8 +45,8 @@ static int explain_without_cluster(const struct common_options *common, const ch
     runtime_dir_list(&search.dir, machine_access_compare_name, &search, &ignored);
     runtime_dir_close(&search.dir);
     return search.local[0] ? error_set(err, ENOENT,
-                                       "'%s' belongs to a cluster that isn't responding. On this "
-                                       "host, refer to the machine as %s",
+                                       "cannot look up '%s' because its cluster isn't responding. "
+                                       "Use its UUID instead: %s",
                                        name, search.local)
                            : 0;
 }

@@ -54,7 +54,7 @@ static int open_once(struct machine_link *link, const struct common_options *com
     link->of_tenant = output_text_of(machine, "tenant")[0] ? common : NULL;
     link->epoch = output_number_of(machine, "epoch");
     if (!output_text_of(machine, "host")[0])
-        r = error_set(err, ESRCH, "'%s' is %s and isn't assigned to a host", link->name,
+        r = error_set(err, ESRCH, "'%s' isn't running (it's %s)", link->name,
                       output_text_of(machine, "state"));
     else
         r = open_proxy(link, common, machine, err);
@@ -125,7 +125,7 @@ int machine_link_call(struct machine_link *link, const char *method, json_t *par
 
 // ---- commands ----
 
-static int act_on(const struct common_options *common, const char *name,
+static int act_on(const struct common_options *common, const char *name, bool is_one_of_many,
                   int (*act)(struct machine_link *link, void *opaque, struct error *err),
                   void *opaque, struct error *err)
 {
@@ -140,7 +140,7 @@ static int act_on(const struct common_options *common, const char *name,
         machine_link_close(&link);
         again = r == -ECONNRESET && machine_link_has_moved(&link, common);
     }
-    return r ? error_prefix(err, "'%s'", name) : 0;
+    return r && is_one_of_many ? error_prefix(err, "machine '%s'", name) : r;
 }
 
 int machine_link_each(const struct subcommand *command, struct common_options *common, char **names,
@@ -152,7 +152,7 @@ int machine_link_each(const struct subcommand *command, struct common_options *c
     for (char **name = names; *name; name++) {
         struct error err = {0};
         int r = machine_access_find(command, common, *name, need, &err);
-        if (r || act_on(common, *name, act, opaque, &err))
+        if (r || act_on(common, *name, names[1] != NULL, act, opaque, &err))
             status = command_fail(command, &err);
     }
     return status;

@@ -143,7 +143,7 @@ static int backups_create_one(const struct backup_options *o, const struct backu
     if (o->common.in_cluster)
         return backups_cluster_make(o, target->location, name, err);
     if (backups_make_here(o, target, name, &summary, rules, err))
-        return o->common.arguments[1] ? error_prefix(err, "%s", name) : -err->code;
+        return o->common.arguments[1] ? error_prefix(err, "cannot back up '%s'", name) : -err->code;
     backups_print_made(summary, o->common.format);
     if (o->keep && backup_remove_old(target, rules, false, err))
         return error_prefix(err, "backed up '%s', but failed to remove old backups", name);

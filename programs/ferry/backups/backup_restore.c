@@ -128,7 +128,9 @@ static int backups_restore_next(const struct backup_options *o, const struct bac
     }
     one.common.arguments = (char *[]){uuid_format(&uuid, text), NULL};
     one.restore.name = basename(name);
-    return r || backups_restore_one(&one, target, 0, err) ? error_prefix(err, "%s", name) : 0;
+    return r || backups_restore_one(&one, target, 0, err)
+               ? error_prefix(err, "cannot restore '%s'", name)
+               : 0;
 }
 
 // The user only declared the host dead, and the repository may not know about recent migrations.
@@ -154,10 +156,9 @@ static int backups_restore_all(const struct subcommand *command, const struct ba
     backup_display_end(&display);
     if (o->restore.is_original_dead && json_array_size(summaries) &&
         !backups_confirm_dead(o, summaries))
-        return error_set(
-            err, ECANCELED,
-            "cannot restore without confirmation because a machine could end up running on two "
-            "hosts. Pass --yes if none of the machines listed above is running elsewhere");
+        return error_set(err, ECANCELED,
+                         "cannot restore without confirmation. Make sure that none of the machines "
+                         "above is running on another host, then pass --yes");
     for (size_t i = 0; i < json_array_size(summaries); i++)
         if (backups_restore_next(o, target, json_array_get(summaries, i), err))
             status = command_fail(command, err);

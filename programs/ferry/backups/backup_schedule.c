@@ -346,10 +346,10 @@ static int schedule_add_here(const struct schedule_options *o, json_t *schedule,
     if (!o->all && backups_check_machine(common->runtime_dir, name, err))
         return -err->code;
     if (!o->all && !saved_machine_exists(common->runtime_dir, name))
-        return error_set(
-            err, EINVAL,
-            "cannot schedule backups for '%s': it has no saved configuration. Start it with --name",
-            name);
+        return error_set(err, EINVAL,
+                         "cannot schedule backups for temporary machine '%s'. To create a "
+                         "persistent machine, use `ferry run --name NAME`",
+                         name);
     if (backups_prepare_target(&o->backup, target, err))
         return -err->code;
     if (json_object_update_missing_new(schedule,

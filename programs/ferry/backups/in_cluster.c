@@ -368,7 +368,7 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
     if (vm_await_first_start(&o->common, name, true, err)) {
         const struct error why = *err;
         return error_set(err, why.code,
-                         "%s. The cluster will keep retrying. Stop or delete the machine before "
+                         "%s. The cluster will keep retrying, so stop or delete the machine before "
                          "restoring another backup",
                          why.message);
     }

@@ -373,7 +373,7 @@ static int await_empty(const struct drain_options *o, const char *host, struct e
     if (r)
         print_rest(&emptying);
     json_decref(emptying.last);
-    return r == -ETIMEDOUT ? error_prefix(err, "cannot confirm that host '%s' is empty", host) : r;
+    return r == -ETIMEDOUT ? error_prefix(err, "stopped waiting for host '%s' to drain", host) : r;
 }
 
 // The drain's operation names the machines that have left the host by a reboot.

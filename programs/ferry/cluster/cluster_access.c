@@ -71,14 +71,15 @@ static int cluster_access_find(struct cluster_access *access, const struct commo
         return r ? r : take_list(access, cluster, err);
     }
     if (stat(cluster, &st) != 0 || !S_ISDIR(st.st_mode))
-        return error_set(err, ENOENT,
-                         "invalid cluster '%s': expected tls://HOST:PORT or a directory created by "
-                         "`ferry cluster client-certificate`",
-                         cluster);
+        return error_set(
+            err, ENOENT,
+            "invalid cluster address '%s': expected tls://HOST:PORT or a directory created by "
+            "`ferry cluster client-certificate`",
+            cluster);
     if (common->certificates && common->certificates != getenv("FERRY_CERTIFICATES"))
         return error_set(err, EINVAL,
-                         "--certificates requires --cluster tls://HOST:PORT (directory '%s' has "
-                         "its own certificates)",
+                         "--certificates can't be used when --cluster is a directory ('%s'). Omit "
+                         "it, or use --cluster tls://HOST:PORT",
                          cluster);
     return cluster_access_choose_directory(access, cluster, err);
 }

@@ -228,8 +228,8 @@ static int cluster_disks_check_current(const struct common_options *common, stru
             if (strcmp(json_field_text(copy, "state"), "old") == 0 &&
                 strcmp(json_field_text(copy, "name"), json_field_text(disk, "name")) == 0)
                 return error_set(err, EBUSY,
-                                 "refusing to prune because disk %s is missing on host '%s', so an "
-                                 "old copy may be the only one left. Mount that host's storage, or "
+                                 "disk %s is missing on host '%s', and pruning could delete its "
+                                 "last copy. Mount that host's storage, or "
                                  "delete copies individually with `ferry disk rm`",
                                  output_text_of(disk, "name"), output_text_of(disk, "host"));
     }

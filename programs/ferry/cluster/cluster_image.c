@@ -118,7 +118,10 @@ static int job_wait_check(void *opaque, const json_t *result, struct error *err)
         cluster_image_print_fault(image, one);
         failed += has_failed;
     }
-    return failed ? error_set(err, EIO, "failed on %zu of %zu hosts", failed, all) : 0;
+    return failed ? error_set(err, EIO, "cannot %s %zu host%s",
+                              wait->is_removal ? "remove the image from" : "copy the image to",
+                              failed, failed == 1 ? "" : "s")
+                  : 0;
 }
 
 int cluster_image_remove(const struct common_options *common, const char *name, const char *host,

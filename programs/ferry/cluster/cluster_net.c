@@ -42,8 +42,8 @@ int cluster_net_create(const struct common_options *common, json_t *params, stru
                 output_text_of(one, "host"), output_text_of(one, "reason"));
     if (network && !output_number_of(network, "hosts"))
         return error_set(err, ENETDOWN,
-                         "the network was created, but no host accepted it. Fix the hosts, or "
-                         "remove it with: ferry net rm %s",
+                         "the network was created, but no host could set it up. Fix the reported "
+                         "problems, or remove the network: ferry net rm %s",
                          name);
     return 0;
 }

@@ -83,7 +83,7 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
         return 0;
     return error_set(
         err, ESTALE,
-        "these machines are using deleted disks that will be lost when their host powers off: %s. "
+        "shutting down would lose data, because these machines are still using deleted disks: %s. "
         "Save each machine with `ferry backup`, then stop it with `ferry kill`",
         names);
 }
@@ -224,10 +224,9 @@ static int cluster_shutdown_without_store(const struct common_options *common,
     }
     if (r || (!round.running && !round.others))
         return r;
-    return error_set(err, EBUSY,
-                     "some guests didn't shut down: %u ignored the power button, %u still paused "
-                     "(see `ferry ps`)",
-                     round.running, round.others);
+    return error_set(err, EBUSY, "%u of the guests didn't shut down%s (see `ferry ps`)",
+                     round.running + round.others,
+                     round.others ? ". Paused guests must be resumed first" : " in time");
 }
 
 static int cluster_shutdown_shut_down(const struct subcommand *command, void *values,

@@ -269,8 +269,8 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
     if (cause.code == EIO && strcmp(state, "running") == 0)
         error_set(err, ECANCELED, "%s; '%s' is still running on '%s'", cause.message, name, place);
     else if (cause.code == EIO)
-        error_set(err, ECANCELED, "%s; '%s' is still on '%s' (state: %s)", cause.message, name,
-                  place, state);
+        error_set(err, ECANCELED, "%s. Machine '%s' remains %s on '%s'", cause.message, name, state,
+                  place);
     else if (waits[0])
         error_set(err, cause.code, "the machine is %s on '%s', waiting %s", state, place, waits);
 }

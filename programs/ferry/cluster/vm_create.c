@@ -76,10 +76,10 @@ static int vm_create_check_name(const char *name, struct error *err)
 {
     const char *slash = strchr(name, '/');
     if (slash)
-        return error_set(
-            err, EINVAL,
-            "invalid name '%s'. To create a machine for a tenant, use `%s --tenant %.*s`", name,
-            slash + 1, (int)(slash - name), name);
+        return error_set(err, EINVAL,
+                         "invalid name '%s'. To create a machine for a tenant, name it '%s' and "
+                         "pass --tenant %.*s",
+                         name, slash + 1, (int)(slash - name), name);
     return name_is_free(name)
                ? 0
                : error_set(err, EINVAL, "invalid machine name '%s': expected " NAME_RULE, name);

@@ -305,8 +305,8 @@ int vm_refuse_deleted_disks(const struct common_options *common, const char *nam
     json_auto_t *texts = vm_list_deleted_disks(common, name);
     if (!texts)
         return 0;
-    return error_set(
-        err, ESTALE,
-        "'%s' was left running. %s Save the data with `ferry backup %s`, then run: ferry kill %s",
-        name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
+    return error_set(err, ESTALE,
+                     "cannot continue without losing data from '%s'. %s Save the data with `ferry "
+                     "backup %s`, then run: ferry kill %s",
+                     name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
 }

@@ -110,7 +110,7 @@ int command_options_check(const struct command_options *options, struct error *e
     if (fstat(STDIN_FILENO, &input) != 0 || S_ISCHR(input.st_mode))
         return 0;
     return error_set(err, EINVAL,
-                     "standard input is not a terminal, so -t would corrupt the data. Omit -t");
+                     "standard input is not a terminal. Omit -t when piping or redirecting input");
 }
 
 // ---- waiting ----

@@ -99,14 +99,14 @@ static int run_files_open_report(struct run_files *files, struct command_options
     struct host_path place;
     char name[NAME_MAX + 1];
     if (host_path_open(&place, options->report, config, err) != 0)
-        return error_prefix(err, "--report");
+        return -err->code;
     auto_close int anchor __attribute__((unused)) = place.anchor;
     int r = place.is_shared ? 0 : run_report_check_path(options->report, err);
     if (r || (!place.is_shared && !options->is_in_background))
         return r;
     const int dir = host_path_open_parent(&place, false, name, err);
     if (dir < 0)
-        return error_prefix(err, "--report");
+        return -err->code;
     files->report_directory = dir;
     snprintf(files->report, sizeof(files->report), "/proc/self/fd/%d/%s", dir, name);
     options->report = files->report;
@@ -126,8 +126,8 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
         run_file_parse(&other, options, inputs->texts[i]);
         if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
             return error_set(err, EINVAL,
-                             "cannot copy '%s' because it would overwrite '%s' in the guest. To "
-                             "choose a different name, use --in PATH:GUESTPATH",
+                             "'%s' and '%s' would be copied to the same path in the guest. Rename "
+                             "one with --in PATH:GUESTPATH",
                              file->host, other.host);
     }
     return 0;
@@ -145,11 +145,11 @@ static int run_files_check_variables(const struct command_options *options, unsi
         return r;
     if (options->variable_file_asks[index] &&
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
-        return error_set(err, EPERM,
-                         "refusing to use '%s' because it is in a shared folder and lists a "
-                         "variable with no value. Such variables are copied from your environment, "
-                         "so a guest could add one to read your secrets. Use -e NAME instead",
-                         path);
+        return error_set(
+            err, EPERM,
+            "env file '%s' can't inherit values from your environment because it's in a shared "
+            "folder, where a guest could edit it to read your secrets. Use -e NAME instead",
+            path);
     if (!config->share_count)
         return 0;
     auto_close int fd = path_open(resolved, O_PATH | O_CLOEXEC, 0);
@@ -164,12 +164,12 @@ int run_files_open(struct run_files *files, struct command_options *options,
     struct run_file file;
     for (unsigned i = 0; i < options->variable_file_count; i++)
         if (run_files_check_variables(options, i, config, err) != 0)
-            return error_prefix(err, "--env-file");
+            return -err->code;
     for (unsigned i = 0; i < files->inputs.count; i++) {
         run_file_parse(&file, options, files->inputs.texts[i]);
         if (copy_helper_open_source(&files->inputs.helpers[i], file.host, config, err) != 0 ||
             run_files_check_distinct(files, i, &file, options, err) != 0)
-            return error_prefix(err, "--in");
+            return -err->code;
     }
     for (unsigned i = 0; i < files->outputs.count; i++) {
         run_file_parse(&file, options, files->outputs.texts[i]);
@@ -177,7 +177,7 @@ int run_files_open(struct run_files *files, struct command_options *options,
         if (file.is_directory)
             memcpy(file.host + strlen(file.host), "/", 2);
         if (copy_helper_open_target(&files->outputs.helpers[i], file.host, NULL, config, err) != 0)
-            return error_prefix(err, "--out");
+            return -err->code;
     }
     return options->report ? run_files_open_report(files, options, config, err) : 0;
 }
@@ -234,7 +234,9 @@ int run_files_publish(const struct run_files *files, struct error *err)
     data_dir_create(dirname(strcpy(top, files->results))); // rename() reports a failure
     const int r =
         rename(files->pending, files->results) ? -errno : sync_directory_of(files->results);
-    return r ? error_set_errno(err, -r, "cannot move '%s' to '%s'", files->pending, top) : 0;
+    return r ? error_set_errno(err, -r, "cannot move the results from '%s' to '%s'", files->pending,
+                               top)
+             : 0;
 }
 
 void run_files_note_results(const char *runtime_dir, const char *name, int command)
@@ -282,7 +284,7 @@ static int run_files_copy_input(struct copy_helper *helper, struct guest_client 
     int r = is_into ? guest_make_directory(client, options->user, file.guest, err) : 0;
     if (!r)
         r = copy_helper_copy(helper, client, &copy, err);
-    return r ? error_prefix(err, "cannot copy --in '%s'", text) : 0;
+    return r ? error_prefix(err, "cannot copy input '%s'", text) : 0;
 }
 
 int run_files_copy_inputs(struct run_files *files, struct guest_client *client,
@@ -316,7 +318,7 @@ bool run_files_copy_outputs(struct run_files *files, struct guest_client *client
         // Another attempt wouldn't help with a missing file, or with unsafe entries.
         const bool is_missing = err.code == EREMOTEIO && strstr(err.message, "No such file");
         files->is_unstored |= !is_missing && err.code != FILE_TREE_SKIPPED;
-        error_prefix(&err, "cannot copy --out '%s'",
+        error_prefix(&err, "cannot copy '%s' to the host",
                      *files->results ? file.guest : files->outputs.texts[i]);
         command_fail(caller, &err);
         is_complete = false;

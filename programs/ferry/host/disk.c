@@ -260,8 +260,9 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
         return error_set(
             err, ENOTSUP,
             "cannot move a cluster machine's disks. To change hosts, use `ferry migrate NAME HOST "
-            "--offline`. To change pools, stop and back up the machine, then run `ferry rm NAME "
-            "--keep-disks` (which deletes its snapshots) and `ferry vm backup restore NAME --pool "
+            "--offline`. Changing pools deletes the machine's snapshots. To do so, stop and back "
+            "up the machine, then run `ferry rm NAME --keep-disks` and `ferry vm backup restore "
+            "NAME --pool "
             "POOL --accept-settings`");
     if (!r)
         output_name(path, "moved", common->format);

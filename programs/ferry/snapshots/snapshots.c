@@ -153,7 +153,8 @@ static void snapshots_undo_clone(const struct subcommand *command, const char *r
         error_prefix(&err, "cannot remove clone '%s'", name);
     else
         error_set(&err, ECANCELED,
-                  "'%s' was not created. To change its settings before it starts, add --disks-only",
+                  "clone '%s' failed to start and was removed. To create it without starting it, "
+                  "add --disks-only",
                   name);
     command_fail(command, &err);
 }
@@ -249,7 +250,9 @@ static int remove_snapshots(const struct subcommand *command, void *values, stru
     const struct common_options *common = &o->common;
     char **arguments = common->arguments;
     if (!arguments[1] && !o->wait)
-        return options_usage_error(command, "specify a snapshot name or --wait");
+        return options_usage_error(
+            command,
+            "specify a snapshot to remove, or use --wait to wait for earlier removals to finish");
     if (machine_access_find(command, values, arguments[0], NEED_NO_MIGRATION, err))
         return -err->code;
     if (!common->in_cluster && !saved_machine_exists(common->runtime_dir, arguments[0]))
@@ -414,8 +417,9 @@ int snapshots_read_name_or_file(const struct subcommand *command, const char *sn
         *file = snapshot;
     if (*file || snapshot_name_is_valid(snapshot))
         return OPTIONS_GO;
-    return options_usage_error(command,
-                               "invalid snapshot name '%s': expected up to %d lowercase letters, "
-                               "digits, '-' and '_'. For a snapshot file (no disks), use --file",
-                               snapshot, NAME_LIMIT);
+    return options_usage_error(
+        command,
+        "invalid snapshot name '%s': expected up to %d lowercase letters, "
+        "digits, '-' and '_'. To save the machine's state to a file without its disks, use --file",
+        snapshot, NAME_LIMIT);
 }

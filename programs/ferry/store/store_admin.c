@@ -311,7 +311,7 @@ static int check_main(const struct subcommand *command, void *values, struct err
     json_t *report = NULL;
     int r = files_posix_open(&files, directory);
     if (r == -EWOULDBLOCK)
-        return error_set(err, -r, "'%s' is in use by a store member. Stop ferryd first", directory);
+        return error_set(err, -r, "'%s' is in use by ferryd. Stop the daemon first", directory);
     if (r)
         return error_set_errno(err, -r, "cannot open '%s'", directory);
     r = check_log(&files, err, &report);

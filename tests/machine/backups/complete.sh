@@ -67,7 +67,7 @@ require "its description is copied" ferry run --detach --config "$work/edited.js
 check "the copy has backups of its own" back_up edited --keep 1
 ferry snapshot first --file "$work/first.state" >/dev/null
 require "its memory is restored beside it" ferry restore --file "$work/first.state" --name twin --detach
-says "that twin can't displace its backups" 1 "*'twin' because it has the same UUID as 'first'*" back_up twin --keep 1
+says "that twin can't displace its backups" 1 "*'twin': it has the same UUID as 'first'*" back_up twin --keep 1
 check "which are still there" json_is 'map(select(.machine == "first")) | length == 1' ferry backup ls
 uuid_of() { ferry inspect "$1" | jq -r .uuid; }
 uuid=$(uuid_of first)

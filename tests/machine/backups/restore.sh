@@ -27,7 +27,7 @@ check "it has the second disk" cmp "$work/data.raw" "$machines/two/disk1"
 check "the inventory has them as new disks" json_is 'all(.state == "current") and (map(.uuid // empty) | length == (unique | length))' ferry disk ls
 
 says "a trial boots" 0 "*is intact and bootable" ferry backup verify web --boot --expect "idle cpus=1"
-says "a guest without a login prompt fails it" 1 "*--timeout expired*login:*" ferry backup verify web --boot --timeout 1ms
+says "a guest without a login prompt fails it" 1 "*timed out*login:*" ferry backup verify web --boot --timeout 1ms
 ferry backup verify web --boot 2>"$work/trial" &
 await sh -c 'ferry ps | grep ^verify-'
 check "a trial has no network" jq -e '.nets | all(.kind == "none")' "$machines"/verify-*/description.json
@@ -58,7 +58,7 @@ says "another file with the disk's ID" 0 "*not overwriting*/new'*" ferry backup 
 says "isn't overwritten" 0 2097152 stat -c %s "$work/new"
 ferry rm --yes pair >/dev/null 2>&1
 ferry backup restore pair --from "$repository" >/dev/null 2>&1
-says "the restored copy of a user's file isn't deleted unasked" 1 "*latest data*--yes*" ferry rm pair
+says "the restored copy of a user's file isn't deleted unasked" 1 "*most recent copy*--yes*" ferry rm pair
 ferry rm --yes pair >/dev/null 2>&1
 
 says "another host makes a copy" 0 "*may still be running elsewhere*" elsewhere backup restore web --from "$repository"
@@ -79,7 +79,7 @@ check "and its removal here proves nothing" json_is .copy ferry backup restore w
 
 require "a machine with an overlay runs" run thin idle --disk "$work/thin,base=$work/image.raw"
 mv "$work/thin.map" "$work/renamed" && cp "$work/renamed" "$work/thin.map"
-says "a replaced map would hide its writes" 1 "*map file*was replaced*" ferry backup thin --to "$repository"
+says "a replaced map would hide its writes" 1 "*.map' was replaced*" ferry backup thin --to "$repository"
 
 unsaved=$(ferry run "$GUEST" --detach --append test=idle --memory 32M --disk "$work/changed")
 check "a machine without a saved description is backed up" ferry backup "$unsaved" --to "$repository"

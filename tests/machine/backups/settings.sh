@@ -45,7 +45,7 @@ check "the first is as it was" is_same full
 check "so is the second" is_same firmware
 check "the disks are in the chosen directory" cmp "$work/one" "$work/disks"/full-disk0-*
 says "the command can be repeated" 0 "*'full' already exists on this host*" restore --all --declare-dead --yes
-says "a script has to confirm it" 1 "*running on two hosts*Pass --yes*" restore --all --declare-dead </dev/null
+says "a script has to confirm it" 1 "*running on two hosts*pass --yes*" restore --all --declare-dead </dev/null
 new rm --yes full firmware >/dev/null 2>&1
 check "the disks go with their machines" rmdir "$work/disks"
 

@@ -27,7 +27,7 @@ says "exec prints what the command prints" 0 "one two" ferry exec web -- echo on
 says "its options are its own" 0 "one" ferry exec web printf %s one
 says "its status is the command's" 7 "problem" ferry exec web sh -c 'echo problem >&2; exit 7'
 says "or has its signal" 137 "" ferry exec web sh -c 'kill -9 $$'
-says "a command that isn't there" 127 "ferry exec: 'web': *No such file*" ferry exec web nosuch
+says "a command that isn't there" 127 "ferry exec: *No such file*" ferry exec web nosuch
 says "standard input" 0 "5" sh -c 'printf hello | ferry exec -i web wc -c'
 says "no standard input without -i" 0 "0" sh -c 'printf hello | ferry exec web wc -c'
 says "a large output" 0 "20000" sh -c 'ferry exec web head -c 20000 /dev/zero | wc -c'
@@ -119,10 +119,10 @@ check "none of them harms the next client" ferry exec web true
 
 # ---- no agent ----
 run plain idle >/dev/null
-says "a machine without a port" 125 "ferry exec: 'plain': the machine has no guest agent port*--agent on" \
+says "a machine without a port" 125 "ferry exec: the machine has no guest agent port*--agent on" \
     ferry exec plain true
 run bare idle --agent on >/dev/null
-says "a guest without an agent" 125 "ferry exec: 'bare': the guest agent isn't running*install qemu-guest-agent*" \
+says "a guest without an agent" 125 "ferry exec: the guest agent isn't running*install qemu-guest-agent*" \
     ferry exec bare true
 says "its snapshot needs none" 0 "*written (disks not included)" ferry snapshot bare "$work/snap3"
 says "unless it is asked for" 1 "ferry snapshot: cannot freeze the file systems: *guest agent isn't running*" \
@@ -131,6 +131,6 @@ says "a named one needs none" 0 "first" ferry snapshot bare first
 says "unless it is asked for" 1 "ferry snapshot: cannot freeze the file systems: *guest agent isn't running*" ferry snapshot bare second --freeze on
 says "and then there is no such snapshot" 0 "first" sh -c 'ferry snapshot ls bare --format json | jq -r ".[].name"'
 ferry pause web >/dev/null
-says "a paused machine" 125 "*the guest agent is unavailable: the machine is paused*" ferry exec web true
+says "a paused machine" 125 "*the guest agent is unavailable while the machine is paused*" ferry exec web true
 says "a machine that isn't there" 125 "ferry exec: machine 'nobody' not found*" ferry exec nobody true
 finish

@@ -88,7 +88,7 @@ check "and its firmware" grep -i uefi "$work/sizes"
     done
     echo '</VirtualSystem></Envelope>'
 } >"$work/vm/empty.ovf"
-says "an empty disk above the limit isn't dropped" 1 "*an empty disk (5120 MiB) exceeds*" import_beside "$work/vm/empty.ovf" --max-size 1G
+says "an empty disk above the limit isn't dropped" 1 "*blank 5120 MiB disk*limit*" import_beside "$work/vm/empty.ovf" --max-size 1G
 check "empty disks" import_beside "$work/vm/empty.ovf" --name empty
 ferry run empty --name roomy --kernel "$GUEST" --append test=idle --memory 64M --net none --no-wait >/dev/null 2>&1
 says "have their size, and an overlay's mark" 0 "5368709184 1048640 5368709184" \

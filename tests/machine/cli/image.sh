@@ -18,7 +18,7 @@ says "its user" 0 "me" sh -c 'ferry image ls --format json | jq -r ".[0].user"'
 : >"$web/.requests"
 check "a second pull" ferry image pull one
 check "only reads the checksums" [ "$(cat "$web/.requests")" = "/SHA256SUMS 0" ]
-says "an image that the catalogue hasn't" 1 "*image 'three' not found in the catalog*" ferry image pull three
+says "an image that the catalogue hasn't" 1 "*no image named 'three' in the catalog*" ferry image pull three
 
 : >"$web/.requests"
 mkdir -p "$FERRY_RUNTIME_DIR/.machines/web"
@@ -39,9 +39,9 @@ says "a library that is missing" 1 "*requires libslirp.so.0*apt-get install libs
 # ferry remembers what it has found out about this host's KVM.
 mkdir -m 700 "$work/partial"
 echo "$(cat /proc/sys/kernel/random/boot_id) emulated" >"$work/partial/.fact-ring0"
-says "and a KVM that can't run the image" 1 "*emulates ring 0*make shell*" ferry run two --runtime-dir "$work/partial"
+says "and a KVM that can't run the image" 1 "*lacks full hardware acceleration*make shell*" ferry run two --runtime-dir "$work/partial"
 check "are reported before the download" [ ! -s "$web/.requests" ]
-says "and before a file is imported" 1 "ferry run: KVM on this host emulates ring 0*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
+says "and before a file is imported" 1 "ferry run: KVM on this host lacks full hardware acceleration*" ferry run "$web/two.qcow2" --runtime-dir "$work/partial"
 rmdir "$FERRY_RUNTIME_DIR/.machines/web"
 
 echo 1000000 >"$web/.cut"
@@ -124,7 +124,7 @@ check "an address with an escape and a query" ferry image pull -q escaped
 entry missing "\"url\": \"$url/one.img\", \"checksums\": \"SHA256SUMS\","
 says "no checksum for the file" 1 "*SHA256SUMS' has no checksum for 'one.img'" ferry image pull -q missing
 entry unsafe "\"url\": \"$url/one.qcow2\","
-says "no checksum at all" 1 "*is required to verify the download" ferry image pull -q unsafe
+says "no checksum at all" 1 "*verify image*has no 'checksum'*" ferry image pull -q unsafe
 says "a download that is too large" 1 "*exceeds the 1 MiB limit" ferry image pull -q two --max-size 1M
 rm "$XDG_CONFIG_HOME"/ferry/images.d/*.json
 echo "{\"images\": {\"plain\": {\"url\": \"$url/two.qcow2\", \"checksums\": \"SHA256SUMS\"}}}" \

@@ -18,7 +18,7 @@ check "isn't downloaded" [ "$(images)" = 0 ]
 says "a failure doesn't end the check" 1 \
     "*gone *failed*page *failed*unlisted *failed*good *ok*HTTP 404*checksum mismatch*has no checksum for 'unlisted.qcow2'" \
     ferry image check gone page unlisted good
-says "a wrong name is refused at once" 1 "ferry image check: image 'goood' not found*" ferry image check good goood
+says "a wrong name is refused at once" 1 "ferry image check: no image named 'goood'*" ferry image check good goood
 says "options for no machine" 2 "*require --boot*" ferry image check good -- --force
 echo "{\"mirrors\": {\"https://\": \"$url/\"}}" >"$XDG_CONFIG_HOME/ferry/images.d/mirror.json"
 names() { "$@" --format json 2>/dev/null | jq -r 'if .images then .images[].name else keys[] end' | sort; }
@@ -41,7 +41,7 @@ finish_boot &
 ferry image check good --boot --format json -- "$@" >"$work/result" 2>/dev/null
 says "each step has its result" 0 "1 ok ok ok failed ok ok" echo $? "$(jq -r '.images[0].steps |
     [.addresses, .download, .boot, .login, ."cloud-init", .command] | join(" ")' "$work/result")"
-says "and a failure has its reason" 0 "*isn't connected to a 'user' network*" jq -r '.images[0].problems.login' "$work/result"
+says "and a failure has its reason" 0 "*isn't connected to a user-mode or DHCP network*" jq -r '.images[0].problems.login' "$work/result"
 says "the machine is removed" 0 "" ferry ps -aq
 says "a boot that fails" 1 "*good *ok *ok *failed*good, boot:*stopped before it was ready for login*" \
     ferry image check good --boot -- --kernel "$GUEST" --append test=hello --memory 32M --net none
@@ -49,7 +49,7 @@ says "a boot that fails" 1 "*good *ok *ok *failed*good, boot:*stopped before it 
 # ---- before a download ----
 entry modern "\"url\": \"$url/unlisted.qcow2\", \"checksums\": \"SUMS\", \"cpu\": \"x86-64-v3\","
 : >"$web/.requests"
-lacks() { ! ferry run modern --cpu x86-64-v2 >"$work/refusal" 2>&1 && grep "modern requires x86-64-v3, but .* doesn't" "$work/refusal"; }
+lacks() { ! ferry run modern --cpu x86-64-v2 >"$work/refusal" 2>&1 && grep "modern.* requires x86-64-v3, but .* doesn't" "$work/refusal"; }
 check "a system that needs a newer processor is refused" lacks
 check "without a request" [ ! -s "$web/.requests" ]
 says "a pull mentions the processor" 1 "*modern requires x86-64-v3 support*" ferry image pull modern

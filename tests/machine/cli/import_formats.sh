@@ -23,7 +23,7 @@ for format in raw qcow2 "qcow2 -c" vmdk "vmdk -o subformat=streamOptimized" vdi 
     done
 done
 { printf 'XFSB\0\0\20\0\0\0\0\0\0\0\0\2' && head -c 4K /dev/zero; } >part
-says "half of an XFS file system" 1 "*ends in the middle*8192*" imports part
+says "half of an XFS file system" 1 "*is truncated*8192*" imports part
 
 # ---- VHD ----
 qemu-img convert -f raw -O vpc -o subformat=fixed,force_size disk.raw fixed.vhd
@@ -85,7 +85,7 @@ check "bzip2" gives disk.raw.bz2
 { printf '\120\052\115\030\4\0\0\0\0\0\0\0' && zstd -qc disk.raw; } >parallel.zst
 check "pzstd" gives parallel.zst
 tar -cf two.tar disk.raw fixed.vhd
-says "two disks without a description" 1 "*multiple candidates*'disk.raw' and 'fixed.vhd'*" imports two.tar
+says "two disks without a description" 1 "*multiple possible images*'disk.raw' and 'fixed.vhd'*" imports two.tar
 ln -s "$work/disk.raw" link
 tar -cf link.tar link
 says "a link is no member" 1 "*no disk image or OVF descriptor found*" imports link.tar

@@ -49,7 +49,7 @@ says "a lease that has run out starts nothing" 1 "ferry run: *lease expired*" ru
 says "nor does one without an epoch" 2 "ferry run: *uuid=, epoch= and deadline=*" \
     run m idle --lease "uuid=$uuid,deadline=$(in_ms 60000)"
 says "a field that a lease doesn't have" 2 "ferry run: *unknown lease field 'epok'*" run m idle --lease "uuid=$uuid,epok=3"
-says "a disk without an epoch file isn't the machine's" 1 "ferry run: *no '.epoch' file*" \
+says "a disk without an epoch file isn't the machine's" 1 "ferry run: *.epoch) is missing*" \
     run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m pattern --disk "$disk" --lease "$(lease 5 60000 ,new-disks)"
 check "query shows the lease" sh -c 'ferry ps --format json >/dev/null && printf "{\"method\":\"query\"}\n" |
@@ -113,7 +113,7 @@ check "snapshot" ferry snapshot m "$work/snap"
 ferry kill m >/dev/null
 check "a kill works, and is reported" jq -e '.reason == "killed" and .epoch == 5' "$FERRY_RUNTIME_DIR/m/exit.json"
 says "a restore of a cluster's machine by hand" 1 "ferry restore: *belongs to a cluster machine*" ferry restore --allow-dir "$work" --detach "$work/snap"
-says "with an old epoch" 1 "ferry restore: *newer owner (disk epoch 5, machine epoch 4)*" \
+says "with an old epoch" 1 "ferry restore: *newer instance of the machine (disk epoch 5, machine epoch 4)*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "$(lease 4 60000)"
 says "with another machine's lease" 1 "ferry restore: *another machine*" \
     ferry restore --allow-dir "$work" --detach "$work/snap" --lease "uuid=6f1c2a10-5d3e-4b6a-9c77-0123456789ac,epoch=9,deadline=$(in_ms 60000)"
@@ -167,7 +167,7 @@ FERRY_RUNTIME_DIR=$work/next
 check "so that its successor runs" run m "exits count=10" --disk "$disk" --lease "$(lease 11 60000)"
 await stopped_as m power-off
 FERRY_RUNTIME_DIR=$work/run
-answers "after which the old memory is worth nothing" '*"wrong-epoch"*newer owner*' reinstate m 12 "$(in_ms 60000)"
+answers "after which the old memory is worth nothing" '*"wrong-epoch"*newer instance*' reinstate m 12 "$(in_ms 60000)"
 ferry kill m >/dev/null
 
 # ---- a deadline that is lifted, and comes back ----
@@ -247,7 +247,7 @@ says "and sees it when two run at once" 1 "*WRONG: epochs 40 and 41 ran at the s
 # On one host no second one starts, whatever its runtime directory is.
 run m idle --lease "$(lease 42 60000 ",host=$uuid")" >/dev/null
 FERRY_RUNTIME_DIR=$work/beside
-says "on its own host it can't start beside itself" 1 "ferry run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *already running this machine*" \
+says "on its own host it can't start beside itself" 1 "ferry run: process $(FERRY_RUNTIME_DIR=$work/io pid m) *has locked this machine*" \
     run m hello --lease "$(lease 43 60000 ",host=$uuid")"
 FERRY_RUNTIME_DIR=$work/io
 rm -r "$work/io/m"

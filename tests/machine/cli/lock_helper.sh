@@ -20,7 +20,7 @@ dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
 FERRY_DEBUG_LOCK_HELPER=$storage
 export FERRY_DEBUG_LOCK_HELPER
 
-says "the storage has no epoch for the disk" 1 "*has no owner yet*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
+says "the storage has no epoch for the disk" 1 "*who owns the disk*is empty*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 600000 ,new-disks)"
 check "the epoch isn't beside the image" [ ! -e "$disk.epoch" ]
 check "there is one lock helper" [ "$(helpers)" = 1 ]
@@ -34,7 +34,7 @@ says "the old epoch has lost the disk" 0 "*" run old idle --runtime-dir "$work/r
 ferry kill m >/dev/null
 FERRY_RUNTIME_DIR=$work/run
 check "for good" await stopped_as old failed
-check "and the log says why" sh -c 'ferry logs --vmm old | grep "newer owner (disk epoch 6"'
+check "and the log says why" sh -c 'ferry logs --vmm old | grep "newer instance of the machine (disk epoch 6"'
 
 check "past its deadline a machine" run m idle --disk "$disk" --lease "$(lease 7 4000)"
 check "gives its disk up" await is_state m lease-lost

@@ -52,7 +52,7 @@ s = socket.create_server(("127.0.0.1", 0)); print(s.getsockname()[1], flush=True
 taker=$!
 at_exit 'kill $taker $server'
 await test -s "$work/taken"
-says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") is already in use on this host*" \
+says "a port in use is reported at once" 1 "*TCP port $(cat "$work/taken") is already in use on the host*" \
     ferry run debian:12 -p "$(cat "$work/taken"):80"
 
 # ---- the machine ----
@@ -151,5 +151,5 @@ serve "$work/other"
 says "a server with another host key" 255 "*HOST IDENTIFICATION HAS CHANGED*" ferry ssh web true
 ferry kill web >/dev/null
 says "a machine that has ended" 1 "*isn't running*ferry start web" ferry ssh web
-says "a machine that isn't there" 1 "*cannot log in to 'other': no such saved machine*" ferry ssh other
+says "a machine that isn't there" 1 "*cannot log in to 'other': machine not found*" ferry ssh other
 finish

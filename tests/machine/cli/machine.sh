@@ -210,7 +210,7 @@ pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 await is_state dead ended
 says "kill -9: ps shows it" 0 "*dead *stopped (died)*" ferry ps -a
-says "kill -9: wait reports it" 1 "ferry wait: the process for 'dead' died without a message: *it was killed*" ferry wait dead
+says "kill -9: wait reports it" 1 "ferry wait: the process for 'dead' died unexpectedly: *it was killed*" ferry wait dead
 says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input
 pid=$(ferry ps --format json | jq .[0].pid)
@@ -219,7 +219,7 @@ says "a hung process is killed all the same" 0 "*process * was killed*dead: kill
 says "kill -9: rm" 0 "" ferry rm dead
 run hidden idle >/dev/null
 rm "$FERRY_RUNTIME_DIR"/hidden/* # its sandbox allows that
-says "a process that plays dead doesn't run twice" 1 "*lost its lock*ferry kill hidden*" ferry start hidden
+says "a process that plays dead doesn't run twice" 1 "*no longer holds its lock*ferry kill hidden*" ferry start hidden
 says "and is killed" 0 "*process * was killed*hidden: killed" ferry kill hidden
 check "and then removed" ferry rm hidden
 run dead input --cpus 2 >/dev/null

@@ -30,7 +30,7 @@ await has_printed web "power ready"
 kill -KILL "$(ferry ps --format json | jq '.[0].pid')"
 await sh -c 'ferry logs --vmm web | grep -q "restarted by the restart policy"'
 await is_state web running
-says "a process without a report is named, too" 0 "*previous run*died without a message*" ferry why web --interval 10ms
+says "a process without a report is named, too" 0 "*previous run*died unexpectedly*" ferry why web --interval 10ms
 ferry kill web >/dev/null
 check "ferry rm removes the machine" ferry rm web
 check "with the logs of both runs" [ ! -e "$FERRY_RUNTIME_DIR/web" ]

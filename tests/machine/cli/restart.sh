@@ -53,14 +53,14 @@ require "a machine with files" ferry run -d --name needy --kernel "$work/kernel"
 pid=$(pid_of needy)
 for file in kernel data; do
     mv "$work/$file" "$work/away"
-    says "a restart needs the $file" 1 "*'needy'*left running*/$file'*: No such file*" ferry restart needy --timeout 1ms
+    says "a restart needs the $file" 1 "*'needy'*still running*/$file'*: No such file*" ferry restart needy --timeout 1ms
     mv "$work/away" "$work/$file"
 done
 # refuses REASON SETTING BACK: the setting is saved for the next start, which it would prevent.
 refuses() {
     # shellcheck disable=SC2086 # several words
     ferry set needy $2 >/dev/null 2>&1
-    says "a restart checks $2" 1 "*'needy'*left running*$1*" ferry restart needy --timeout 1ms
+    says "a restart checks $2" 1 "*'needy'*still running*$1*" ferry restart needy --timeout 1ms
     # shellcheck disable=SC2086
     ferry set needy $3 >/dev/null
 }
@@ -71,7 +71,7 @@ ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before 
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     refuses "no CPU in '255'" "--io-affinity 255" "--remove io-affinity"
 fi
-refuses "low on memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
+refuses "spare enough memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
 refuses "doesn't support CPU feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both
 refuses "unsupported format" "--kernel $work/data" "--kernel $work/kernel"
 truncate -s 33M "$work/initrd"
@@ -84,8 +84,8 @@ fi
 refuses "is already in use" "--vsock cid=6,socket=$work/kernel" "--remove vsock"
 
 ferry snapshot needy before >/dev/null && mv "$work/data" "$work/away" && cp "$work/away" "$work/data"
-says "a restart doesn't drop a disk whose path another file has taken" 1 "*no longer the file*" ferry restart needy --timeout 1ms
-says "nor does a restore overwrite that file" 1 "*no longer the file*" ferry restore needy before --yes
+says "a restart doesn't drop a disk whose path another file has taken" 1 "*moved or replaced while in use*" ferry restart needy --timeout 1ms
+says "nor does a restore overwrite that file" 1 "*moved or replaced while in use*" ferry restore needy before --yes
 mv "$work/away" "$work/data" && ferry snapshot rm needy before >/dev/null
 check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
 says "which restarts without those settings" 0 "*needy" ferry restart needy --timeout 1ms
@@ -95,11 +95,11 @@ truncate -s 1M "$work/backing" "$work/lent"
 qemu-img create -q -f qcow2 -b "$work/backing" -F raw "$work/top.qcow2"
 require "a machine with more disks" run layered disks --disk "$work/top.qcow2,backing=$work/backing" --disk "$work/lent"
 mv "$work/backing" "$work/away"
-says "a restart needs the backing file" 1 "*'layered'*left running*backing file*No such file*" ferry restart layered --timeout 1ms
+says "a restart needs the backing file" 1 "*'layered'*still running*backing file*No such file*" ferry restart layered --timeout 1ms
 mv "$work/away" "$work/backing"
 await grep -q 'disks ready' "$FERRY_RUNTIME_DIR/layered/console.log"
 live_change layered --remove disk1 && run borrower idle --disk "$work/lent" >/dev/null
-says "and a disk that was unplugged" 1 "*'layered'*left running*lent' is in use*" ferry restart layered --timeout 1ms
+says "and a disk that was unplugged" 1 "*'layered'*still running*lent' is in use*" ferry restart layered --timeout 1ms
 ferry rm --force layered borrower 2>/dev/null
 
 # ---- the program that starts a machine again ----

@@ -79,7 +79,7 @@ host 2
 ferry kill m >/dev/null
 host 1
 check "and is refused in the end" await stopped_as old failed
-check "because a later one has written" sh -c 'ferry logs --vmm old | grep "newer owner (disk epoch 6"'
+check "because a later one has written" sh -c 'ferry logs --vmm old | grep "newer instance of the machine (disk epoch 6"'
 
 # The machine loses its own lease first, and gives the disk up by itself.
 check "a machine past its deadline" run m idle --disk "$disk" --lease "$(lease 7 4000)"

@@ -21,7 +21,7 @@ says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" f
 says "CPU time" 0 "web: CPU time: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
-    says "settings that the machine refuses" 1 "*'web': *invalid affinity 255*" ferry set web --cpus 3 --cpu-affinity 255
+    says "settings that the machine refuses" 1 "*'web': *pinned to host CPU 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
 says "a disk" 0 "web: disk1 added: effective now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
@@ -82,7 +82,7 @@ says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferr
 says "a card that isn't there" 1 "*device 'net3' not found*" ferry set web --net net3=user
 says "removing the NIC warns about its ports" 0 "*warning: *9090->90/tcp*warning: *ferry ssh*" ferry set web --remove net0
 
-says "a device that isn't there" 1 "*'web': device 'disk7' not found. The machine has disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
+says "a device that isn't there" 1 "*'web': device 'disk7' not found. Available devices: disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]
 says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M
 check "changes nothing either" has web '.memory == 50331648'

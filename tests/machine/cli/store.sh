@@ -85,7 +85,7 @@ says "it isn't written again for a few small changes" 0 "$snapshot" status .snap
 fill 21 # the snapshot is a little larger than its values
 check "but when the log has grown by its size" await has_snapshot "$snapshot"
 
-says "check of a running member" 1 "*in use by a store member*" ferry cluster store check "$work/data"
+says "check of a running member" 1 "*in use by ferryd*" ferry cluster store check "$work/data"
 member_ends
 says "check" 0 "member *log_last *" ferry cluster store check "$work/data"
 segment=$(find "$work/data" -name 'wal-*' | head -n 1)

@@ -60,8 +60,8 @@ refuses() {
     obstacle=$1 reason=$2
     shift 2
     describe_host >"$work/before"
-    says "a restart notices $obstacle" 1 "*'web'*left running*$reason*" "$@" ferry restart web --timeout 1ms
-    says "so does a restore" 1 "*$reason*Nothing was changed*" "$@" ferry restore web before --yes
+    says "a restart notices $obstacle" 1 "*'web'*still running*$reason*" "$@" ferry restart web --timeout 1ms
+    says "so does a restore" 1 "*$reason*Nothing was restored*" "$@" ferry restore web before --yes
     describe_host >"$work/after"
     invariant "the process, the files, the packet filter and the ports are as they were" diff "$work/before" "$work/after"
     invariant "and the connection is still open" echoes "$obstacle"
@@ -105,9 +105,9 @@ require "a machine with a tap and a shared folder" run other power --net tap=tap
 await grep -q "power ready" "$FERRY_RUNTIME_DIR/other/console.log"
 says "restarts" 0 other ferry restart other
 rmdir "$work/folder"
-says "but not without the folder" 1 "*'other'*left running*folder*" ferry restart other
+says "but not without the folder" 1 "*'other'*still running*folder*" ferry restart other
 mkdir "$work/folder" && ip link delete tap0
-says "or without the tap" 1 "*'other'*left running*tap 'tap0' not found*" ferry restart other
+says "or without the tap" 1 "*'other'*still running*tap 'tap0' not found*" ferry restart other
 ferry rm --force other >/dev/null
 
 truncate -s 1M "$work/served"
@@ -122,21 +122,21 @@ ferry pause served >/dev/null
 check "a paused machine gets the server's answer, too" await server_has_answered
 ferry resume served >/dev/null
 kill -STOP "$server"
-says "but not if the server hangs" 1 "*'served'*left running*isn't responding to new connections*" ferry restart served --timeout 1ms
+says "but not if the server hangs" 1 "*'served'*still running*server*has stopped responding*" ferry restart served --timeout 1ms
 kill -CONT "$server"
 says "and again when it has recovered" 0 "note: skipped in the trial start*disk0*served" ferry restart served --timeout 1ms
 mv "$work/nbd" "$work/nbd.gone"
-says "nor if the server refuses" 1 "*'served'*left running*reach the server*" ferry restart served --timeout 1ms
+says "nor if the server refuses" 1 "*'served'*still running*server is unreachable*" ferry restart served --timeout 1ms
 ferry rm --force served >/dev/null
 
 require "a machine that will boot with UEFI" run uefi idle --disk "$work/uefi,size=1M"
 ferry set uefi --memory 128M --firmware uefi --firmware-vars "$work/variables" >/dev/null 2>&1
 check "the trial creates no file of variables" [ ! -e "$work/variables" ]
 echo damaged >"$work/variables"
-says "and notices a damaged one" 1 "*'uefi'*left running*wrong size*" ferry restart uefi
+says "and notices a damaged one" 1 "*'uefi'*still running*wrong size*" ferry restart uefi
 rm "$work/variables"
 require "another machine takes that file" run rival idle --disk "$work/variables,size=1M"
-says "which the trial notices, too" 1 "*'uefi'*left running*in use by another machine*" ferry restart uefi
+says "which the trial notices, too" 1 "*'uefi'*still running*in use by another machine*" ferry restart uefi
 ferry rm --force uefi rival >/dev/null
 
 require "a temporary machine" run brief idle --rm --disk "$work/brief,size=1M"

@@ -43,7 +43,7 @@ sys.exit(command.wait())' "$@"
 }
 says "output waits for a full pipe that doesn't block" 0 "Usage: ferry *" full_pipe ferry --help
 says "a disk's ID isn't taken for a part of a file's name" 2 "*diskN,OPTION*" ferry set web --disk disk0=a.img,size=1M
-says "options may be shortened" 2 "ferry run: --memory: invalid size '3x'*" ferry run --mem 3x
+says "options may be shortened" 2 "ferry run: invalid size '3x' for --memory*" ferry run --mem 3x
 says "ambiguous beginning" 2 "ferry run: option --on is ambiguous*" ferry run --on exit
 
 says "no kernel" 2 "ferry run: nothing to boot*" ferry run --name web
@@ -51,19 +51,19 @@ says "neither a file nor an image" 1 "ferry run: file './nowhere' not found*" fe
 says "bad name" 2 "ferry run: invalid machine name 'Web!'*" ferry run --name 'Web!' --kernel x
 says "which is explained in words" 2 "*expected 1 to 40 lowercase letters*" ferry run --name 'Web!' --kernel x
 says "QEMU's single dash" 2 "ferry run: unknown option -name; did you mean --name?*" ferry run -name web
-says "docker's -it without an image" 2 "ferry run: -i and -t only apply to commands run in an image*" ferry run -it "$GUEST"
+says "docker's -it without an image" 2 "ferry run: -i and -t only apply to image-based machines*" ferry run -it "$GUEST"
 says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
 says "Docker's default tag" 1 "*did you mean 'ubuntu'?*" ferry run ubuntu:latest
 says "a version alone" 1 "*did you mean 'ubuntu:24.04'?*" ferry run 24.04
 says "a timeout without a unit is in seconds" 1 "*machine 'nobody' not found*" ferry stop --timeout 10 nobody
-says "bad size" 2 "ferry run: --memory: invalid size '12Q'*" ferry run --kernel x --memory 12Q
+says "bad size" 2 "ferry run: invalid size '12Q' for --memory*" ferry run --kernel x --memory 12Q
 says "too little memory" 2 "ferry run: invalid memory size 1 MiB*" ferry run --kernel x --memory 1M
 says "odd memory" 2 "ferry run: *multiple of 4096*" ferry run --kernel x --memory 16777217
-says "bad CPU count" 2 "ferry run: --cpus: *'65'*1 to 64*" ferry run --kernel x --cpus 65
-says "bad choice" 2 "ferry run: --on-reboot: invalid value 'x': expected one of restart, exit*" ferry run --kernel x --on-reboot x
-says "bad choice of four" 2 "ferry run: --on-panic: invalid value 'x': expected one of crash, reset, pause, ignore*" ferry run --kernel x --on-panic x
-says "bad disk option" 2 "ferry run: --disk: disk 'a,rw'*" ferry run --kernel x --disk a,rw
-says "network that isn't known" 2 "ferry run: --net: network 'bridge=br0': expected user,*" ferry run --kernel x --net bridge=br0
+says "bad CPU count" 2 "ferry run: *'65' for --cpus*1 to 64*" ferry run --kernel x --cpus 65
+says "bad choice" 2 "ferry run: invalid value 'x' for --on-reboot: expected one of restart, exit*" ferry run --kernel x --on-reboot x
+says "bad choice of four" 2 "ferry run: invalid value 'x' for --on-panic: expected one of crash, reset, pause, ignore*" ferry run --kernel x --on-panic x
+says "bad disk option" 2 "ferry run: invalid option 'rw' for --disk*" ferry run --kernel x --disk a,rw
+says "network that isn't known" 2 "ferry run: invalid network 'bridge=br0' for --net: expected user,*" ferry run --kernel x --net bridge=br0
 says "missing kernel" 1 "ferry run: *kernel '*/nowhere': No such file or directory" ferry run --kernel nowhere
 says "missing kernel, detached" 1 "ferry run: *kernel '*/nowhere': No such file*" ferry run --detach --kernel nowhere
 says "missing disk" 1 "ferry run: *nodisk*No such file*size=*" ferry run --kernel "$GUEST" --disk nodisk
@@ -105,8 +105,8 @@ says "config: missing file" 2 "*none.json*No such file*" ferry run --config "$wo
 says "help of a group of commands" 0 "*ferry vm COMMAND*create*" ferry help vm
 says "a group without a command" 2 "Usage: ferry cluster COMMAND*" ferry cluster
 says "a command that a group hasn't" 2 "ferry: 'vm nonsense' is not a command*" ferry vm nonsense
-says "no ferryd" 1 "ferry vm ls: ferryd isn't running for *" ferry vm ls
-says "a choice that has no default" 2 "*invalid value 'boss': expected one of viewer, operator, admin*" \
+says "no ferryd" 1 "ferry vm ls: ferryd isn't running on this host *" ferry vm ls
+says "a choice that has no default" 2 "*invalid value 'boss' for --role: expected one of viewer, operator, admin*" \
     ferry cluster token create --role boss
 says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
     ferry cluster client-certificate --help
@@ -116,7 +116,7 @@ says "a method for users of a host has no --cluster" 2 "*unknown option --cluste
 says "a name that isn't UTF-8" 2 "*isn't valid UTF-8*" ferry cluster tenant show "$(printf '\377')"
 check "a cluster's machine takes the --restart of ferry run" sh -c \
     '[ "$(ferry vm create m --kernel /x --restart no --dry-run | jq -r .restart)" = never ]'
-says "a tenant's machine" 1 "*invalid name 'acme/m'*use \`m --tenant acme\`" \
+says "a tenant's machine" 1 "*invalid name 'acme/m'*'m'*--tenant acme" \
     ferry vm create acme/m --kernel /x
 says "a relative path for all hosts" 1 "*invalid path 'x'*absolute path*" ferry vm create m --kernel x
 says "ps of nothing" 0 "NAME *" ferry ps -a
@@ -125,7 +125,7 @@ for command in pause resume reset stop kill inspect stats events console logs wa
     says "$command: no such machine" 1 "ferry $command: machine 'nobody' not found*" ferry $command nobody
 done
 says "rm without names" 2 "ferry rm: specify either machine names or --all*" ferry rm
-says "bad time" 2 "ferry stop: --timeout: invalid duration '5x'*" ferry stop --timeout 5x x
+says "bad time" 2 "ferry stop: invalid duration '5x' for --timeout*" ferry stop --timeout 5x x
 
 # ---- what is printed, and where ----
 says "help of help" 0 "Usage: ferry*inspect*" ferry help --help
@@ -149,9 +149,9 @@ says "ferryd: unknown option" 2 "ferryd: unknown option --nonsense (see \`ferryd
 says "ferryd: a missing value" 2 "ferryd: option --data requires a value*" ferryd --data
 says "ferryd: an argument" 2 "ferryd: unexpected argument 'x'*" ferryd x
 says "ferryd: a wrong value" 2 "ferryd: --segment: size '1' is out of range (8 MiB*" ferryd --segment 1
-says "ferryd: wrong timeouts" 2 "ferryd: --election: *'5': expected a range*" ferryd --election 5
+says "ferryd: wrong timeouts" 2 "ferryd: *'5' for --election: expected a range*" ferryd --election 5
 says "ferryd: a store without memory" 2 "ferryd: --memory: size '0' is out of range*" ferryd --memory 0
-says "ferryd: a wrong pool" 2 "ferryd: --host-pool: invalid pool 'x': expected NAME=*" ferryd --host-pool x
+says "ferryd: a wrong pool" 2 "ferryd: invalid pool 'x' for --host-pool: expected NAME=*" ferryd --host-pool x
 # ferryd refuses to wait for `ferry cluster init` or `join` where neither could ever succeed.
 # ferryd_refuses NAME PATTERN DATA PEER CLIENT [OPTION]...
 ferryd_refuses() {
@@ -162,7 +162,7 @@ ferryd_refuses() {
 }
 ferryd_refuses "no port to listen at" "ferryd: invalid address 'foo'*" "$work/d" foo 127.0.0.1:7001
 ferryd_refuses "too large a port" "ferryd: invalid address '127.0.0.1:65536'*" "$work/d" 127.0.0.1:7000 127.0.0.1:65536
-ferryd_refuses "no address for monitors" "ferryd: --metrics: invalid address 'foo'*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 --metrics foo
+ferryd_refuses "no address for monitors" "ferryd: invalid address 'foo' for --metrics*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 --metrics foo
 ferryd_refuses "data in a file" "ferryd: --data: '*/unknown.json' is not a directory" "$work/unknown.json" 127.0.0.1:7000 127.0.0.1:7001
 ferryd_refuses "data nowhere" "ferryd: cannot create directory '/proc/x': *" /proc/x 127.0.0.1:7000 127.0.0.1:7001
 ferryd_refuses "certificates that aren't there" "ferryd: cannot * TLS *none.pem*" "$work/d" 127.0.0.1:7000 127.0.0.1:7001 \

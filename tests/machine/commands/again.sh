@@ -93,7 +93,7 @@ says "which is in the guest" 0 input ferry logs -f reader
 says "a script fails" 125 "*--setup 'false' failed*" ferry run $command_image -d --name broken --restart always --setup false true
 says "a start says that it lacks the command" 0 "*booting 'broken' without its command*" ferry start broken
 ferry kill broken >/dev/null
-says "and one with --attach is refused" 125 "*stopped before --setup*--no-command*" ferry start --attach broken
+says "and one with --attach is refused" 125 "*--setup*never finished*--no-command*" ferry start --attach broken
 check "a command runs in the foreground" ferry run $command_image --name once true
 require "its machine starts" ferry start once
 says "without it" 0 null command_of once

@@ -50,6 +50,6 @@ same 0 box 'ferry run --rm --name box tiny hostname'
 same 2 "*use --name*" 'docker run --rm -h box tiny hostname'
 same 125 "*port 8090 would be published twice*" 'docker run --rm --net user -p 8090:7 -p 8090:8 tiny true'
 mkdir old new && touch old/data new/data
-same 125 "*would overwrite*old/data*" 'docker run --rm --in "$PWD/old/data" --in "$PWD/new/data" tiny true'
+same 125 "*old/data*same path*" 'docker run --rm --in "$PWD/old/data" --in "$PWD/new/data" tiny true'
 same 2 "*unknown option --gpus*--help\`)" 'docker run -it --rm --gpus all tiny nvidia-smi'
 finish

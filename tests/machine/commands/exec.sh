@@ -64,8 +64,8 @@ mkdir several && echo 1 >first && echo 2 >second
 check "several sources are copied in" ferry cp first second web:
 check "and out again" ferry cp web:first root@web:second several
 says "with their contents" 0 "1?2" cat several/first several/second
-says "their target can't be a file" 1 "*stopped after 0 of 2*" ferry cp second first web:first
-says "or be missing" 1 "*stopped after 0 of 2*" ferry cp several first web:absent
+says "their target can't be a file" 1 "*0 of 2 items were copied*" ferry cp second first web:first
+says "or be missing" 1 "*0 of 2 items were copied*" ferry cp several first web:absent
 says "on this host either" 1 "*Not a directory" ferry cp web:first web:second first
 says "two sources can't have the same name" 1 "*would overwrite*" ferry cp first several/first web:
 says "even with trailing slashes" 1 "*would overwrite*" ferry cp tree/sub/ back/sub/ web:
@@ -87,7 +87,7 @@ ln -s /etc "$guest_home/tree/escape"
 says "links out of the copy are refused" 1 "*'escape' points outside*" ferry cp web:tree/. back
 check "and not created" test ! -L back/escape
 ln -s /etc back/own && ln -sfn own/passwd "$guest_home/tree/escape"
-says "nor may links lead through the user's own" 1 "*could escape*" ferry cp web:tree/. back
+says "nor may links lead through the user's own" 1 "*could resolve*outside*" ferry cp web:tree/. back
 check "so there is none" test ! -L back/escape
 
 # ---- snapshots ----

@@ -20,22 +20,22 @@ says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
 says "-u chooses the user" 125 "*user 'anna' not found*" $once -u anna -- true
 says "a missing command" 127 "*cannot run 'missing'*" $once -- missing
 says "a crashed guest" 123 "*the guest crashed*" $once --append "test=crash mode=triple" -- true
-says "a failure of ferry" 125 "*--in: cannot read 'missing'*" $once --in missing -- true
-says "a kernel alone is refused" 125 "*require an image with cloud-init*" ferry run "$GUEST" -- true
+says "a failure of ferry" 125 "*cannot read 'missing'*" $once --in missing -- true
+says "a kernel alone is refused" 125 "*without a cloud-init image*" ferry run "$GUEST" -- true
 says "options of commands need one" 2 "*--out*run a command*" $once --out x
 says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
 says "dashes without a command are refused" 2 "*missing command after --*" $once --
 says "only -i reads the input" 0 "rest" sh -c "echo rest | { $once cat; cat; }"
-says "-i isn't --initrd" 125 "*-i isn't short for --initrd" ferry run "$GUEST" -i input
+says "-i isn't --initrd" 125 "*use --initrd instead of -i" ferry run "$GUEST" -i input
 
 # ---- files ----
 mkdir jobs && echo job >jobs/a
 printf '#!/bin/sh\ncat jobs/a /var/b/a >results/both; echo log >/var/log; exit 5\n' >test.sh && chmod +x test.sh
 says "./PROGRAM and --in arrive" 5 "" $once --in jobs/a --in jobs/a:/var/b/ --out results/ --out new/log:/var/log -- ./test.sh
 says "--out also works after a failure" 0 "job?job?log" cat results/both new/log
-says "a missing result is a failure" 125 "*--out 'absent': in the guest*No such file*" $once --out absent -- true
-says "a result that can't be written fails early" 125 "*--out: cannot access 'input/x'*" $once --out input/x -- true
-says "a directory of results can hold the report, and stays a directory" 125 "*Is a directory" \
+says "a missing result is a failure" 125 "*copy 'absent' to the host*in the guest*No such file*" $once --out absent -- true
+says "a result that can't be written fails early" 125 "*cannot access 'input/x'*" $once --out input/x -- true
+says "a directory of results can hold the report, and stays a directory" 125 "*would overwrite a directory" \
     $once --out both/ --report both/run.json -- sh -c 'rmdir both; : >both'
 
 # ---- signals ----

@@ -35,7 +35,7 @@ says "a terminal belongs to the user" 0 "anna*" ferry exec -t -u anna web sh -c 
 says "a signal" 143 "" ferry exec web sh -c 'kill $$'
 says "a command starts in the background" 0 "" ferry exec -d web sh -c 'until [ -e go ]; do sleep 0.1; done; echo; touch done'
 says "and outlives its session" 0 "" ferry exec --timeout 2m web sh -c 'touch go; until [ -e done ]; do sleep 0.1; done'
-says "the end of a session is reported" 125 "*login session was terminated" \
+says "the end of a session is reported" 125 "*login session was terminated in the guest" \
     ferry exec web sh -c 'loginctl terminate-session $XDG_SESSION_ID; sleep 1000'
 says "a broken PAM doesn't prevent repairs" 0 "warning: *without a login session*su: *" sh -c '
     ferry exec web sed -i "1i session required pam_deny.so" /etc/pam.d/su && ferry exec web sed -i 1d /etc/pam.d/su'

@@ -31,7 +31,7 @@ check "the status shows it" json balloon giver '.current_bytes == (64 * 1048576)
 check "statistics come from the guest" json balloon giver '.statistics.free_bytes == 0'
 check "stats has them too" json stats giver '.balloon.target_bytes == (64 * 1048576)'
 check "a snapshot with the balloon full" ferry snapshot giver "$work/snap"
-says "more than there is can't be asked for" 1 "*only 128 MiB*" ferry balloon giver 1G
+says "more than there is can't be asked for" 1 "*exceed*128 MiB*" ferry balloon giver 1G
 check "all of it is given back" ferry balloon giver 128M
 check "pages come back as zeroes, the others as they were" passed giver
 

@@ -22,8 +22,8 @@ passed() { [ "$(ferry logs "$1" | grep -c 'test=blk .*result=pass')" -ge "$2" ];
 failed() { ferry logs "$1" | grep -q 'test=blk .*result=fail'; }
 says_log() { ferry logs --vmm "$1" | grep -q "$2"; }
 
-says "no server" 1 "*reach the server*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk "$disk"
-says "no such host" 1 "*reach the server: Name or service not known*" \
+says "no server" 1 "*server is unreachable*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk "$disk"
+says "no such host" 1 "*server is unreachable (Name or service not known*" \
     ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk nbd://no..name/
 says "no address" 2 "*nbd://HOST*" ferry run --name none --detach --kernel "$GUEST" --memory 32M --disk nbd://:1:2/
 

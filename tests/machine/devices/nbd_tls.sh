@@ -45,9 +45,9 @@ before=$(loop_count secure)
 check "and its guest goes on" await more_loops secure "$before"
 check "without an error" eval '! ferry logs secure | grep -q result=fail'
 ferry kill secure >/dev/null
-says "another CA's server is refused" 1 "*TLS: *certificate*" start "$disk/other"
-says "a client without a certificate is refused" 1 "*TLS: *certificate*" start "$disk/anonymous"
-says "a directory without certificates" 1 "*TLS: *read '$work/none/ca-cert.pem'*No such file*" start "$disk/none"
+says "another CA's server is refused" 1 "*TLS *certificate*" start "$disk/other"
+says "a client without a certificate is refused" 1 "*TLS *certificate*" start "$disk/anonymous"
+says "a directory without certificates" 1 "*read CA certificate '$work/none/ca-cert.pem'*No such file*" start "$disk/none"
 says "a relative path" 2 "*nbds://HOST*" start "nbds://127.0.0.1/?tls-certificates=pki"
 says "a server needs TLS for all" 1 "*" start "nbd://127.0.0.1:$port/"
 end_server
@@ -75,6 +75,6 @@ secret=$(cut -d : -f 2 "$work/keys")
 check "its process has the name of the key's file" [ "$(in_machine - "$work/keys")" -gt 0 ]
 check "but not the key" [ "$(in_machine "$secret") $(in_machine - "$secret")" = "0 0" ]
 ferry kill keyed >/dev/null
-says "another key is refused" 1 "*TLS: *" start "nbds://127.0.0.1:$port/?tls-psk-file=$work/wrong-keys"
+says "another key is refused" 1 "*TLS *" start "nbds://127.0.0.1:$port/?tls-psk-file=$work/wrong-keys"
 says "another user has none" 1 "*no key for user bob*" start "nbds://bob@127.0.0.1:$port/?tls-psk-file=$work/keys"
 finish

@@ -46,7 +46,7 @@ says "and apply immediately" 0 "tcp80 tcp-answer" sends ports lan evil shop_db
 check "open=all removes the rules" ferry set shop_db --net net0,open=all
 says "immediately, too" 0 "tcp22 tcp80 tcp-answer udp53 udp123" sends ports lan evil shop_db
 for rule in 22 tcp:0 tcp:9-8 udp:65536 tcp:1@10.0.0.1/8 'tcp:1;drop'; do
-    says "$rule is no rule" 2 "*invalid open= rule*" run wrong idle --net "lan,open=$rule"
+    says "$rule is no rule" 2 "*invalid rule 'open=*" run wrong idle --net "lan,open=$rule"
 done
 
 says "two names can't become one host name" 1 "*same hostname*'shop_db'*" run shop-db idle --net lan

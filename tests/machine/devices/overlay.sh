@@ -46,7 +46,7 @@ check "another disk is made" guest "blk mode=write seed=8 size=1M" old.img,base=
 dd if=/dev/zero of=old.img.map bs=512 seek=1 count=1 conv=notrunc status=none
 touch -r base.img copy.img
 touch -d 2001-01-01 base.img
-says "without a digest, the time counts" 1 "*modification time changed*" ferry run "$GUEST" --name x --disk old.img,base=base.img
+says "without a digest, the time counts" 1 "*modified*timestamp*" ferry run "$GUEST" --name x --disk old.img,base=base.img
 touch -d "@$(stat -c %Y copy.img)" base.img
 check "whole seconds are enough" guest "blk mode=check seed=8 size=1M" old.img,base=base.img
 touch -d 2001-01-01 base.img

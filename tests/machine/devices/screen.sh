@@ -47,7 +47,7 @@ check "with a brace and two keys together" await shows a pc 'lost!{X'
 check "a text that begins with a dash" ferry type pc -- -l
 check "arrives, too" await shows a pc 'lost!{X-l'
 ferry pause pc >/dev/null
-says "a paused guest takes no keys" 1 "*stopped accepting input after 0 characters*" ferry type --timeout 1 pc a
+says "a paused guest takes no keys" 1 "*isn't accepting input (0 characters*" ferry type --timeout 1 pc a
 ferry screenshot pc "$work/paused.ppm"
 
 # ---- VNC ----

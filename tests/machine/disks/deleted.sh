@@ -68,7 +68,7 @@ says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*only
 says "it isn't unplugged" 1 "*data on disk2 would be lost*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
 says "nor dropped by a restart" 1 "*'web': one of its disk files was deleted*would lose*left running*" ferry restart web --timeout 0
-says "nor dropped by a restore" 1 "*only copy*isn't in the snapshot*" ferry restore web before --yes
+says "nor dropped by a restore" 1 "*would lose disk*isn't in the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data on disk2 was lost*" ferry kill web
 
 fresh && cp base one && cp base one.2 && cp base one.3 && ln -sf one.3 link

@@ -101,7 +101,7 @@ cp "$work/c" "$work/copy"
 says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
 says "and is no image" 1 "*is an overlay*ferry disk export*" ferry image import "$work/copy"
 cp "$work/b" "$work/c"
-says "another overlay in its place is refused" 1 "*map file*different disks*" ferry start thin
+says "another overlay in its place is refused" 1 "*map file*different disk*" ferry start thin
 cp "$work/then" "$work/c"
 says "and so is a whole image" 1 "*truncated or replaced*" ferry start thin
 says "also for a snapshot" 1 "*truncated or replaced*" ferry snapshot thin mixed

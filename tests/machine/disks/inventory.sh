@@ -70,14 +70,14 @@ says "then nothing is listed" 0 "[[]]" at b ferry disk ls --format json
 require "it leaves again" move a db
 cp "$a/db/migration" "$work/record"
 truncate -s 40 "$a/db/migration"
-says "a damaged record of the departure proves nothing" 1 "*db.img*isn't known to be an old copy*" move b db
+says "a damaged record of the departure proves nothing" 1 "*db.img*may still hold current data*" move b db
 cp "$work/record" "$a/db/migration"
 touch -r "$work/real.img" "$work/time"
 write "$work/real.img" edited
 says "an edited file has diverged" 1 "db/disk0: *diverged*" at a ferry disk check
-says "and isn't overwritten" 1 "*changes that exist nowhere else*ferry disk outdate db/disk0*" move b db
+says "and isn't overwritten" 1 "*only copy of some changes*ferry disk outdate db/disk0*" move b db
 touch -r "$work/time" "$work/real.img"
-says "nor with its old time" 1 "*isn't known to be an old copy*" move b db
+says "nor with its old time" 1 "*may still hold current data*" move b db
 check "the user chooses the other copy" at a ferry disk outdate db/disk0
 check "the file is as it was" grep -q edited "$work/real.img"
 FERRY_FAILURE_POINT=target-before-loaded:stop PATH=$DEFECTS:$PATH take a
@@ -151,7 +151,7 @@ tar -C "$work/b" -c .machines | tar -C "$work/c" -x
 check "a machine starts from a copy of the data directory" at c ferry start db
 says "with the disks there" 0 "*\"$work/c/.machines/db/disk\"*" at c ferry inspect db
 ends c db
-says "a disk that has migrated from a user's file doesn't go unasked" 1 "*latest data*--yes*" at c ferry rm db
+says "a disk that has migrated from a user's file doesn't go unasked" 1 "*most recent copy*--yes*" at c ferry rm db
 says "ferry rm says what it deletes" 0 "db: will delete disk $work/c/.machines/db/disk (1 MiB)*" at c ferry rm db --yes
 check "and leaves the original" [ -e "$b/db/disk" ]
 

@@ -3,7 +3,7 @@
 # A path is resolved when a user names it. Later, no command follows another link, whenever that appears.
 . tests/lib/machine.sh
 export FERRY_DATA_DIR="$work/data"
-refused="*doesn't follow a symbolic link*"
+refused="*path contains a symbolic link*"
 path_of() { ferry inspect "$1" | jq -r "$2"; }
 ends() { ferry kill "$1" >/dev/null; }
 

@@ -33,8 +33,8 @@ check "the server works whatever the umask is" with_strict_umask run private idl
 ferry rm --force private >/dev/null
 
 # ---- nothing is guessed ----
-says "a backing file must be allowed" 2 "*add ,backing=$work/middle.qcow2*" run web idle --disk web.qcow2
-says "at each level" 2 "*add ,backing=$work/base.img*" run web idle --disk web.qcow2,backing=middle.qcow2
+says "a backing file must be allowed" 2 "*append ',backing=$work/middle.qcow2*" run web idle --disk web.qcow2
+says "at each level" 2 "*append ',backing=$work/base.img*" run web idle --disk web.qcow2,backing=middle.qcow2
 cp web.qcow2 header.img
 says "contents don't choose the format" 2 "*,format=qcow2*,format=raw*" run web idle --disk header.img
 cp base.img raw.qcow2

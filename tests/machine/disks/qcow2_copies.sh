@@ -38,7 +38,7 @@ check "a clone" at a ferry clone web --name twin
 says "has the contents" 0 "$second" seen a twin
 check "the running disk grows" at a ferry set web --disk disk0,size=3M
 check "and the guest can use that" write a 6000 3
-says "it doesn't shrink" 1 "*shrinking isn't supported*" at a ferry set web --disk disk0,size=1M
+says "it doesn't shrink" 1 "*can't be shrunk*" at a ferry set web --disk disk0,size=1M
 require "the running machine is restored" at a ferry restore web one --yes
 says "with the contents and the size of that time" 0 "$first" seen a
 stop a

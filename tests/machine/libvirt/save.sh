@@ -44,7 +44,7 @@ says "and the deletion of a disk that only the memory needs" 1 "*'web' depends o
 says "and so does a start that would boot" 1 "*saved memory*" ferry start --attach web
 for change in "disk convert web" "disk move web/disk0 $work/moved" "set web --remove disk0"; do
     # shellcheck disable=SC2086 # several arguments
-    says "saved memory blocks ferry ${change%% web*}" 1 "*saved memory*" ferry $change
+    says "saved memory blocks ferry ${change%% web*}" 1 "*in a saved state*" ferry $change
 done
 says "the guest continues with the hardware that it had" 0 "*vdb*Managed save: *no*" virsh 'start web; domblklist web; dominfo web'
 check "instead of booting" has_continued

@@ -239,7 +239,7 @@ take b --new-disks off
 says "a target that takes no disks names the options" 1 "*--disk*" move a small
 take b --new-disks "$work/own" # which has 4 MiB there
 says "a target without space says so" 1 "*need 8*MiB*only*free*" move a small
-says "a limit is a size" 2 "*'/srv,size=0': expected DIR,size=SIZE*" ferry receive --new-disks /srv,size=0
+says "a limit is a size" 2 "*'/srv,size=0'*: expected DIR,size=SIZE*" ferry receive --new-disks /srv,size=0
 take b --new-disks "$work/b,size=8M"
 says "a target takes no larger machine than it wants" 1 "*disks exceed this host's 8 MiB limit*" move a small
 check "and makes no disk for it" [ ! -e "$work/b/small-disk.img" ]

@@ -102,7 +102,7 @@ check "a machine migrates with a disk that both hosts reach" move a linked
 at b ferry kill linked >/dev/null
 mv "$work/shared/disk" "$work/shared/other"
 ln -s "$work/secret" "$work/shared/disk"
-says "a link that replaces the disk isn't followed" 1 "*shared/disk'*doesn't follow a symbolic link*" at b ferry start linked
+says "a link that replaces the disk isn't followed" 1 "*shared/disk'*path contains a symbolic link*" at b ferry start linked
 
 truncate -s 16M "$work/large"
 truncate -s 1M "$work/new/large-disk.img"
@@ -127,5 +127,5 @@ at a run ejected idle --disk "$work/first,size=64K" --disk "$work/second,size=64
 described a ejected '.disks[].path += ".copy"' >"$work/config"
 at a ferry set ejected --remove disk1 --force >/dev/null
 admit b --config "$work/config" --lease "uuid=$(described a ejected .uuid),epoch=1,deadline=none,new-disks=3"
-says "no disk of a cluster's record stays behind" 1 "*copy disk1: *cluster record*" move a ejected --disks copy
+says "no disk of a cluster's record stays behind" 1 "*disk1 can't be copied*don't match*" move a ejected --disks copy
 finish

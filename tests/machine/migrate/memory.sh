@@ -10,7 +10,7 @@ has_line() { grep -q "$3" "$work/$1/$2/console.log"; }
 logs() { grep -q "$3" "$work/$1/$2/log"; }
 maps_file() { grep -q "$3" "/proc/$(pid_of "$1" "$2")/maps"; }
 score() { cat "/proc/$1/oom_score_adj"; }
-short="*low on memory*available*margin 60 TiB*--ram-margin*"
+short="*spare enough memory*available*60 TiB must stay free*--ram-margin*"
 
 # ---- the margin ----
 require "a machine" at a run web "pattern size=48M rate=50 check=1" --memory 512M --net user
@@ -56,7 +56,7 @@ at c ferry kill web >/dev/null
 
 says "--preload keeps the margin" 1 "$short" at d ferry restore -d --file "$work/web.snap" --net net0=user --preload --ram-margin 60T
 require "a restore starts all the same" at e ferry restore -d --file "$work/web.snap" --net net0=user --ram-margin 60T
-check "its loading stops at the margin" await logs e web "remains mapped.*low on memory"
+check "its loading stops at the margin" await logs e web "remains mapped.*spare enough memory"
 check "and the guest runs on" await has_line e web "pattern passes"
 at e ferry kill web >/dev/null
 

@@ -5,7 +5,7 @@
 
 at a run web "pattern size=1M rate=1 check=0 fill=random" >/dev/null
 await grep -q 'pattern ready' "$work/a/web/console.log"
-says "another cluster is no target" 1 "*'paris:' refers to another cluster*'web' isn't a cluster machine*" at a ferry migrate web paris:
+says "another cluster is no target" 1 "*standalone machine 'web' to a cluster*'paris:'*" at a ferry migrate web paris:
 says "no receiver" 1 "*nothing is listening on tcp://127.0.0.1:1*ferry receive*" at a ferry migrate web tcp://127.0.0.1:1
 says "the status has the reason" 0 "web: migration to tcp://127.0.0.1:1 failed: nothing is listening*" at a ferry migrate web --status
 

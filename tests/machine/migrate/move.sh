@@ -170,7 +170,7 @@ check "the machine runs on" is_at b holder running
 check "nothing is left" nothing_left a holder
 # The guest would continue with what the copy has, without what it wrote since.
 cp "$work/elsewhere" "$work/lost"
-says "a copy of its disk under the same path" 1 "*lost' is a different file on the destination*" move b a holder
+says "a copy of its disk under the same path" 1 "*lost' isn't shared with the destination*" move b a holder
 check "the machine runs on" is_at b holder running
 check "nothing is left" nothing_left a holder
 mv "$work/elsewhere" "$work/lost"

@@ -17,7 +17,7 @@ check "and has a snapshot" ferry snapshot p one
 ln -sf "$key" "$disk"
 for command in "start p" "disk export p/disk0 $work/copy" "snapshot p two" "clone p --name copy" "restore p one --yes"; do
     # shellcheck disable=SC2086 # several words
-    says "${command%% p*} refuses a link in place of the disk" 1 "*doesn't follow a symbolic link*" ferry $command
+    says "${command%% p*} refuses a link in place of the disk" 1 "*path contains a symbolic link*" ferry $command
 done
 invariant "the target's file is unchanged" cmp "$key" "$work/key.before"
 finish

@@ -90,11 +90,11 @@ require "a machine depends on host a" run web idle --disk "$work/local/large,for
     --net user,tcp=8081:80,udp=8082:80,tcp=10.1.1.1/8083:80,allow=none --vsock "cid=7,socket=$work/local/only-a/vsock"
 require "host b uses its name and ports" on b ferry run "$GUEST" --name web -d -m 32M --append test=idle -p 8081:80 -p 8082:80/udp
 says "all obstacles are reported at once" 1 \
-    "*net7 not found*'web' already exists*disks need*tap 't1'*network 'other' not found*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
+    "*no NIC named net7*'web' already exists*disks need*tap 't1'*network 'other' not found*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
     move web b --new-disks "$work/local" --net net7=lan
 says "the advice for a missing network doesn't suggest that network" 1 "*network 'lost' not found*--net net2=NETWORK,tcp=*" \
     move web b --net net2=lost,tcp=9081:80
-says "before a migration has begun" 1 "*has not been migrated*" ferry migrate web --status
+says "before a migration has begun" 1 "*no migration found*" ferry migrate web --status
 says "a dry run fails, too" 1 '*"target_obstacles"*directory*/nowhere*not found*' ferry migrate web b --dry-run --format json --new-disks /nowhere
 on b truncate -s 3M "$work/local/large"
 says "another file is no shared disk" 1 "*disk0: *isn't the same file*" move web b --disk "disk0=$work/local/large"
@@ -124,8 +124,8 @@ says "a taken port also stops a migration without SSH" 1 "*TCP port 8081*" move 
 ferry snapshot small --file "$work/state" >/dev/null
 restore() { on b ferry restore --file "$work/state" --name copy -d "$@"; }
 says "and a restore" 1 "*TCP port 8081*" restore --net net0=user,tcp=8081:80
-says "--net needs such a device" 1 "*--net: NIC net1 not found*" restore --net net0=user --net=net1=user
-says "--disk needs such a device" 1 "*--disk: disk0 not found*" restore --net net0=user "--disk=disk0=$work/state"
+says "--net needs such a device" 1 "*--net: *no NIC named net1*" restore --net net0=user --net=net1=user
+says "--disk needs such a device" 1 "*--disk: *has no disk0*" restore --net net0=user "--disk=disk0=$work/state"
 says "--vsock needs such a device" 1 "*--vsock: the machine has no vsock*" restore --net net0=user "--vsock=cid=7,socket=$work/vsock"
 
 # ---- devices that were changed for one run ----
@@ -146,7 +146,7 @@ check "the user can" move old b --net net0=lan
 
 # ---- logins ----
 for change in "set small --cpu-weight 50" "set small --net net0,iops=50" "set small --cpus 2"; do
-    says "ferry $change during the login is noticed" 1 "*was just modified*" \
+    says "ferry $change during the login is noticed" 1 "*was reconfigured or stopped*" \
         env LOGIN="on a ferry $change </dev/null" ferry migrate small b
 done
 says "the wait for a login ends" 1 "*timed out waiting for ferry*" env LOGIN='cat >/dev/null' ferry migrate small b --timeout 300ms

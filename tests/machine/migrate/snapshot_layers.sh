@@ -80,7 +80,7 @@ FERRY_FAILURE_POINT=merge-copied "$DEFECTS/ferry" snapshot rm web compared --wai
 says "a merge that was killed is reported" 0 "*space until they're merged*" ferry snapshot ls web
 check "the next snapshot completes it, and can have the name" take compared --disks-only
 check "nothing is lost" have_contents after-removal compared
-says "rm needs something to do" 2 "*snapshot name or --wait*" ferry snapshot rm web
+says "rm needs something to do" 2 "*specify a snapshot*--wait*" ferry snapshot rm web
 ferry kill web >/dev/null
 check "the machine goes with its snapshots" ferry rm web
 

@@ -29,7 +29,7 @@ require "it gets a snapshot" ferry snapshot web first
 says "which is intact" 0 "first: intact" ferry snapshot verify web
 echo later 1<>"$work/system"
 mv "$work/tools" "$work/aside"
-refuses "a read-only disk is gone" "*tools*Nothing was changed*"
+refuses "a read-only disk is gone" "*tools*Nothing was restored*"
 noise "$work/tools" 1M
 refuses "or has other contents" "*tools' was modified*"
 cp "$work/aside" "$work/tools"
@@ -50,7 +50,7 @@ cp "$work/memory" "$memory"
 mkdir "$work/alone" && cp "$(command -v ferry)" "$work/alone"
 printf '#!/bin/sh\n[ "$3" = trial ] && exec "%s" "$@"\n' "$(command -v ferry-machine)" >"$work/alone/ferry-machine"
 chmod +x "$work/alone/ferry-machine"
-says "a restore whose machine can't start" 1 "*disks were rolled back*" "$work/alone/ferry" restore web first --yes
+says "a restore whose machine can't start" 1 "*restore was undone*" "$work/alone/ferry" restore web first --yes
 check "is undone, also for hard links" cmp "$work/hard" "$work/before"
 says "with the same contents in new files, it works" 0 web ferry restore web first --yes
 check "hard links have the restored disk" cmp "$work/hard" "$work/original"
@@ -74,7 +74,7 @@ edit "$machines/web/description.json" 'del(.disks[1])'
 rm "$FERRY_RUNTIME_DIR/.run-web" # as if the process had failed to write its record
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
-says "a file that the machine only names doesn't" 1 "*unknown to this host*" \
+says "a file that the machine only names doesn't" 1 "*doesn't match its attached*" \
     ferry snapshot web named
 stop web
 
@@ -227,7 +227,7 @@ with_mount() { unshare --mount sh -c 'mount --bind "$0/volume" "$0/point" && exe
 if with_mount true 2>/dev/null; then
     with_mount ferry run --kernel "$GUEST" --detach --name mounted --memory 32M --append test=idle --disk "$work/point/disk,size=1M" >/dev/null &&
         ferry kill mounted >/dev/null && with_mount ferry snapshot mounted one >/dev/null
-    says "a restore knows the mount point of a disk" 1 "*point' holds a disk for 'mounted' but isn't mounted*" \
+    says "a restore knows the mount point of a disk" 1 "*point' isn't mounted*'mounted' has a disk*" \
         ferry restore mounted one --yes
     says "so does a start" 1 "*isn't mounted*" ferry start mounted
     says "and another machine" 1 "*isn't mounted*" run other idle --disk "$work/point/other,size=1M"
@@ -263,7 +263,7 @@ noise "$work/mine" 1M
 run owner idle --disk "$work/mine" >/dev/null && ferry snapshot owner first >/dev/null && stop owner
 cp "$work/mine" "$work/expected"
 rm "$work/mine" && echo precious >"$work/mine"
-says "a restore leaves a file that has taken a disk's place" 1 "*mine' isn't the file*--force*" ferry restore owner first --yes
+says "a restore leaves a file that has taken a disk's place" 1 "*mine', which isn't the file*--force*" ferry restore owner first --yes
 check "as it is" grep -q precious "$work/mine"
 check "unless it is forced" ferry restore owner first --yes --force --disks-only
 check "then the file is the disk" cmp "$work/mine" "$work/expected"

@@ -39,7 +39,7 @@ check "and works" runs_on a
 check "also for two machines" spin b
 check "which share it" runs_on a b
 printf '\143' | dd of="$file" bs=1 seek=8 conv=notrunc 2>/dev/null # the version
-says "a file that another version uses" 1 "ferry run: *another version of ferry (format 99,*Stop them first*" \
+says "a file that another version uses" 1 "ferry run: *incompatible version of ferry*Stop them first*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-backend own --cpu-weight 50
 
 # ---- damaged in use ----

@@ -58,9 +58,9 @@ END
 }
 
 # ---- errors ----
-says "a weight that is none" 2 "ferry run: --cpu-weight: invalid value '0': expected a weight*" ferry run --name x --kernel "$GUEST" --cpu-weight 0
+says "a weight that is none" 2 "ferry run: invalid value '0' for --cpu-weight: expected a weight*" ferry run --name x --kernel "$GUEST" --cpu-weight 0
 says "a vCPU that does not exist" 2 "*vCPU 1*" ferry run --name x --kernel "$GUEST" --cpu-weight 1=50
-says "CPUs that the host does not have" 1 "ferry run: invalid affinity 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
+says "CPUs that the host does not have" 1 "ferry run: *pinned to host CPU 255*" ferry run --name x --kernel "$GUEST" --memory 32M --cpu-affinity 255
 says "the removed backend becomes the default" 0 "*'sched' was removed*result=pass*" \
     ferry run --name x --kernel "$GUEST" --append test=hello --memory 32M --cpu-cap 50% --cpu-backend sched
 echo '{"cpu_time": {"backend": "sched", "cap": "50%"}}' >"$work/removed.json"
