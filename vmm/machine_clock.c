@@ -119,8 +119,8 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
         if (!tsc_frequencies_match(khz, present))
             return error_set(
                 err, ENOTSUP,
-                "TSC frequency mismatch (guest: %u kHz, new host: %u kHz), and the new host "
-                "doesn't support TSC scaling. Cold-boot the machine there, or add ',tsc-khz=%u' to "
+                "TSC frequency mismatch (guest: %u kHz, host: %u kHz), and this host doesn't "
+                "support TSC scaling. Cold-boot the machine on this host, or add ',tsc-khz=%u' to "
                 "its CPU model and boot it on a host with TSC scaling",
                 khz, present, present);
     }

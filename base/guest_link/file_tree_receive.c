@@ -61,7 +61,7 @@ static bool tree_name_is_plain(const char *name)
 static int tree_charge(struct tree_receiver *t, uint64_t bytes, uint64_t entries)
 {
     if (bytes > t->bytes_left || entries > t->entries_left)
-        return error_set(t->err, ENOSPC, "it exceeds the free space or the copy size limit");
+        return error_set(t->err, ENOSPC, "the copy exceeds the free space or size limit");
     t->bytes_left -= bytes;
     t->entries_left -= entries;
     return 0;

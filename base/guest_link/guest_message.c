@@ -79,7 +79,9 @@ int guest_message_receive(struct guest_channel *c, struct error *err)
     if (c->type != GUEST_MESSAGE_ERROR)
         return 0;
     const char *text = (const char *)c->body.data, *end = text + MIN(length, ERROR_LIMIT);
-    const char *reason = memmem(text, (size_t)(end - text), ": ", 2) ?: end;
+    const char *reason = end; // the last colon, because a file name may contain one too
+    for (const char *at = text; (at = memmem(at, (size_t)(end - at), ": ", 2)); at++)
+        reason = at;
     return error_set(err, EREMOTEIO, "%.*s in the guest%.*s", (int)(reason - text), text,
                      (int)(end - reason), reason);
 }

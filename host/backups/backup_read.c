@@ -109,9 +109,9 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
                          "use them, specify its UUID: %s",
                          name, list);
     return error_set(err, ENOTUNIQ,
-                     "several machines named '%s' have backups, so specify one by UUID. To list "
-                     "them, run: ferry backup ls --wide",
-                     name);
+                     "several machines named '%s' have backups (see `ferry backup ls --wide`). "
+                     "Specify one by UUID: %s",
+                     name, list);
 }
 
 int backup_resolve(const json_t *list, const struct backup_choice *choice,

@@ -128,8 +128,9 @@ int machine_location_admit(const struct machine_location *location, const char *
         return error_set(
             err, EBUSY,
             "'%s' may be running on %s after an interrupted migration. Check `ferry ps -a` on the "
-            "destination. If any other host lists it, even as stopped, run `ferry rm -f %s` here. "
-            "If you're sure that none does, run: ferry %s --force %s",
+            "destination. If it's running, paused or stopped on another host, run `ferry rm -f %s` "
+            "here. "
+            "If you're sure it exists nowhere else, run: ferry %s --force %s",
             name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
         return error_set(

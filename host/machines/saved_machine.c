@@ -130,9 +130,9 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
                          "another host. Choose another --name, or remove the copy: ferry rm %s",
                          name, name);
     return error_set(err, EEXIST,
-                     "machine '%s' already exists. Use a different --name, or remove the existing "
-                     "machine first: ferry rm %s",
-                     name, name);
+                     "machine '%s' already exists. Use a different --name, start it with `ferry "
+                     "start %s`, or remove it with `ferry rm %s`",
+                     name, name, name);
 }
 
 int saved_machine_reserve(const char *runtime_dir, const char *name, struct error *err)

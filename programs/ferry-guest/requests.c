@@ -64,7 +64,7 @@ static int request_await_boot(const struct guest_channel *channel, struct error 
 {
     while (request_cloud_init_is_busy())
         if (poll(&(struct pollfd){.fd = channel->fd, .events = POLLIN}, 1, BOOT_POLL_MS) > 0)
-            return error_set(err, ECANCELED, "canceled by the client");
+            return error_set(err, ECANCELED, "the request was canceled");
     return 0;
 }
 
@@ -103,7 +103,7 @@ static int request_dispatch(struct guest_channel *channel, bool owns_kernel, str
     case GUEST_MESSAGE_FREEZE:
         return request_freeze(channel, owns_kernel, err);
     default:
-        return error_set(err, ENOTSUP, "ferry-guest is too old for this request");
+        return error_set(err, ENOTSUP, "this request needs a newer version of ferry-guest");
     }
 }
 

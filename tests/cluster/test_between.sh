@@ -83,7 +83,7 @@ deleted_by() {
         begun_ms: (now * 1000 | floor), deleted_epoch: 9, deleted_tenant: $tenant, deleted_ms: 1, restores: 0, restored_ms: 0}')"
 }
 quiet deleted_by other
-check "nor the UUID of another tenant's backups" refuses "backups of a deleted machine" offer '"debug_exit":true' $taken
+check "nor the UUID of another tenant's backups" refuses "a deleted machine's backups" offer '"debug_exit":true' $taken
 quiet deleted_by berlin
 check "which its own tenant may use again" refuses "debug-exit" offer '"debug_exit":true' $taken
 check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'

@@ -117,10 +117,10 @@ in_host2() { nsenter --target "$(cat "$work/init2")" --mount "$@"; }
 quiet on 1 kill small
 require "an empty directory takes the place of a pool" in_host2 mount -t tmpfs -o size=1m empty "$work/own2"
 echo secret >"$work/password"
-check "a snapshot says that the storage is missing" refuses "Mount the storage" on 1 snapshot small first
-check "and so does a backup" refuses "Mount the storage" on 1 backup small --to "$work/backups" --password-file "$work/password"
+check "a snapshot says that the storage is missing" refuses "cluster storage. Mount it" on 1 snapshot small first
+check "and so does a backup" refuses "cluster storage. Mount it" on 1 backup small --to "$work/backups" --password-file "$work/password"
 check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
-check "rm refuses to leave the disk behind" refuses "Mount the storage.*--yes" on 1 rm small </dev/null
+check "rm refuses to leave the disk behind" refuses "cluster storage. Mount it.*--yes" on 1 rm small </dev/null
 says "unless the user says --yes" 0 "warning: small: not deleting disks on unavailable storage*" on 1 rm small --yes
 find "$work/own2" -mindepth 1 -delete
 in_host2 umount "$work/own2"

@@ -90,7 +90,7 @@ check "so is one of an earlier installation" await has_other_heartbeat 2 "$heart
 await hosts_alive 3
 
 # ---- the times ----
-check "unsafe times are refused" refuses "could still be running" on 1 cluster set --deadline 20s
+check "unsafe times are refused" refuses "could keep running" on 1 cluster set --deadline 20s
 check "longer times are set" quiet on 1 cluster set --lease 8s --deadline 7s
 check "and take effect" await status_has "^lease     8.0 s, .* stops its HA machines after 7.0 s$"
 check "shorter ones are set" quiet on 1 cluster set --lease 7s --deadline 6s

@@ -73,7 +73,7 @@ says "which keep their mode" 0 640 stat -c %a "$work/own1/archive.img"
 says "a snapshot that was removed meanwhile is gone" 0 kept ls "$work"/own1/db-*.ferry-*/snapshots
 rm -r "$work"/own?/db-*.ferry-*
 write own2/archive.img "an edit"
-check "an old copy that was edited isn't replaced" refuses "may contain changes" migrate db h2
+check "an old copy that was edited isn't replaced" refuses "only copy of some changes" migrate db h2
 check "and stays" has own2/archive.img "an edit"
 check "as does the old copy of the other disk" test -e "$work"/own2/db-????????
 says "disk check reports the edited copy" 1 "db/disk1 on h2: *" on 1 disk check --cluster
@@ -95,7 +95,7 @@ stop db
 says "prune keeps the old copy of a stopped machine" 0 "Nothing to prune" on 2 prune disks --yes --cluster
 current=$(echo "$work"/own2/db-????????)
 mv "$current" "$work/away"
-check "also with --old, while the current disk is missing" refuses "may be the only one left" on 2 prune disks --yes --cluster --old
+check "also with --old, while the current disk is missing" refuses "could delete its last copy" on 2 prune disks --yes --cluster --old
 mv "$work/away" "$current"
 says "--old lists only that copy" 0 "own:db-???????? on h1" eval 'on 2 prune disks --cluster --old --dry-run --format json | jq -r ".[].name"'
 says "and deletes it" 0 "*own:db-???????? on h1*Freed*" on 2 prune disks --yes --cluster --old

@@ -132,7 +132,7 @@ check "and have to fit" refuses "tenant 'acme' would exceed its disk quota of 3 
 require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
 check "it can't grow beyond the limit" refuses "tenant 'acme' would exceed its disk quota of 3 GiB" on 1 set acme/d --disk-size +3G
 check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
-check "which counts" refuses "(2 GiB allocated" stopped e --tenant acme --disk /elsewhere,size=2G
+check "which counts" refuses "(2 GiB used by other machines" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
 # Many compete for the last vCPUs, from both hosts.
@@ -201,7 +201,7 @@ check "by its full name, too" same_answer zeta%2Fsecret zeta%2Fnothing
 check "and by its UUID" same_answer "$(machine_field zeta/secret uuid)" 11111111-2222-4333-8444-555555555555
 check "a viewer changes nothing" answers "403$" web "$viewer" POST /v1/machines/web/start
 check "an operator does" answers "20[02]$" web "$operator" POST /v1/machines/sql1/stop
-check "but not to hosts" answers "belongs to tenant 'acme'.*403$" web "$operator" POST /v1/hosts/h1/drain
+check "but not to hosts" answers "of tenant 'acme' is not allowed.*403$" web "$operator" POST /v1/hosts/h1/drain
 check "of which a tenant sees only the names" test "$(web "$operator" GET /v1/hosts | sed 's/...$//' | jq -c '.hosts[0] | keys')" = '["name","pools","state"]'
 check "files of hosts aren't for tenants" answers 'only create machines from an .*403$' \
     web "$operator" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/etc/shadow"}}'

@@ -129,7 +129,7 @@ slow_lines_begin() {
 check "slow requests over the control protocol" await slow_lines_begin
 check "leave threads for others" quiet hub "$ferry" vm ls --cluster "tls://$(member_address 1)" --certificates "$work/alice"
 check "which don't wait for them either" test "$(grep -c '"result"' "$work/lines")" -lt 9
-check "no migration is no error of the server" says_status 404 "not been migrated" 2 /v1/machines/web/migration
+check "no migration is no error of the server" says_status 404 "no migration found" 2 /v1/machines/web/migration
 web 1 /v1/machines/web/cpu --data '{"cpu_time": {"weight": 300}}' >/dev/null
 check "the CPU time changes in the process" test "$(on 1 vm stats web --format json | jq -r '.vcpus[0].weight')" = 300
 check "and in the record" test "$(web 2 /v1/machines/web | jq -c .description.cpu_time)" = '{"backend":"auto","weight":300}'

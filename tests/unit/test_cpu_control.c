@@ -263,7 +263,7 @@ static const struct {
     {CPU_BACKEND_NONE, "weight", "50", 0, -EINVAL, "'none' doesn't"},
     {CPU_BACKEND_OWN, "weight", "2=50", 0, -EINVAL, "vCPU 2"},
     {CPU_BACKEND_OWN, "affinity", "255", 0, -EINVAL, "pinned to host CPU 255"},
-    {CPU_BACKEND_OWN, "affinity", "1=255", 0, -EINVAL, "for vCPU 1"},
+    {CPU_BACKEND_OWN, "affinity", "1=255", 0, -EINVAL, "vCPU 1 can't be pinned"},
 };
 
 START_TEST(what_is_refused)

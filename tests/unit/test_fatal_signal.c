@@ -157,7 +157,7 @@ START_TEST(last_of_a_long_log_counts)
     runtime_dir_read_death(&dir, "long", death);
     ck_assert_str_eq(death, "died: the second");
     runtime_dir_read_death(&dir, "nobody", death);
-    ck_assert_ptr_nonnull(strstr(death, "without a message"));
+    ck_assert_ptr_nonnull(strstr(death, "died unexpectedly"));
 }
 END_TEST
 

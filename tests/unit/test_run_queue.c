@@ -220,7 +220,7 @@ START_TEST(other_versions_are_refused)
     ck_assert_int_eq(ftruncate(fd, before.st_size + 8192), 0);
     ck_assert_int_eq(pwrite(fd, &version, 8, 8), 8);
     ck_assert_int_eq(run_queue_open(&other, dup(fd), &one, &err), -ENOTSUP);
-    ck_assert(strstr(err.message, "another version") != NULL);
+    ck_assert(strstr(err.message, "incompatible version") != NULL);
     ck_assert(strstr(err.message, "Stop them first") != NULL);
     ck_assert_int_eq(fstat(fd, &after), 0);
     ck_assert_int_eq(after.st_size, before.st_size + 8192);

@@ -76,10 +76,8 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
                 err, ETIMEDOUT,
                 "the backup is intact, but the boot test failed: %s before the guest printed '%s' "
                 "or started its agent.%s The console output ended with \"%s\"",
-                has_stopped ? "the machine stopped" : "it timed out", trial->text,
-                trial->options->expect
-                    ? ""
-                    : " Use --timeout to wait longer, or --expect to wait for different text.",
+                has_stopped ? "the machine stopped" : "it timed out (see --timeout)", trial->text,
+                trial->options->expect ? "" : " To wait for different text, use --expect.",
                 trial->tail + strspn(trial->tail, " "));
     }
 }

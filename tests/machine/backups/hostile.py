@@ -102,7 +102,7 @@ def back_up_after_losses():
         says("so it is intact", 0, "is intact", VERIFY)
     good = files("snapshots")[0].name
     restic.save(REPOSITORY, "snapshots", b"x" * 99)
-    says("an older backup doesn't pass for the newest", 1, "corrupt.*may be the backup", VERIFY)
+    says("an older backup doesn't pass for the newest", 1, "corrupt.*which backup to use", VERIFY)
     says("the list shows both the backup and the damage", 1, f"corrupt.*{good[:8]}", "backup ls")
     says("the backup can be chosen by its ID", 0, "is intact", f"{VERIFY} --at {good}")
 
@@ -113,7 +113,7 @@ def attack_the_helper():
         path.unlink()
         for member in "N", "p", "r":
             restic.save(REPOSITORY, "keys", restic.encode(key | {member: 1 << 30, "data": ""}))
-    says("keys can't demand any effort", 1, "keys/ is missing or corrupt", VERIFY)
+    says("keys can't demand any effort", 1, "keys/ directory is missing or corrupt", VERIFY)
     reset()
     os.mkdir("outside")
     (REPOSITORY / "locks").rmdir()

@@ -116,7 +116,7 @@ def check_forms():
         ("run --kernel k --no-wait", "image-based"), ("run --cpus 4 --config config.json", "Put --config first"),
         ("rm --all --keep-disks", "no effect"), ("ps -q --format json", "no effect"), ("ssh --stdio -t web", "only forwards"),
         (f"restore web first --preload --cluster {NOWHERE}", "no effect"),
-        ("vm ls --cluster . --certificates .", "requires --cluster tls")]])
+        ("vm ls --cluster . --certificates .", "use --cluster tls")]])
     refusals("neither a dot nor a file changes what a word means", [(line.split(), pattern) for line, pattern in [
         ("snapshot web v1.2", "invalid snapshot name.*--file"), ("vm restore web v1.2", "invalid snapshot name"),
         ("vm snapshot import web.ova", "on this host"),

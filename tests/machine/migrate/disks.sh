@@ -241,7 +241,7 @@ take b --new-disks "$work/own" # which has 4 MiB there
 says "a target without space says so" 1 "*need 8*MiB*only*free*" move a small
 says "a limit is a size" 2 "*'/srv,size=0'*: expected DIR,size=SIZE*" ferry receive --new-disks /srv,size=0
 take b --new-disks "$work/b,size=8M"
-says "a target takes no larger machine than it wants" 1 "*disks exceed this host's 8 MiB limit*" move a small
+says "a target takes no larger machine than it wants" 1 "*disks exceed that host's 8 MiB limit*" move a small
 check "and makes no disk for it" [ ! -e "$work/b/small-disk.img" ]
 check "and the machine goes on" works_on a small
 take b --new-disks "$work/b,size=9M"
@@ -273,12 +273,12 @@ says "host b keeps that file" 1 "*still using*only copy*" at b ferry rm -y trip
 head -c 3M /dev/urandom >"$work/initrd"
 at a run heavy idle --initrd "$work/initrd" --disk "$work/own/heavy,size=1M" >/dev/null
 take b --new-disks "$work/b,size=2M"
-says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd exceed this host's 2 MiB*" move a heavy
+says "the limit also holds for a kernel and an initrd" 1 "*kernel and initrd exceed that host's 2 MiB*" move a heavy
 check "which aren't stored" await nothing_new heavy
 truncate -s 130M "$work/initrd"
 at a run huge idle --initrd "$work/initrd" --memory 256M >/dev/null
 take b --new-disks off --detach
-says "a target that takes no disks has a limit of its own" 1 "*exceed this host's 128 MiB*" move a huge
+says "a target that takes no disks has a limit of its own" 1 "*exceed that host's 128 MiB*" move a huge
 
 # ---- a return that fails ----
 logs_of() { (cd "$work/$1/$2" && cksum -- *log*); }
