@@ -246,9 +246,7 @@ int image_store_resolve(const struct image_store *store, const char *reference, 
                          unreadable.message);
     if (!search.found)
         return error_refuse(err, "invalid-params", ENOENT,
-                            "image '%s' not found locally (see `ferry image ls`). Download it with "
-                            "`ferry image pull`",
-                            reference);
+                            "image '%s' not found locally (see `ferry image ls`)", reference);
     memcpy(digest, search.digest, IMAGE_DIGEST_SIZE);
     return 0;
 }

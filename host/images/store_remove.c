@@ -52,7 +52,7 @@ static int refuse_used(const struct image_store *store, const struct image *imag
         return error_set(err, EBUSY, "image '%s' is in use by disk '%s'. Delete that file first",
                          *image->name ? image->name : image->digest, user);
     return error_set(
-        err, EBUSY, "image '%s' is in use by %u machine%s. Remove '%s' first: ferry rm %s",
+        err, EBUSY, "image '%s' is in use by %u machine%s. Stop and remove '%s' first: ferry rm %s",
         *image->name ? image->name : image->digest, users, users == 1 ? "" : "s", user, user);
 }
 

@@ -56,7 +56,16 @@ def publish(request, document, exports):
     print(json.dumps(document) if request["format"] == "json" else tables.text(document, width), flush=True)
 
 
+def note_ambiguous_option(request):
+    """In `ferry bench debian sort -n data`, the user probably meant -n for sort."""
+    for word, following in zip(request["line"], request["line"][1:]):
+        if word in request["arguments"][1:] and " " not in word and re.match(r"-\w", following):
+            print(tables.printable(f"note: {following} was treated as a ferry option. To pass it to {word}, put -- before the command"),
+                  file=sys.stderr)
+
+
 def bench(request):
+    note_ambiguous_option(request)
     directory = Path(plan.last(request, "out") or time.strftime("bench-%Y-%m-%d-%H%M%S"))
     parameters = plan.read_parameters(request)
     baseline = plan.read_baseline(request, parameters)
@@ -102,6 +111,9 @@ def compare(request):
     publish(request, comparison, {"html": lambda document: page.of_comparison(document, before, after, request["arguments"])})
     if "regression" not in comparison:
         return 0
+    checked = {metric["name"] for metric in comparison["metrics"]}
+    if request.get("metric") and (omitted := [metric["name"] for metric in after["metrics"] if metric["name"] not in checked]):
+        print(tables.printable(f"note: only the metrics selected with --metric were checked (skipped: {', '.join(omitted)})"), file=sys.stderr)
     for reason in comparison["regression"]["reasons"]:
         if comparison["regression"]["answer"] == regression.PASSED:
             print(tables.printable(f"Regression check passed: {reason}"), file=sys.stderr)

@@ -57,7 +57,8 @@ class Experiment:
             raise UsageError(f"cannot resume the benchmark in '{directory}': {', '.join(changes)} changed. "
                              "Use a different --out, or pass --overwrite to start over")
         elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
-            raise UsageError(f"'{directory}' already contains a finished benchmark. Use a different --out, increase --runs, or pass --overwrite")
+            raise UsageError(f"'{directory}' already contains a finished benchmark. "
+                             "Pass --overwrite to start over, increase --runs to add to it, or use a different --out")
 
     def is_new_report(self):
         """The same runs can be compared with another baseline."""

@@ -95,7 +95,7 @@ def decide(comparison, limit):
     for metric in comparison["metrics"]:
         if not metric["better"]:
             raise UsageError(f"--fail-if-worse: cannot tell whether higher or lower is better for '{metric['name']}'. Pass --metric "
-                             f"{metric['name']}:higher or {metric['name']}:lower, or choose other metrics, such as --metric time")
+                             f"{metric['name']}:higher or {metric['name']}:lower, plus a --metric option for every other metric to check")
     limit = round(limit, DIGITS)
     rows, alpha = comparison["rows"], comparison["alpha"]
     worse_alpha = alpha / len(rows)

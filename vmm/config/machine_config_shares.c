@@ -243,8 +243,8 @@ int machine_config_check_no_shares(const struct machine_config *config, const ch
 {
     if (!config->share_count)
         return 0;
-    return error_set(
-        err, ENOTSUP,
-        "%s: it uses --share for '%s', and machines with shared folders can't be saved or migrated",
-        what, config->shares[0].path);
+    return error_set(err, ENOTSUP,
+                     "%s: shared folder '%s' ties it to one host. Omit --share, or stop the "
+                     "machine and remove the folder with `ferry set --remove`",
+                     what, config->shares[0].path);
 }

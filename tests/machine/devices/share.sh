@@ -28,7 +28,7 @@ check "its description has the folder" has_share sh
 check "virtiofsd runs" serves
 check "without the right to make device files" await makes_no_devices
 says "a snapshot is refused" 1 "*snapshot the machine*shared folder '$work/folder'*ferry stop sh" ferry snapshot sh "$work/snapshot"
-says "and a migration" 1 "*migrate the machine: it uses --share for '$work/folder'*" ferry migrate sh "tcp://127.0.0.1:9"
+says "and a migration" 1 "*migrate the machine: shared folder '$work/folder'*set --remove*" ferry migrate sh "tcp://127.0.0.1:9"
 check "the machine ends" ferry kill sh
 check "and virtiofsd with it" await has_exited
 finish

@@ -16,6 +16,7 @@ is_clean() {
 
 says "a parameter without effect is refused" 2 "*'cpu_s' has no effect*" bench -L cpu_s 1,2 -- true
 says "so is one without values" 2 "*-L requires NAME VALUES*" bench -L cpus -- true
+says "an option after a one-word command gets a note" 2 "*-L was treated as a ferry option*ls, put --*" bench ls -L cpu_s 1,2
 says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
 says "a failed set-up says why" 125 "*--setup failed with status 3 and printed \"no luck\"*" bench --out one --setup 'echo no luck; exit 3' -- true
 says "--user applies to the commands" 125 "*user 'anna' not found*" bench --out one --user anna -- true
@@ -38,7 +39,7 @@ check "nothing is left" is_clean
 says "finished results aren't replaced" 2 "*finished benchmark*" first -r 2
 echo >>job
 says "nor continued with a changed file" 2 "*file 'job' changed*" first -r 3
-says "compare reads the results" 125 "*too few runs*" ferry bench compare one one --fail-if-worse 3% --metric n --metric user_time
+says "compare reads the results" 125 "*too few runs*(skipped: *took_ms*" ferry bench compare one one --fail-if-worse 3% --metric n --metric user_time
 
 echo 'echo $(($1 * $2)) | tee result' >job
 matrix() { bench --out matrix -r 1 --in job -L cpus 1,2 --keep result --metric n:higher=. \
