@@ -45,7 +45,7 @@ check "the cluster learns that a host has removed it" await holders_are own h2
 check "it is spread to hosts with a label" spread own --host-label rack=1
 check "and to no others" holders_are own "h1 h2 h3"
 check "no host has another label" refuses "no host matches these labels" spread own --host-label rack=9
-check "an unknown image is refused" refuses "spread: image 'none' not found" spread none
+check "an unknown image is refused" refuses "spread: no image named 'none'" spread none
 check "a client host gives no orders" refuses "is a client host" on 2 image spread own
 "$build/tests/repo/methods_page" openapi >"$work/openapi.json"
 check "answers are as ferryd describes them" "$root/tests/cluster/check_answers.py" "$work/run1/.ferryd.sock" \

@@ -50,7 +50,7 @@ continued() { [ "$(grep -c 'qcow2 [1-9]' "$web/.requests")" = "$1" ]; }
 directory() { echo "$work/pool/$1"-????????; }
 seed() { bsdtar -xOf "$(directory "$1")/seed.iso" "$2"; }
 
-refuses_far() { create x idle --pool far 2>&1 | grep -q "'far' .* type 'nbd', but .* requires a directory"; }
+refuses_far() { create x idle --pool far 2>&1 | grep -q "requires a directory .*'far' .* type 'nbd'"; }
 check "its disk can't be in a pool that is no directory" await refuses_far
 
 # ---- a slow download ----
