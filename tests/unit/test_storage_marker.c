@@ -76,7 +76,7 @@ static const struct {
     {0},
     {"marker", "0123456789abcdef", .refusal = "recognized as cluster storage"},
     {"directory", "/", .refusal = "recognized as cluster storage"},
-    {"accepted", "1 0 9.1", .refusal = "outdated copy"},
+    {"accepted", "1 0 9.1", .refusal = "may be stale"},
     {"stamp", "1 0 9.1", .refusal = "cannot verify"},
     {"stamp", "", .refusal = "cannot verify"},
     {.disk = "/proc/version", .refusal = "cannot verify"}, // a file of another mount
