@@ -55,6 +55,9 @@ rename_cloud_instance() {
     ln -sfn "$cloud/instances/$UUID" $cloud/instance
     echo "$UUID" >$cloud/data/instance-id
     echo "$NAME" >$cloud/data/previous-hostname
+    # Before it reads the new user data, cloud-init compares these two files, and resets the hostname if they differ.
+    printf '{"fqdn": "%s", "hostname": "%s"}\n' "$NAME" "$NAME" >$cloud/data/set-hostname
+    [ ! -f $cloud/instance/cloud-config.txt ] || sed -Ei '/^(hostname|fqdn):/d' $cloud/instance/cloud-config.txt
     # These have the original's private host key.
     rm -f $cloud/instance/obj.pkl $cloud/instance/vendor-data.txt* $cloud/instance/vendor-cloud-config.txt
 }

@@ -121,6 +121,17 @@ require "a clone boots with vendor data disabled" boot_clone hooked hookless
 says "and only repeats bootcmd" 0 "*hookless: hook file script packed hooked hookless" ferry ssh hookless "$history"
 check "a copy of a copy has the unmodified user data" cmp packed guests/hookless/var/lib/cloud/instances/"$(ferry inspect hookless | jq -r .uuid)"/user-data.txt
 
+# A container's memory can't be cloned, so the original takes on the identity of a live clone, which then boots from its files.
+ferry kill hookless >/dev/null && ferry clone packed --name live --no-start >/dev/null && ferry start packed >/dev/null 2>&1
+require "the original restarts" ferry wait --ready packed
+uuid=$(ferry inspect live | jq -r .uuid)
+require "a running guest changes its identity" ferry exec packed env NAME=live UUID="$uuid" MACHINE_ID="$(echo "$uuid" | tr -d -)" \
+    FERRY_LOGIN_USER=anna CARDS= HOST_KEY= LOGIN_KEY="$(cat "$FERRY_RUNTIME_DIR/.machines/live/ssh_key.pub")" \
+    sh /host/seed/vendor-identity
+ferry exec packed sh -c 'echo mine >/etc/hostname' && ferry kill packed >/dev/null
+require "the live clone reboots" boot_with_files_of packed live
+says "and keeps a hostname that was set by hand" 0 mine ferry exec live cat /etc/hostname
+
 printf '#include\nfile:///missing\n' >included
 require "a machine has user data that can't be downloaded" ferry create $debian_image --user-data included --name included
 require "and is cloned before its first boot" ferry clone included --name unconfigured
