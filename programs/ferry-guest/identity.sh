@@ -134,17 +134,20 @@ find_nic() { # MAC: sets `nic` to its directory
 }
 has_lease() (find_nic "$1" && ip -4 address show dev "${nic##*/}" 2>/dev/null | grep -q 'inet .* dynamic') # a subshell preserves `nic`
 
+files_with_mac() { # MAC [EXTRA_DIRECTORY]
+    grep -rlis "$@" /etc/netplan /etc/network /etc/systemd/network /etc/NetworkManager /etc/sysconfig/network* \
+        /etc/udev/rules.d /run/systemd/network /run/NetworkManager/system-connections /run/udev/rules.d
+}
+
 # Network managers match the permanent MAC address, which only a new probe of the NIC changes.
 renew_nics() {
     driver=/sys/bus/virtio/drivers/virtio_net devices='' awaited=''
     for pair in $CARDS; do
         old=${pair%=*} new=${pair#*=}
-        grep -rlis "$old" /etc/netplan /etc/network /etc/systemd/network /etc/NetworkManager /etc/sysconfig/network* \
-            /etc/udev/rules.d /run/systemd/network /run/NetworkManager/system-connections /run/udev/rules.d $applied |
-            while read -r file; do sed -i "s/$old/$new/Ig" "$file"; done
+        files_with_mac "$old" $applied | while read -r file; do sed -i "s/$old/$new/Ig" "$file"; done
         # After a boot, the NIC already has its new address, but udev hasn't matched it.
         find_nic "$old" || find_nic "$new" || continue
-        ! has_lease "$old" || awaited="$awaited $new"
+        ! has_lease "$address" || awaited="$awaited $new"
         device=$(readlink "$nic/device")
         devices="$devices ${device##*/}"
         # This also keeps the DHCP client from releasing the original's lease.
@@ -200,6 +203,18 @@ values_of() { sed -n "s/^ *\"$1\": \"\([^\"]*\)\".*/\1/p" "$2"; } # KEY FILE
 vendor_setting() { printf %b "$(sed -n 's/\\\\n/\\n/g; s/.*"'"$1"'\\":\\"\([^"]*\)\\".*/\1/p' "$seed/vendor-data")"; }
 seed_login_key() { sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/meta-data" | tail -n 1; }
 
+# Sets the variables that the host passes to a live clone.
+read_seed() { # LOGIN_USER
+    FERRY_LOGIN_USER=$1 UUID=$(values_of instance-id "$seed/meta-data")
+    NAME=$(values_of local-hostname "$seed/meta-data") MACHINE_ID=$(echo "$UUID" | tr -d -)
+    HOST_KEY=$(vendor_setting ed25519_private) PUBLIC_HOST_KEY=$(vendor_setting ed25519_public)
+    LOGIN_KEY=$(seed_login_key) CARDS=''
+    [ -f $applied/network-config ] || return 0
+    CARDS=$(values_of macaddress "$seed/network-config" | for old in $(values_of macaddress $applied/network-config); do
+        ! read -r new || echo "$old=$new"
+    done)
+}
+
 # For boot hooks, to which cloud-init passes INSTANCE_ID. With manual_cache_clean, it ignores the seed and runs the original's hooks.
 record_seed() {
     UUID=$(values_of instance-id "$seed/meta-data")
@@ -211,16 +226,21 @@ record_seed() {
     echo "$UUID" >$applied/instance-id
 }
 
-# For a copy's boot hook, because cloud-init would add the new login key without removing the original's.
-replace_login() { # LOGIN_USER
-    FERRY_LOGIN_USER=$1 LOGIN_KEY=$(seed_login_key)
+# For a copy's boot hook. cloud-init would add the new login key without removing the original's, and only updates the MAC addresses
+# in network configuration that it manages.
+complete_identity() { # LOGIN_USER
+    read_seed "$1"
     record_seed
     set_login_key
+    CARDS=$(for pair in $CARDS; do
+        [ "${pair%=*}" = "${pair#*=}" ] || [ -z "$(files_with_mac "${pair%=*}")" ] || echo "$pair"
+    done)
+    renew_nics
 }
 
 # For boots in which cloud-init didn't apply the seed because it's disabled, failed or used its cache.
 apply_seed() { # LOGIN_USER
-    FERRY_LOGIN_USER=$1 UUID=$(values_of instance-id "$seed/meta-data")
+    read_seed "$1"
     read -r old <$applied/instance-id && [ "$old" != "$UUID" ] || return 0
     if ! grep -q 'prepare_login [^ ]* [0-9a-f]* inherited' "$seed/vendor-data"; then
         [ -e "$cloud/instances/$UUID/sem/consume_data" ] || ! grep -qvx -e '#cloud-config' -e '{}' "$seed/user-data" ||
@@ -229,12 +249,6 @@ apply_seed() { # LOGIN_USER
         # If cloud-init failed before the boot hooks, its later stages would apply their defaults over the original's settings.
         cp "$cloud/instances/$old"/sem/* "$cloud/instances/$UUID/sem" || :
     fi
-    NAME=$(values_of local-hostname "$seed/meta-data") MACHINE_ID=$(echo "$UUID" | tr -d -)
-    HOST_KEY=$(vendor_setting ed25519_private) PUBLIC_HOST_KEY=$(vendor_setting ed25519_public)
-    LOGIN_KEY=$(seed_login_key)
-    CARDS=$(values_of macaddress "$seed/network-config" | for old in $(values_of macaddress $applied/network-config); do
-        ! read -r new || echo "$old=$new"
-    done)
     set_identity
 }
 

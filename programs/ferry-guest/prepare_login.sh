@@ -246,7 +246,7 @@ prepare_copy() { # USER MACHINE_ID [inherited]
     skip_finished_modules
     [ ! -e $instance/sem/config_ssh ] || return 0
     set_machine_id "$2"
-    call_identity replace_login "$1"
+    call_identity complete_identity "$1"
     # This overrides the original's /etc/cloud for the copy's first boot only.
     [ "${3:-}" != inherited ] || printf '\npreserve_hostname: false\nssh_deletekeys: true\n' >>/run/cloud-init/cloud.cfg
 }

@@ -6,6 +6,7 @@
 start_debian_guests
 cd "$work" || exit
 pinned_key() { cut -d ' ' -f 2,3 "$FERRY_RUNTIME_DIR/.machines/$1/known_hosts"; }
+mac_of() { ferry inspect "$1" | jq -r '.nets[0].mac'; }
 has_only_own_key() {
     [ "$(ferry exec "$1" grep -ho 'ssh-ed25519 .* ferry$' /root/.ssh/authorized_keys /home/anna/.ssh/authorized_keys | uniq | cut -d ' ' -f 2)" = \
         "$(ssh-keygen -yf "$FERRY_RUNTIME_DIR/.machines/$1/ssh_key" | cut -d ' ' -f 2)" ]
@@ -33,15 +34,16 @@ check "except for the host key" not grep -F "$(pinned_key first)" key.pub
 ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen -qt ecdsa -N "" -f /etc/ssh/ssh_host_ecdsa_key
     echo HostKeyAlgorithms ecdsa-sha2-nistp256 >/etc/ssh/sshd_config.d/own.conf'
 ferry exec first sh -c 'shred /var/lib/cloud/instance/user-data.txt*; echo preserve_hostname: true >/etc/cloud/cloud.cfg.d/own.cfg'
+ferry exec first sh -c "echo $(mac_of first) >/etc/systemd/network/mac"
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
 says "and skips per-instance scripts" 0 ran ferry exec second cat /etc/instances
 check "it only accepts its own login key" has_only_own_key second
 says "its host key has a type that sshd allows" 0 "ecdsa-*" pinned_key second
+says "its MAC address is in files that cloud-init doesn't manage" 0 "$(mac_of second)" ferry exec second cat /etc/systemd/network/mac
 check "it keeps the apt proxy" ferry exec second grep -r proxy.test /etc/apt/apt.conf.d
 says "a revoked key doesn't return" 1 0 ferry exec second grep -c revoked /home/anna/.ssh/authorized_keys
 
-mac_of() { ferry inspect "$1" | jq -r '.nets[0].mac'; }
 ferry exec second sh -c "touch /etc/cloud/cloud-init.disabled; echo $(mac_of second) >/etc/systemd/network/mac"
 require "a clone boots with cloud-init disabled" boot_clone second third
 says "it has its name and login key" 0 "*third runs=1 boots=2" ferry ssh third "$state"
