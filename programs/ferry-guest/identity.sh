@@ -76,6 +76,7 @@ other_key_type() {
 
 # Keeps sshd from using the original's keys. They must still exist, because `sshd -T` fails without a key.
 select_host_key() {
+    [ -d /etc/ssh ] || return 0
     selected=$key options=$(other_key_type)
     rm -f $other_key $other_key.pub
     if [ -n "$options" ]; then
@@ -90,7 +91,6 @@ select_host_key() {
 
 set_host_key() {
     [ -d /etc/ssh ] || return 0
-    select_host_key
     rm -f /etc/ssh/ssh_host_*_key /etc/ssh/ssh_host_*_key.pub
     if [ -n "$HOST_KEY" ]; then
         (umask 077 && printf '%s\n' "$HOST_KEY" >$key)
@@ -185,6 +185,7 @@ set_identity() {
     set_name
     rename_journal
     set_machine_id
+    select_host_key
     set_host_key # ssh_status.sh trusts the key as soon as the instance has the clone's UUID
     rename_cloud_instance
     set_login_key
@@ -224,6 +225,12 @@ record_seed() {
     mkdir -p $applied
     cat "$seed/network-config" >$applied/network-config
     echo "$UUID" >$applied/instance-id
+}
+
+# cloud-init's own replacement of the keys depends on settings such as ssh_deletekeys.
+replace_host_keys() { # LOGIN_USER
+    read_seed "$1"
+    set_host_key
 }
 
 # For a copy's boot hook. cloud-init would add the new login key without removing the original's, and only updates the MAC addresses

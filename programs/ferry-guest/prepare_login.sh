@@ -152,12 +152,25 @@ call_identity() { # FUNCTION [ARGUMENT]
     umount /run/ferry-seed
 }
 
-# Prepares sshd for the key that cloud-init is about to install.
-replace_inherited_host_key() {
-    # Only a disk that has booted has the original's host keys. The second test covers `cloud-init clean` and new user data.
-    [ -e $accounts_done ] || grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
-    drop_settings ssh_genkeytypes
-    call_identity select_host_key
+# cloud-init stores vendor-data.txt even if vendor data is disabled.
+is_ferry_instance() { grep -qs '^prepare_login ' "$1"/boothooks/* || grep -qsF '\nprepare_login ' "$1/vendor-data.txt"; }
+
+# Whether another ferry machine has booted from this disk. ferry's own record survives `cloud-init clean`, but 0.4.0 didn't write it.
+has_original() {
+    ! grep -qsvx "$(cat /var/lib/cloud/data/instance-id)" /var/lib/ferry-guest/instance-id || return 0
+    for earlier in /var/lib/cloud/instances/*; do
+        [ "$earlier" = "$(readlink $instance)" ] || ! is_ferry_instance "$earlier" || return 0
+    done
+    return 1
+}
+
+replace_host_keys() { # USER [inherited]
+    # If new user data chooses the keys, sshd's configuration only changes if it would keep one of the original's in use.
+    if [ -n "$2" ] || ! grep -Eqs '^ssh_(keys|genkeytypes):' $user_config || has_other_host_key; then
+        drop_settings ssh_genkeytypes
+        call_identity select_host_key
+    fi
+    call_identity replace_host_keys "$1"
 }
 
 # cloud-init only replaces the keys in /etc/ssh/ssh_host_*.
@@ -181,13 +194,12 @@ copy_markers() { # MARKER...
 record_user_data() { (umask 077 && sha256sum <$instance/user-data.txt >$instance/ferry-digest); }
 
 # Repeating user data can destroy files, so an instance without a valid digest (from 0.4.0, for example) also counts. The exception
-# is an instance that ferry didn't boot, such as the one in which the image was built. cloud-init stores vendor-data.txt even if
-# vendor data is disabled.
+# is an instance that ferry didn't boot, such as the one in which the image was built.
 had_this_user_data() { # INSTANCE_DIRECTORY
     if digest=$(grep -Esx '[0-9a-f]{64}  -' "$1/ferry-digest"); then
         [ "$digest" = "$(sha256sum <$instance/user-data.txt)" ]
     else
-        grep -qs '^prepare_login ' "$1"/boothooks/* || grep -qsF '\nprepare_login ' "$1/vendor-data.txt"
+        is_ferry_instance "$1"
     fi
 }
 
@@ -219,7 +231,6 @@ drop_inherited_identity() {
 # Without user data, cloud-init would apply its defaults over the original's settings.
 adopt_original() { # USER
     [ ! -e $accounts_done ] || return 0
-    call_identity select_host_key
     # The defaults would lock the account's password and grant it sudo.
     if grep -q "^$1:" /etc/passwd && ls /var/lib/cloud/instances/*/sem/config_users_groups >/dev/null 2>&1; then
         touch $accounts_done
@@ -236,15 +247,14 @@ skip_finished_modules() {
 }
 
 prepare_copy() { # USER MACHINE_ID [inherited]
-    if ! has_user_data; then
-        adopt_original "$1"
-    elif [ "${3:-}" = inherited ]; then
-        [ -e $instance/sem/config_ssh ] || replace_inherited_host_key
-    elif [ ! -e $instance/sem/config_ssh ] && has_other_host_key; then
-        replace_inherited_host_key
-    fi
+    has_user_data || adopt_original "$1"
     skip_finished_modules
     [ ! -e $instance/sem/config_ssh ] || return 0
+    if has_original; then
+        replace_host_keys "$1" "${3:-}"
+    elif ! has_user_data; then
+        call_identity select_host_key
+    fi
     set_machine_id "$2"
     call_identity complete_identity "$1"
     # This overrides the original's /etc/cloud for the copy's first boot only.

@@ -87,8 +87,13 @@ says "without cloud-init, new user data causes a warning" 0 "*user data wasn't a
 ferry create $debian_image --user anna --name plain >/dev/null
 require "a disk that needs an ECDSA key boots without user data" boot_with_files_of first plain
 check "and ferry accepts that key" ferry ssh plain true
+printf '#cloud-config\nssh_deletekeys: false\n' >keeping
+ferry create $debian_image --user anna --user-data keeping --name renewed >/dev/null
+require "that disk also boots with new user data" boot_with_files_of first renewed
+check "and accepts logins" ferry ssh renewed true
+check "no setting preserves the original's host keys" ferry exec renewed test ! -e /etc/ssh/ssh_host_ecdsa_key
 
-ferry kill imported ignored plain bare >/dev/null
+ferry kill imported ignored plain renewed bare >/dev/null
 gzip >packed <<'END'
 Content-Type: multipart/mixed; boundary=part
 MIME-Version: 1.0
