@@ -193,13 +193,19 @@ copy_markers() { # MARKER...
 # cloud-init has just written user-data.txt, but users often delete or redact it later because it contains secrets.
 record_user_data() { (umask 077 && sha256sum <$instance/user-data.txt >$instance/ferry-digest); }
 
-# Repeating user data can destroy files, so an instance without a valid digest (from 0.4.0, for example) also counts. The exception
-# is an instance that ferry didn't boot, such as the one in which the image was built.
+# In each boot, cloud-init writes user-data.txt before the boot hooks, so a file that was redacted is newer than they are.
+has_intact_user_data() { # INSTANCE_DIRECTORY
+    [ -s "$1/user-data.txt" ] && ! grep -q text/x-ferry "$1/user-data.txt" &&
+        find "$1/boothooks" -type f -newer "$1/user-data.txt" 2>/dev/null | grep -q .
+}
+
+# Repeating user data can destroy files, so an instance without a valid digest (from 0.4.0, for example) also counts, unless its user
+# data is known to differ or ferry didn't boot it, as with the instance in which the image was built.
 had_this_user_data() { # INSTANCE_DIRECTORY
     if digest=$(grep -Esx '[0-9a-f]{64}  -' "$1/ferry-digest"); then
         [ "$digest" = "$(sha256sum <$instance/user-data.txt)" ]
     else
-        is_ferry_instance "$1"
+        is_ferry_instance "$1" && { ! has_intact_user_data "$1" || cmp -s "$1/user-data.txt" $instance/user-data.txt; }
     fi
 }
 

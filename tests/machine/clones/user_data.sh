@@ -128,8 +128,14 @@ require "a clone boots with vendor data disabled" boot_clone hooked hookless
 says "and only repeats bootcmd" 0 "*hookless: hook file script packed hooked hookless" ferry ssh hookless "$history"
 check "a copy of a copy has the unmodified user data" cmp packed guests/hookless/var/lib/cloud/instances/"$(ferry inspect hookless | jq -r .uuid)"/user-data.txt
 
+rm guests/packed/var/lib/cloud/instances/*/ferry-digest
+ferry create $debian_image --user anna --user-data new-data --name template >/dev/null
+ferry clone template --name different --no-start >/dev/null
+require "a clone boots with other user data than its disk from 0.4.0 had" boot_with_files_of packed different
+says "and runs it" 0 4 ferry exec different grep -c '' /etc/runs
+
 # A container's memory can't be cloned, so the original takes on the identity of a live clone, which then boots from its files.
-ferry kill hookless >/dev/null && ferry clone packed --name live --no-start >/dev/null && ferry start packed >/dev/null 2>&1
+ferry kill hookless different >/dev/null && ferry clone packed --name live --no-start >/dev/null && ferry start packed >/dev/null 2>&1
 require "the original restarts" ferry wait --ready packed
 uuid=$(ferry inspect live | jq -r .uuid)
 require "a running guest changes its identity" ferry exec packed env NAME=live UUID="$uuid" MACHINE_ID="$(echo "$uuid" | tr -d -)" \
