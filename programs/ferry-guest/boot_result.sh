@@ -65,16 +65,24 @@ errors_before_reboot() {
         END { if (reboots == 1) printf "%s", failed }' /var/log/cloud-init.log
 }
 
-# cloud-init drops user data that isn't valid YAML, and only logs a warning. That's an error in the boot that sets up the accounts,
-# but not in later boots or in clones. The warning spans several lines, and the indented ones give positions and quote the input.
-yaml_errors() {
+# cloud-init drops user data that it can't parse, render or merge, and only logs a warning. That's an error in the boot that sets up the
+# accounts, but not in later boots or in clones. A YAML warning spans several lines, and the indented ones give positions and quote the
+# input. It may also be about the image's own files, so it only counts if a merge then fails or, for an archive, no part is left.
+dropped_user_data() {
     [ -e $result ] || return 0
-    awk -v prefix="a cloud-config in the user data wasn't applied because it isn't valid YAML: " '
+    awk -v prefix="a cloud-config in the user data wasn't applied because it isn't valid YAML: " \
+        -v other_prefix="part of the user data wasn't applied: " \
+        -v parts="$(grep -c '^Content-Disposition:' /var/lib/cloud/instance/user-data.txt.i)" \
+        -v is_archive="$(grep -c '^#cloud-config-archive' /var/lib/cloud/instance/user-data.txt)" '
         / running .init-local. / { is_first_boot = 0; failed = "" }
         /Writing to .*\/sem\/config_users.groups / { is_first_boot = 1 }
         sub(/.*\[WARNING\]: Failed loading yaml blob\. (Invalid format at )?/, "") { sub(/: "/, ": "); reason = $0; next }
+        reason == "" && /\[WARNING\]: (Ignoring jinja template|Failed calling handler Jinja|Failed at merging)/ && !/empty cloud config/ {
+            sub(/.*\[WARNING\]: /, "")
+            failed = other_prefix $0
+        }
         reason == "" { next }
-        /Failed at merging in cloud config part/ { failed = prefix reason }
+        /Failed at merging in cloud config part/ || (is_archive && parts == "0") { failed = prefix reason }
         /\[(DEBUG|INFO|WARNING|ERROR)\]: / { reason = ""; next }
         /^[^ ]/ { reason = reason ", " $0; next }
         /^  in / && match($0, /line [0-9]+/) && index(reason, substr($0, RSTART, RLENGTH) " ") != 1 {
@@ -142,7 +150,7 @@ if [ -n "$errors" ]; then
     exit $FAILED
 fi
 
-yaml_errors | cut -c 1-300 | sed 's/^/cloud-init: error: /' | grep . && exit $FAILED
+dropped_user_data | cut -c 1-300 | sed 's/^/cloud-init: error: /' | grep . && exit $FAILED
 
 if will_stop || will_reboot_soon; then exit $ASK_AGAIN; fi
 # The remaining steps can take seconds, so check for a shutdown after them.

@@ -34,6 +34,9 @@ says "but is only a warning in a clone" 0 "*warning: cloud-init: *yaml*" ferry w
 says "cp suggests root where the login user can't write" 1 "*Permission denied*root@typo-1:*" ferry cp user-data typo-1:/etc/
 ferry rm -f typo typo-1 >/dev/null 2>&1
 
+printf '%s\n' '## template: jinja' '#!/bin/sh' 'docker ps --format {{.Names}}' >user-data
+says "a template that can't be rendered is an error, too" 125 "*error: *user data wasn't applied*inja*" start --rm -- true
+
 config 'runcmd: [cloud-init clean]'
 says "a guest that cleans cloud-init's state is ready" 0 "*ran" start --rm --timeout 3m -- echo ran
 
