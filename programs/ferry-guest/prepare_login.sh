@@ -97,9 +97,9 @@ END
 # lock. Repeating those settings under `user:` gives them precedence.
 keep_account_settings() { # USER
     [ ! -e $accounts_done ] && grep -qs "name: $1\$" $user_config || return 0
-    run_python "$1" $user_config <<'END'
+    run_python "$1" $user_config "$(grep -c "^$1:[^!*]" /etc/shadow)" <<'END'
 import sys, yaml
-login, path = sys.argv[1:]
+login, path, passwords = sys.argv[1:]
 with open(path, "rb") as file:
     config = yaml.safe_load(file)
 for entry in config.get("users") or []:
@@ -109,7 +109,7 @@ for entry in config.get("users") or []:
     keys = "name", "gecos", "shell", "homedir", "lock_passwd", "sudo", "doas", "primary_group"
     config["user"] = {key: entry[key] for key in keys if key in entry}
     # Locking is the default, and keep_account_unlocked() must be able to override it for an account without a password.
-    if entry.get("lock_passwd") and not entry.keys() & {"passwd", "hashed_passwd", "plain_text_passwd"}:
+    if entry.get("lock_passwd") and passwords == "0" and not entry.keys() & {"passwd", "hashed_passwd", "plain_text_passwd"}:
         del config["user"]["lock_passwd"]
     if "groups" in entry or "sudo" in entry:  # the image's groups may grant sudo
         config["user"]["groups"] = entry.get("groups") or [login]
@@ -243,6 +243,14 @@ adopt_original() { # USER
     fi
 }
 
+# The image's defaults would lock an existing account's password and grant it sudo. Settings in the user data still take precedence.
+disable_account_defaults() { # USER
+    grep -q "^$1:" /etc/passwd || return 0
+    is_locked=false
+    ! grep -q "^$1:!" /etc/shadow || is_locked=true
+    printf '\nsystem_info: {default_user: {lock_passwd: %s, sudo: null, doas: []}}\n' $is_locked >>/run/cloud-init/cloud.cfg
+}
+
 # A benchmark's template boots from the setup's disk with the same user data, which must not undo the setup. Only the modules for the
 # new identity and the new, empty disks run again, along with those that run at every boot.
 skip_finished_modules() {
@@ -258,6 +266,7 @@ prepare_copy() { # USER MACHINE_ID [inherited]
     [ ! -e $instance/sem/config_ssh ] || return 0
     if has_original; then
         replace_host_keys "$1" "${3:-}"
+        disable_account_defaults "$1"
     elif ! has_user_data; then
         call_identity select_host_key
     fi

@@ -35,6 +35,7 @@ ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen
     echo HostKeyAlgorithms ecdsa-sha2-nistp256 >/etc/ssh/sshd_config.d/own.conf'
 ferry exec first sh -c 'shred /var/lib/cloud/instance/user-data.txt*; echo preserve_hostname: true >/etc/cloud/cloud.cfg.d/own.cfg'
 ferry exec first sh -c "echo $(mac_of first) >/etc/systemd/network/mac"
+ferry exec first sh -c 'echo anna:secret | chpasswd'
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
 says "and skips per-instance scripts" 0 ran ferry exec second cat /etc/instances
@@ -82,15 +83,17 @@ printf '#!/bin/sh\necho >>/etc/runs\n' >new-data
 for name in imported ignored; do ferry create $debian_image --user anna --user-data new-data --name $name >/dev/null; done
 require "a disk boots with new user data" boot_with_files_of third imported
 says "which runs" 0 2 ferry exec imported grep -c '' /etc/runs
+says "the account keeps its password and sudo rules" 0 "*anna P *" ferry ssh imported 'passwd -S && ! sudo -n true 2>/dev/null'
 check "and the original's host key is deleted" ferry exec imported test ! -e /etc/ssh/ferry_host_key
 says "without cloud-init, new user data causes a warning" 0 "*user data wasn't applied*" boot_with_files_of second ignored
 ferry create $debian_image --user anna --name plain >/dev/null
 require "a disk that needs an ECDSA key boots without user data" boot_with_files_of first plain
 check "and ferry accepts that key" ferry ssh plain true
-printf '#cloud-config\nssh_deletekeys: false\n' >keeping
+printf '#cloud-config\nssh_deletekeys: false\nusers: [{name: anna, lock_passwd: true}]\n' >keeping
 ferry create $debian_image --user anna --user-data keeping --name renewed >/dev/null
 require "that disk also boots with new user data" boot_with_files_of first renewed
 check "and accepts logins" ferry ssh renewed true
+says "new user data can still lock the password" 0 "anna L *" ferry exec renewed passwd -S anna
 check "no setting preserves the original's host keys" ferry exec renewed test ! -e /etc/ssh/ssh_host_ecdsa_key
 
 ferry kill imported ignored plain renewed bare >/dev/null
