@@ -25,7 +25,9 @@ set_name() {
     read -r old </proc/sys/kernel/hostname || old=$(uname -n)
     echo "$NAME" 2>/dev/null >/proc/sys/kernel/hostname || hostname "$NAME"
     echo "$NAME" >/etc/hostname
-    [ ! -f /etc/hosts ] || [ "$old" = localhost ] || sed -i "/^127\.0\.1\.1/s/$old/$NAME/g" /etc/hosts
+    # This runs twice because adjacent matches share the space between them.
+    rename="/^127\.0\.1\.1/s/([[:space:]])$old([.[:space:]]|\$)/\1$NAME\2/g"
+    [ ! -f /etc/hosts ] || [ "$old" = localhost ] || sed -Ei "$rename; $rename" /etc/hosts
 }
 
 # journalctl finds the journal by the new machine ID, and the running journald by the old one.

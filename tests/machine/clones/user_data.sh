@@ -140,10 +140,12 @@ says "and runs it" 0 4 ferry exec different grep -c '' /etc/runs
 # A container's memory can't be cloned, so the original takes on the identity of a live clone, which then boots from its files.
 ferry kill hookless different >/dev/null && ferry clone packed --name live --no-start >/dev/null && ferry start packed >/dev/null 2>&1
 require "the original restarts" ferry wait --ready packed
+ferry exec packed sh -c 'echo 127.0.1.1 original.unoriginal.test original originals >/etc/hosts'
 uuid=$(ferry inspect live | jq -r .uuid)
 require "a running guest changes its identity" ferry exec packed env NAME=live UUID="$uuid" MACHINE_ID="$(echo "$uuid" | tr -d -)" \
     FERRY_LOGIN_USER=anna CARDS= HOST_KEY= LOGIN_KEY="$(cat "$FERRY_RUNTIME_DIR/.machines/live/ssh_key.pub")" \
     sh /host/seed/vendor-identity
+says "which only replaces whole names in /etc/hosts" 0 "127.0.1.1 live.unoriginal.test live originals" ferry exec packed cat /etc/hosts
 ferry exec packed sh -c 'echo mine >/etc/hostname' && ferry kill packed >/dev/null
 require "the live clone reboots" boot_with_files_of packed live
 says "and keeps a hostname that was set by hand" 0 mine ferry exec live cat /etc/hostname
