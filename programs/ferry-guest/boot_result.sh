@@ -91,6 +91,20 @@ dropped_user_data() {
         END { if (is_first_boot && failed != "") print failed }' /var/log/cloud-init.log
 }
 
+# cloud-init marks a module as done before it runs it, so neither a later boot nor a copy retries one that failed or was interrupted.
+# Only the log records the outcome. Instances without a UUID aren't ferry's, and `cloud-init clean` starts over.
+unfinished_modules() {
+    awk '/previous iid found to be NO_PREVIOUS/ { split("", unfinished) }
+        match($0, /Writing to .*\/instances\/........-....-....-....-............\/sem\/config_[a-z_-]*/) {
+            module = marker = substr($0, RSTART, RLENGTH)
+            sub(/.*\/config_/, "", module)
+            unfinished[marker] = module
+        }
+        / running .init-local. |finish: .*: FAIL: / { marker = "" }
+        /finish: .*\/config-.*: SUCCESS: / { delete unfinished[marker] }
+        END { for (marker in unfinished) print unfinished[marker] }' /var/log/cloud-init.log
+}
+
 # While a program such as unattended-upgrades delays a shutdown, only logind knows about it.
 is_stopping() {
     busctl --auto-start=no --timeout=5 call org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.DBus.Properties \
@@ -120,6 +134,10 @@ will_stop() {
 print_warnings() {
     [ ! -e /run/ferry-user-data-ignored ] ||
         echo "the user data wasn't applied. Check whether the image disables cloud-init or sets manual_cache_clean"
+    for module in $(unfinished_modules); do
+        echo "module $module failed or was interrupted in an earlier boot of this machine or its original, so setup may be" \
+            "incomplete. For details, see /var/log/cloud-init.log in the guest"
+    done
     # Without user data, warnings are the image's own, and would only clutter each run.
     grep -qvx -e '#cloud-config' -e '{}' /var/lib/cloud/instance/user-data.txt || return 0
     schema='Invalid cloud-config provided|failed schema validation'

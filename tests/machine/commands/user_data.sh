@@ -19,7 +19,9 @@ ferry exec broken sh -c 'rm /var/lib/cloud/instance/ferry-errors-reported; reboo
 has_rebooted() { [ "$(grep -c "running 'init'" guests/broken/var/log/cloud-init.log)" = 2 ]; }
 await has_rebooted
 says "a reboot doesn't hide an unreported error" 1 "*scripts?user failed before the guest rebooted*" ferry wait --ready broken
-ferry rm -f broken >/dev/null 2>&1
+ferry exec broken touch /etc/cloud/cloud-init.disabled
+says "a clone warns about it, even without cloud-init" 0 "*warning: *scripts?user failed or was interrupted*" boot_clone broken broken-1
+ferry rm -f broken broken-1 >/dev/null 2>&1
 
 config 'bootcmd: ["echo >>/etc/boots"]' 'power_state: {mode: reboot}' 'package_update: []'
 says "a reboot comes before the command, and warnings are printed" 0 "warning: cloud-init: invalid user data: package_update: *?boot 2" \
