@@ -165,7 +165,7 @@ static char *make_mount_script(const struct seed *seed)
 static json_t *make_vendor_data(const struct seed *seed)
 {
     json_auto_t *configuration = make_configuration(seed);
-    char *text = json_dumps(configuration, JSON_COMPACT);
+    auto_free char *text = json_dumps(configuration, JSON_COMPACT);
     char machine_id[2 * sizeof(seed->uuid.bytes) + 1] = "";
     if (seed->is_of_clone)
         hex_format(seed->uuid.bytes, sizeof(seed->uuid.bytes), machine_id);
@@ -173,7 +173,6 @@ static json_t *make_vendor_data(const struct seed *seed)
         json_pack("[{s:s, s:s}, {s:s, s:s+++++}]", "type", "text/cloud-config", "content", text,
                   "type", "text/cloud-boothook", "content", seed_login_script, "prepare_login ",
                   seed->user, " ", machine_id, seed->inherits_user_data ? " inherited\n" : "\n");
-    free(text);
     if (seed->has_program &&
         json_array_append_new(parts,
                               json_pack("{s:s, s:s+++}", "type", "text/cloud-boothook", "content",
@@ -181,9 +180,8 @@ static json_t *make_vendor_data(const struct seed *seed)
         return NULL;
     if (!seed->share_count)
         return json_incref(parts);
-    char *mounts = make_mount_script(seed);
+    auto_free char *mounts = make_mount_script(seed);
     json_t *part = json_pack("{s:s, s:s?}", "type", "text/cloud-boothook", "content", mounts);
-    free(mounts);
     if (mounts && json_array_append_new(parts, part) == 0)
         return json_incref(parts);
     return NULL;
@@ -195,12 +193,10 @@ static json_t *make_vendor_data(const struct seed *seed)
 // caller frees the result, which is then NULL, too.
 static char *format_json(const char *first_line, json_t *value)
 {
-    char *json = value ? json_dumps(value, JSON_INDENT(2)) : NULL, *text = NULL;
-    if (json && asprintf(&text, "%s%s\n", first_line, json) < 0)
-        text = NULL;
-    free(json);
+    auto_free char *json = value ? json_dumps(value, JSON_INDENT(2)) : NULL;
+    char *text;
     json_decref(value);
-    return text;
+    return json && asprintf(&text, "%s%s\n", first_line, json) >= 0 ? text : NULL;
 }
 
 // Wraps inherited user data in inherit_user_data.py. Returns NULL if memory is exhausted.

@@ -239,12 +239,10 @@ static int login_write_user(const struct login_files *files, const char *user, s
 static int write_known_hosts(const struct machine_config *config, const struct login_files *files,
                              struct error *err)
 {
-    char *text;
+    auto_free char *text = NULL;
     if (asprintf(&text, "%s.ferry %s\n", config->name, files->public_host_key) < 0)
         return error_set(err, ENOMEM, "out of memory");
-    int r = login_write_file(files, "known_hosts", text, err);
-    free(text);
-    return r;
+    return login_write_file(files, "known_hosts", text, err);
 }
 
 // ---- the seed ----
@@ -336,6 +334,25 @@ static int login_inherit_user_data(const char *seed, char **text, size_t *length
     return r ? error_set_errno(err, -r, "cannot read the original user data from '%s'", seed) : 0;
 }
 
+// Copies the --ssh-key keys, which precede ferry's own, as comments for prepare_login.sh.
+static void login_inherit_keys(const char *seed, struct login_keys *keys)
+{
+    auto_close int fd = seed ? path_open(seed, O_RDONLY | O_NONBLOCK | O_CLOEXEC, 0) : -1;
+    auto_free char *text = NULL;
+    if (fd < 0 || iso9660_read(fd, "meta-data", SEED_USER_DATA_LIMIT, &text, &(size_t){0}) != 0)
+        return;
+    json_auto_t *metadata = json_loads(text, 0, NULL);
+    const json_t *list = json_object_get(metadata, "public-keys");
+    for (size_t i = 0; keys->count < LOGIN_KEYS_LIMIT - 1; i++) {
+        const char *key = json_string_value(json_array_get(list, i));
+        char *comment;
+        if (!key || strcmp(strrchr(key, ' ') ?: "", " ferry") == 0 ||
+            asprintf(&comment, "#%s", key + strspn(key, "#")) < 0)
+            return;
+        keys->lines[keys->count++] = comment;
+    }
+}
+
 static int login_write_seed(struct machine_config *config, const struct login_files *files,
                             const struct login_options *options, const char *path,
                             struct error *err)
@@ -383,6 +400,7 @@ int login_create(struct machine_config *config, const char *directory,
     char seed[PATH_MAX];
     if (options->is_of_clone)
         login_drop_credentials(config);
+    login_inherit_keys(options->original_seed, &options->keys);
     int r = host_path_join(directory, "seed.iso", seed, err);
     if (!r)
         r = login_add_port(config, 0, err);

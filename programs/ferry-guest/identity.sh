@@ -205,6 +205,7 @@ values_of() { sed -n "s/^ *\"$1\": \"\([^\"]*\)\".*/\1/p" "$2"; } # KEY FILE
 # The configuration is JSON within a JSON string, so it's escaped twice.
 vendor_setting() { printf %b "$(sed -n 's/\\\\n/\\n/g; s/.*"'"$1"'\\":\\"\([^"]*\)\\".*/\1/p' "$seed/vendor-data")"; }
 seed_login_key() { sed -n 's/^ *"\(ssh-ed25519 [^ ]* ferry\)".*/\1/p' "$seed/meta-data" | tail -n 1; }
+inherited_keys() { sed -n 's/^ *"#/"/p' "$seed/meta-data"; } # prints the elements of a JSON list
 
 # Sets the variables that the host passes to a live clone.
 read_seed() { # LOGIN_USER

@@ -226,12 +226,32 @@ resume_user_data() {
     record_user_data
 }
 
+original_installed_keys() {
+    for earlier in $(instances_to_resume); do
+        [ ! -e "$earlier/sem/config_ssh" ] || return 0
+    done
+    return 1
+}
+
 # The copy has its own name and host key, and a key that was revoked in the original must not return.
 drop_inherited_identity() {
     drop_settings hostname fqdn preserve_hostname ssh_keys ssh_deletekeys || return
-    for earlier in $(instances_to_resume); do
-        [ ! -e "$earlier/sem/config_ssh" ] || drop_settings ssh_authorized_keys
-    done
+    ! original_installed_keys || drop_settings ssh_authorized_keys
+}
+
+# The seed lists the original's --ssh-key keys as comments, which cloud-init skips, because they may have been revoked since.
+add_inherited_keys() {
+    ! original_installed_keys && keys=$(call_identity inherited_keys) && [ -n "$keys" ] || return 0
+    run_python $user_config "[$keys]" <<'END'
+import sys, yaml
+path, keys = sys.argv[1:]
+with open(path, "rb") as file:
+    config = yaml.safe_load(file) or {}
+if config.get("allow_public_ssh_keys", True):
+    config["ssh_authorized_keys"] = (config.get("ssh_authorized_keys") or []) + yaml.safe_load(keys)
+    with open(path, "w") as file:
+        file.write("#cloud-config\n" + yaml.safe_dump(config))
+END
 }
 
 # Without user data, cloud-init would apply its defaults over the original's settings.
@@ -270,6 +290,7 @@ prepare_copy() { # USER MACHINE_ID [inherited]
     elif ! has_user_data; then
         call_identity select_host_key
     fi
+    [ "${3:-}" != inherited ] || add_inherited_keys
     set_machine_id "$2"
     call_identity complete_identity "$1"
     # This overrides the original's /etc/cloud for the copy's first boot only.

@@ -14,6 +14,7 @@ has_only_own_key() {
 state='echo $(uname -n) runs=$(wc -l </etc/runs) boots=$(wc -l </etc/boots); ! sudo -n true 2>/dev/null'
 
 ssh-keygen -q -t ed25519 -N '' -C revoked -f key
+ssh-keygen -q -t ed25519 -N '' -C 'revoked "too"' -f extra
 cat >user-data <<END
 #cloud-config
 hostname: original
@@ -25,11 +26,12 @@ apt: {proxy: "http://proxy.test"}
 ssh_authorized_keys: [$(cat key.pub)]
 ssh_keys: {ed25519_private: $(jq -Rs . key), ed25519_public: $(cat key.pub)}
 END
-require "a machine is created" ferry create $debian_image --user anna --user-data user-data --name unbooted
+require "a machine is created" ferry create $debian_image --user anna --user-data user-data --ssh-key extra.pub --name unbooted
 require "and cloned before its first boot" ferry clone unbooted --name first
 require "the clone boots" ferry wait --ready first
 says "the user data configures it" 0 "*first runs=1 boots=1" ferry ssh first "$state"
 check "except for the host key" not grep -F "$(pinned_key first)" key.pub
+check "it inherits --ssh-key" grep -xFf extra.pub guests/first/home/anna/.ssh/authorized_keys
 
 ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen -qt ecdsa -N "" -f /etc/ssh/ssh_host_ecdsa_key
     echo HostKeyAlgorithms ecdsa-sha2-nistp256 >/etc/ssh/sshd_config.d/own.conf'
