@@ -267,7 +267,8 @@ adopt_original() { # USER
 disable_account_defaults() { # USER
     grep -q "^$1:" /etc/passwd || return 0
     is_locked=false
-    ! grep -q "^$1:!" /etc/shadow || is_locked=true
+    # As in keep_account_unlocked(), "!*" has no password to protect, and an sshd without PAM would reject its keys.
+    ! grep -q "^$1:![^*]" /etc/shadow || is_locked=true
     printf '\nsystem_info: {default_user: {lock_passwd: %s, sudo: null, doas: []}}\n' $is_locked >>/run/cloud-init/cloud.cfg
 }
 
