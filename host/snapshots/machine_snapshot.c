@@ -114,12 +114,11 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);
     if (r && !restore->has_memory)
-        return error_set(err, -r, "cannot start the machine: %s. Nothing was restored",
-                         why.message);
+        return error_set(err, -r, "cannot start the machine: %s. Nothing was changed", why.message);
     if (r)
         return error_set(
             err, -r,
-            "%s. Nothing was restored. To restore without resuming the guest, use --disks-only",
+            "%s. Nothing was changed. To restore without resuming the guest, use --disks-only",
             why.message);
     if (*trial.untried)
         json_array_append_new(notes,

@@ -101,7 +101,7 @@ unfinished_modules() {
             unfinished[marker] = module
         }
         / running .init-local. |finish: .*: FAIL: / { marker = "" }
-        /finish: .*\/config-.*: SUCCESS: / { delete unfinished[marker] }
+        /finish: .*\/config-.*: SUCCESS: |Rebooting after upgrade/ { delete unfinished[marker] }
         END { for (marker in unfinished) print unfinished[marker] }' /var/log/cloud-init.log
 }
 

@@ -61,7 +61,7 @@ refuses() {
     shift 2
     describe_host >"$work/before"
     says "a restart notices $obstacle" 1 "*'web'*still running*$reason*" "$@" ferry restart web --timeout 1ms
-    says "so does a restore" 1 "*$reason*Nothing was restored*" "$@" ferry restore web before --yes
+    says "so does a restore" 1 "*$reason*Nothing was changed*" "$@" ferry restore web before --yes
     describe_host >"$work/after"
     invariant "the process, the files, the packet filter and the ports are as they were" diff "$work/before" "$work/after"
     invariant "and the connection is still open" echoes "$obstacle"

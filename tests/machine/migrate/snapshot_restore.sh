@@ -29,7 +29,7 @@ require "it gets a snapshot" ferry snapshot web first
 says "which is intact" 0 "first: intact" ferry snapshot verify web
 echo later 1<>"$work/system"
 mv "$work/tools" "$work/aside"
-refuses "a read-only disk is gone" "*tools*Nothing was restored*"
+refuses "a read-only disk is gone" "*tools*Nothing was changed*"
 noise "$work/tools" 1M
 refuses "or has other contents" "*tools' was modified*"
 cp "$work/aside" "$work/tools"
