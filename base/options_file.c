@@ -181,8 +181,7 @@ int options_file_apply(const struct options_file *file, const bool given[OPTIONS
         else
             options_set(values, option, line->value, &err);
         if (err.code)
-            r = options_file_report(file, line->number, faults, "%s: %s", option->name,
-                                    err.message);
+            r = options_file_report(file, line->number, faults, "%s", err.message);
     }
     return r;
 }

@@ -98,10 +98,10 @@ static int load_field(const struct state_section *section, void *object, struct 
     const struct state_field *f = find_field(section, name);
     if (!f) {
         if (!(flags & FLAG_OPTIONAL))
-            return error_set(
-                err, ENOTSUP,
-                "the machine's '%s' state includes '%s', which ferry on this host doesn't support",
-                section->name, name);
+            return error_set(err, ENOTSUP,
+                             "the version of ferry on this host doesn't support field '%s' in the "
+                             "machine's '%s' state",
+                             name, section->name);
         byte_reader_view(reader, (size_t)count * widths[type]);
         return reader->failed ? error_set(err, EPROTO, "section '%s': field '%s' is truncated",
                                           section->name, name)

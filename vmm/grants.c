@@ -564,10 +564,10 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
     if (r)
         return r;
     if (missing.text[0] || missing.cut)
-        return error_set(
-            err, EACCES,
-            "%s needs access to host files or networks. To allow it, rerun `ferry %s` with:%s%s",
-            origin, command, missing.text, missing.cut ? " ..." : "");
+        return error_set(err, EACCES,
+                         "%s needs access to host files or networks. To grant access, rerun `ferry "
+                         "%s` with:%s%s",
+                         origin, command, missing.text, missing.cut ? " ..." : "");
     if (!config->kernel && !config->firmware)
         return error_set(err, EINVAL, "%s doesn't specify a kernel or firmware", origin);
     // Two devices may now use the same file.

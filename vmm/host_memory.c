@@ -202,13 +202,13 @@ static struct memory_pool host_memory_find_tightest(const struct host_memory *ho
 static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
 {
     char available[32], size[32], margin[32];
-    return error_set(err, ENOMEM,
-                     "%s can't spare enough memory (%s of %s is available, and %s must stay free). "
-                     "Free up memory there, or lower --ram-margin or " HOST_MEMORY_MARGIN,
-                     pool->name,
-                     units_format_size((uint64_t)pool->available, available, sizeof(available)),
-                     units_format_size((uint64_t)pool->size, size, sizeof(size)),
-                     units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));
+    return error_set(
+        err, ENOMEM,
+        "%s can't spare enough memory (%s of %s is available, and %s must stay free). "
+        "Free up memory, or reduce the reserve with --ram-margin or " HOST_MEMORY_MARGIN,
+        pool->name, units_format_size((uint64_t)pool->available, available, sizeof(available)),
+        units_format_size((uint64_t)pool->size, size, sizeof(size)),
+        units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));
 }
 
 int host_memory_check(const struct host_tuning *tuning, uint64_t bytes, const char *who_needs,

@@ -749,8 +749,8 @@ int machine_resume(struct machine *m, bool force, struct error *err)
     if (m->guest_has_stopped)
         return error_set(
             err, EBUSY,
-            "the guest has stopped and can't be resumed. One of its disks was deleted while in use "
-            "and is being held open. To save that disk, use `ferry stop`");
+            "the guest has stopped and can't be resumed. A disk was deleted while in use, and "
+            "ferry still has it open. Run `ferry stop`, which recovers that disk");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,

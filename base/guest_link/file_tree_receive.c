@@ -61,7 +61,8 @@ static bool tree_name_is_plain(const char *name)
 static int tree_charge(struct tree_receiver *t, uint64_t bytes, uint64_t entries)
 {
     if (bytes > t->bytes_left || entries > t->entries_left)
-        return error_set(t->err, ENOSPC, "the copy exceeds the free space or size limit");
+        return error_set(t->err, ENOSPC,
+                         "there isn't enough free space, or the size limit was reached");
     t->bytes_left -= bytes;
     t->entries_left -= entries;
     return 0;
@@ -372,7 +373,8 @@ int file_tree_receive(struct guest_channel *channel, const struct file_tree_targ
         r = tree_choose_path(target, S_ISDIR(entry.mode), t.top, err)
                 ?: tree_receive_top(&t, &entry);
     if (!r && t.skipped.code)
-        r = error_set(err, FILE_TREE_SKIPPED, "some entries were skipped: %s", t.skipped.message);
+        r = error_set(err, FILE_TREE_SKIPPED, "some files were skipped because %s",
+                      t.skipped.message);
     return r;
 }
 

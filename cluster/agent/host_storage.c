@@ -393,14 +393,14 @@ static void host_storage_take_line(struct host_storage *storage, json_t *directo
     json_object_del(entry, "sees");
     if (!host_storage_is_known(entry, one, line, summary)) {
         json_object_set_new(entry, "sees", json_string(marker));
-        json_object_set_new(entry, "error",
-                            json_string(json_object_get(line, "error")
-                                            ? json_field_text(line, "error")
-                                        : host_storage_sees_copy(entry, line)
-                                            ? "this " STORAGE_IS_COPY
-                                            : "the directory isn't recognized as cluster storage. "
-                                              "Mount it or, if you replaced it, run "
-                                              "`ferry cluster adopt-storage HOST POOL`"));
+        json_object_set_new(
+            entry, "error",
+            json_string(json_object_get(line, "error") ? json_field_text(line, "error")
+                        : host_storage_sees_copy(entry, line)
+                            ? "this " STORAGE_IS_COPY
+                            : "the directory isn't recognized as cluster storage. "
+                              "Mount it and try again. If you replaced the storage, run "
+                              "`ferry cluster adopt-storage HOST POOL`"));
     } else if (marker[0]) {
         host_storage_take_marker(entry, line);
     }

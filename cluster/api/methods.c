@@ -105,7 +105,7 @@ static void explain_silence(struct api_call *call)
     const char *fault = json_string_value(json_object_get(status, "fault"));
     call->err = why;
     if (silent && fault)
-        error_set(&call->err, why.code, "cluster store (etcd): %s", fault);
+        error_set(&call->err, why.code, "cannot use etcd: %s", fault);
     char names[500] = "";
     const json_t *name;
     size_t i;
@@ -131,8 +131,8 @@ static void explain_confirmations(struct api_call *call)
     struct error why = call->err;
     if ((why.code == EAGAIN || why.code == ETIMEDOUT) && lease && host_lease_is_confirmed(lease))
         error_set(&call->err, why.code,
-                  "%s. This host is in failsafe mode until the store recovers, so its machines "
-                  "keep running as long as it stays in contact with all other hosts",
+                  "%s. This host is in failsafe mode and will keep its machines running as long as "
+                  "all other hosts remain reachable",
                   why.message);
 }
 

@@ -53,14 +53,14 @@ static int named_file_find(struct file_search *search, const struct resource *fi
             (search->is_fixed && (state == FILE_CLAIMED || state == FILE_UNKNOWN)))
             continue;
         if (state == FILE_UNKNOWN)
-            return error_set(err, EBUSY,
-                             "it might be on '%s', which couldn't be searched (%s). " CHOOSE_HOST,
-                             host->name, search->call.err.message);
-        if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(
-                err, EINVAL,
-                "files for this machine were found on both '%s' and '%s'. " CHOOSE_HOST, host->name,
-                search->host);
+                err, EBUSY,
+                "the file may be on host '%s', which couldn't be checked (%s). " CHOOSE_HOST,
+                host->name, search->call.err.message);
+        if (search->host[0] && strcmp(search->host, host->name) != 0)
+            return error_set(err, EINVAL,
+                             "the machine's files were found on both '%s' and '%s'. " CHOOSE_HOST,
+                             host->name, search->host);
         search->host = host->name;
     }
     return 0;
@@ -93,7 +93,7 @@ static int named_file_compare(struct file_search *search, unsigned index, struct
     return error_set(
         err, EINVAL,
         "the pool is marked as shared, but hosts see different files in it. " CHOOSE_HOST
-        ", mount the pool on every host, or mark it as `local`");
+        ". To fix the pool, mount it on every host or mark it as `local`");
 }
 
 // A host that can't be asked doesn't block the change, because the start checks the file again.
@@ -112,8 +112,8 @@ static int named_file_check(struct file_search *search, const struct resource *f
             state = named_file_probe(search, view->hosts[i].name, file);
     if (state == FILE_MISSING && !is_created)
         return error_set(err, EINVAL,
-                         "file not found on host '%s'. Copy it there, or use --host to select the "
-                         "host that has it",
+                         "file not found on host '%s'. Copy the file to that host, or select a "
+                         "different one with --host",
                          host);
     if (disk && state != FILE_MISSING)
         search->found |= UINT32_C(1) << file->disk;

@@ -108,8 +108,8 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
                           "attaching '%s' read-write would corrupt a disk used by '%s'%s. Use a "
-                          "copy, add ',ro' to --disk, or remove the disk from that machine",
-                          path, other->machine.name, ran ? " (it's that disk's backing file)" : "");
+                          "copy, or add ',ro' to attach the file read-only",
+                          path, other->machine.name, ran ? ", which is based on that file" : "");
     }
     api_all_end(call, &own);
     return r;

@@ -171,8 +171,9 @@ static struct operation_status operations_check_migration(const struct record_vi
                               entry->state.reason[0] ? ": " : "", entry->state.reason);
     if (strcmp(entry->machine.migrate_to, to) == 0)
         return operations_say(OPERATION_RUNNING, "the machine is waiting to migrate to '%s'", to);
-    return operations_say(OPERATION_CANCELLED, "either the request was canceled, or the machine "
-                                               "stopped or couldn't start on the destination");
+    return operations_say(OPERATION_CANCELLED,
+                          "the migration ended early because the request was canceled, the machine "
+                          "stopped, or the destination couldn't start it");
 }
 
 // A machine that another cluster has taken is deleted here, and its tombstone says why.

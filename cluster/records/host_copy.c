@@ -70,8 +70,8 @@ static int host_copy_refuse(const char *directory, const char *what, struct erro
 {
     return error_set(err, ENOTUNIQ,
                      "%s. Duplicate hosts could run the same machine twice" HOST_COPY_ADVICE
-                     ", empty '%s' and join the cluster. If this system replaces the original, "
-                     "which must never start with this data again, remove '%s/" COMPUTER
+                     ", empty '%s' and join the cluster. To replace the original host, make sure "
+                     "it never starts with this data again, then remove '%s/" COMPUTER
                      "' and start ferryd",
                      what, directory, directory);
 }

@@ -360,10 +360,11 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
                               struct error *err)
 {
     if (use == USE_REACH)
-        return error_set(err, EPERM,
-                         "only an administrator can add '%.60s' to \"allow\": that would grant "
-                         "access to cluster hosts, link-local addresses or metadata services",
-                         name);
+        return error_set(
+            err, EPERM,
+            "only an administrator can add '%.60s' to \"allow\" because it would give the guest "
+            "access to cluster hosts, link-local addresses or metadata services",
+            name);
     const char *slash = strrchr(name, '/');
     if (use == USE_TAP || use == USE_SOCKET || *name != '/')
         return error_set(err, EPERM,
@@ -372,8 +373,8 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
                          name);
     return error_set(
         err, EPERM,
-        "'%.70s' isn't %s by the %s role on this host. Allow it in ferryd.conf: host-dir = %s=%.*s",
-        name, use == USE_WRITE ? "writable" : "accessible", trust_level_names[trust],
+        "the %s role can't %s '%.70s'. Add this line to the host's ferryd.conf: host-dir = %s=%.*s",
+        trust_level_names[trust], use == USE_WRITE ? "write to" : "access", name,
         trust_level_names[trust], slash == name ? 1 : (int)(slash - name), name);
 }
 

@@ -34,9 +34,9 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
     uint64_t fenced = s->lease_ns / (million + s->drift_ppm) * million;
     if (stopped >= fenced)
         return error_set(err, EINVAL,
-                         "the lease (%lu ms) is too short, so machines could keep running on a "
-                         "host that was declared dead. It must be longer than the deadline (%lu "
-                         "ms) plus the stop time (%lu ms) and clock drift (%u ppm)",
+                         "the lease (%lu ms) must be longer than the deadline (%lu ms) plus the "
+                         "stop time (%lu ms), allowing for clock drift (%u ppm). Otherwise, "
+                         "machines could keep running on a host that was declared dead",
                          s->lease_ns / million, s->deadline_ns / million, s->stop_ns / million,
                          s->drift_ppm);
     if (s->renew_ns > s->deadline_ns / 2)

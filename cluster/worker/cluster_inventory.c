@@ -629,10 +629,10 @@ static int survey_find_unused(const struct survey *survey, struct finding *f, in
     json_auto_t *users = finding_list_users(f, survey);
     if (finding_may_be_the_disk(f) ||
         (f->has_snapshots && survey_has_file(survey, f->machine, finding_may_be_the_disk)))
-        return error_set(
-            err, EBUSY,
-            "'%s' may still need '%s' on this host. For details, run: ferry disk check --cluster",
-            json_field_text(f->machine, "name"), path);
+        return error_set(err, EBUSY,
+                         "machine '%s' may still need this host's copy of '%s'. For details, run: "
+                         "ferry disk check --cluster",
+                         json_field_text(f->machine, "name"), path);
     if (f->facts.is_needed)
         return error_set(
             err, EBUSY, "machine '%s' is using '%s'. Remove the disk from that machine first",

@@ -123,7 +123,7 @@ static json_t *list_pools(const json_t *hosts, bool shared, const char *wanted, 
             if (name && type && wanted && strcmp(name, wanted) == 0)
                 error_refuse(err, "invalid-params", EINVAL,
                              "the system disk requires a directory pool, but '%s' is of type '%s'. "
-                             "To use it for a data disk, pass --disk %s:20G",
+                             "To put a data disk in that pool, pass --disk %s:20G",
                              name, type, name);
             if (name && !type && json_field_flag(pool, "shared") == shared &&
                 !json_list_has(names, name))
@@ -169,9 +169,9 @@ int cluster_machine_check_pool(const char *pool, struct error *err)
     const char *name = name_is_valid(basename(pool)) ? basename(pool) : "data";
     return error_refuse(
         err, "invalid-params", EINVAL,
-        "invalid --pool '%s': expected a pool name. Add `host-pool = %s=%s` to ferryd.conf on each "
-        "host (append `,local` unless they share the directory), reload ferryd, and pass --pool "
-        "%s. Note that this gives remote operators access to every file in that directory",
+        "invalid --pool '%s': expected a pool name. To define a pool, add `host-pool = %s=%s` to "
+        "each host's ferryd.conf (append `,local` if the directory isn't shared). Then reload "
+        "ferryd and pass --pool %s. Remote operators can access every file in a pool",
         pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 

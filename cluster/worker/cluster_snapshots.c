@@ -180,7 +180,7 @@ static int job_begin(const struct snapshot_dir *location, const char *verb, cons
         return job;
     close(job);
     return r == -EAGAIN ? error_refuse(err, "busy", EBUSY,
-                                       "another snapshot operation is in progress on this machine. "
+                                       "another snapshot operation is in progress. "
                                        "Wait for it to finish")
                         : error_set_errno(err, -r, "%s in '%s'", doing, location->directory);
 }
@@ -510,7 +510,7 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
     if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
-        r = error_prefix(err, "cannot restore the machine");
+        r = -err->code;
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&

@@ -77,16 +77,18 @@ static int base_hash_in_helper(int fd, struct block_digest *digest, struct error
     return r;
 }
 
-static int base_compute(int fd, const struct stat *st, struct block_digest *digest,
-                        struct error *err)
+static int base_compute(const char *base, int fd, const struct stat *st,
+                        struct block_digest *digest, struct error *err)
 {
     struct stat after;
     *digest = (struct block_digest){.stamp = file_stamp_of(st)};
     bool may_become_machine = __libc_single_threaded && helper_can_start();
     int r = (may_become_machine ? base_hash_in_helper : base_hash)(fd, digest, err);
-    if (!r && (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after)))
+    if (r)
+        error_prefix(err, "cannot verify backing file '%s'", base);
+    else if (fstat(fd, &after) != 0 || !base_is_untouched(digest, &after))
         return error_set(err, EBUSY,
-                         "another program is modifying the file. Try again when it finishes");
+                         "another program is modifying backing file '%s'. Try again later", base);
     return r;
 }
 
@@ -122,11 +124,9 @@ static int base_find_digest(int fd, const char *base, const struct stat *st, boo
     auto_close int cache = block_base_open_record(path, st, O_RDONLY, digest);
     if (cache >= 0 && base_is_untouched(digest, st))
         return 0;
-    int r = base_compute(fd, st, digest, err);
-    if (r) {
-        error_prefix(err, "cannot verify backing file '%s'", base);
+    int r = base_compute(base, fd, st, digest, err);
+    if (r)
         return r;
-    }
     wants_cache |= st->st_blocks >= CACHE_WORTH_BYTES / 512;
     auto_close int out =
         block_base_open_record(path, st, O_RDWR | (wants_cache ? O_CREAT : 0), &old);
@@ -174,8 +174,8 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
 static int base_refuse(const char *base, const char *path, const char *how, struct error *err)
 {
     return error_set(err, ESTALE,
-                     "backing file '%s' has %s since disk '%s' was created, so using it would "
-                     "corrupt the disk. Restore the original backing file",
+                     "backing file '%s' has %s since disk '%s' was created. To avoid corrupting "
+                     "the disk, restore the original backing file",
                      base, how, path);
 }
 

@@ -464,10 +464,10 @@ static int handshake(struct block_nbd *n, const struct time_limit *limit, struct
     while (!nbd_library.nbd_aio_is_ready(n->handle)) {
         int wait = next_wait(limit);
         if (wait == 0)
-            return error_set(
-                err, ETIMEDOUT,
-                "disk '%s': no response from the server. Check that it's an NBD server",
-                n->address);
+            return error_set(err, ETIMEDOUT,
+                             "no response from the server for disk '%s'. Check that the address "
+                             "points to an NBD server",
+                             n->address);
         if (nbd_library.nbd_poll(n->handle, wait) < 0 || nbd_library.nbd_aio_is_dead(n->handle) ||
             nbd_library.nbd_aio_is_closed(n->handle)) {
             const char *why = nbd_library.nbd_get_error();

@@ -160,7 +160,7 @@ int block_overlay_open(const char *path, const char *base, const struct block_fi
         return error_set_errno(err, -r, "cannot access disk image '%s'", path);
     int map_fd = block_image_open(name, &plain, err);
     if (map_fd < 0)
-        return error_prefix(err, "cannot open the overlay map for disk '%s'", path);
+        return map_fd;
     r = block_map_read_header(map_fd, name, &header, err);
     if (r == 0)
         r = overlay_mark_check(path, &header, err);

@@ -100,7 +100,7 @@ int backup_line_continue(const struct backup_head *head, const struct machine_co
         snprintf(reason, sizeof(reason), "with changes to disk%u that are missing here",
                  stale->number);
     return error_set(err, ESTALE,
-                     "this copy of the machine is stale: the latest backup (%.8s%s%s) came from "
+                     "this copy of the machine is stale. The latest backup (%.8s%s%s) came from "
                      "another copy %s. Remove this copy, or make it the current one by backing it "
                      "up once with --declare-real",
                      json_field_text(head->summary, "id"), *host ? ", from " : "", host, reason);

@@ -178,7 +178,7 @@ static int making_plan_disk(struct making *m, unsigned index, struct error *err)
     if (!source->size && json_field_number(m->last.files, disk->file))
         return error_set(
             err, ENODATA,
-            "refusing to back up disk%u ('%s') because it is empty. It wasn't empty at the last "
+            "refusing to back up disk%u ('%s') because it is empty but contained data at the last "
             "backup. Restore the disk with `ferry backup restore`, or remove it from the machine",
             number, m->config->disks[index].path);
     const char *why = making_why_everything(m, disk->file, source->size);

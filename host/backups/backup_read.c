@@ -83,13 +83,16 @@ json_t *backup_choose(const json_t *list, const char *at, const char *uuid)
     return newest;
 }
 
-static int backup_refuse_choice(const struct backup_choice *choice, struct error *err)
+static int backup_refuse_choice(const struct backup_choice *choice, const char *location,
+                                struct error *err)
 {
-    const char *joint = backup_is_id(choice->at) ? " with ID " : " up to ";
-    return error_refuse(err, "invalid-params", ENOENT,
-                        "no backup of '%s' found%s%s (see `ferry backup ls`). If the machine was "
-                        "renamed, try its previous name",
-                        choice->machine, choice->at ? joint : "", choice->at ? choice->at : "");
+    const char *joint = backup_is_id(choice->at) ? " with ID " : " taken on or before ";
+    return error_refuse(
+        err, "invalid-params", ENOENT,
+        "no backup of '%s'%s%s was found%s%s (see `ferry backup ls`). If the machine was "
+        "renamed, try its previous name",
+        choice->machine, choice->at ? joint : "", choice->at ? choice->at : "",
+        *location ? " in " : "", location);
 }
 
 // `namesakes` has the last summary of each UUID.
@@ -134,7 +137,7 @@ int backup_resolve(const json_t *list, const struct backup_choice *choice,
             json_object_set(namesakes, one, summary);
     }
     if (!json_object_size(namesakes))
-        return backup_refuse_choice(choice, err);
+        return backup_refuse_choice(choice, "", err);
     if (json_object_size(namesakes) > 1 || (choice->uuid && !choice->takes_namesake && !has_id))
         return backup_refuse_name(namesakes, choice->machine, err);
     snprintf(uuid, UUID_TEXT_SIZE, "%s", json_object_iter_key(json_object_iter(namesakes)));
@@ -249,10 +252,8 @@ int backup_open_choice(struct backup *backup, const struct backup_target *target
                          summary ? ", so ferry can't tell which backup to use. Select one with "
                                    "--at ID, or move the file out of the repository"
                                  : "");
-    if (!r && !summary)
-        r = backup_refuse_choice(choice, err);
-    if (r == -ENOENT)
-        return error_prefix(err, "repository '%s'", target->location);
+    if (r ? r == -ENOENT && error_is(err, "invalid-params") : !summary)
+        return backup_refuse_choice(choice, target->location, err);
     return r ? r : backup_select(backup, summary, err);
 }
 

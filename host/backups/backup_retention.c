@@ -181,10 +181,9 @@ static int retention_check_newest(struct backup *backup, json_t *newest, const j
         if (!r)
             r = backup_check_file(backup, file, err);
     if (r == -EBADMSG)
-        return error_set(
-            err, EBADMSG,
-            "cannot remove old backups: the latest one (%.8s) is corrupt. Take a new backup first",
-            json_field_text(newest, "id"));
+        return error_set(err, EBADMSG,
+                         "its latest backup (%.8s) is corrupt. Take a new backup first",
+                         json_field_text(newest, "id"));
     if (r || !config_json)
         return r;
     const struct backup_head head = {newest, json_object_get(backup->record, "description")};

@@ -501,10 +501,9 @@ int inventory_check_removal(const struct inventory *inventory,
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
             r = error_set(
                 err, EBUSY,
-                "'%s' may be on another host, still using '%s' over shared storage. Removing it "
-                "here would delete the disk's only copy. First run `ferry disk move` on the "
-                "machine's "
-                "current host. If the machine no longer exists anywhere, run: ferry disk rm %s",
+                "'%s' may be on another host and still using '%s' over shared storage. Removing "
+                "the machine here would delete the disk's only copy. Run `ferry disk move` on the "
+                "other host first. If the machine no longer exists anywhere, run: ferry disk rm %s",
                 machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&

@@ -375,7 +375,7 @@ int guest_client_check_port(const struct control_client *control, struct error *
     return control_client_has_feature(control, "guest-program")
                ? 0
                : error_set(err, ENOTSUP,
-                           "the machine doesn't have ferry's guest agent. It either uses `--agent "
+                           "the machine doesn't have ferry's guest agent because it uses `--agent "
                            "off` or wasn't created from an image");
 }
 

@@ -73,10 +73,17 @@ static int convert_explain(const struct confined_program *program, const char *p
     // cause.
     if (r == -ENOSPC || strstr(program->complaint, "No space left"))
         return error_set(err, ENOSPC,
-                         "out of disk space. Free some with `ferry prune images`, or use a "
+                         "out of disk space. Run `ferry prune images` to free up space, or use a "
                          "different --image-dir");
+    const char *complaint = program->complaint;
+    const size_t length = strlen(name);
+    if (strncmp(complaint, name, length) == 0 && strncmp(complaint + length, ": ", 2) == 0)
+        complaint += length + 2;
+    int skip = 0; // the input's internal name means nothing to the user
+    (void)sscanf(complaint, "Could not open 'driver=%*[^']': %n", &skip);
+    (void)sscanf(complaint, "stdin: %n", &skip);
     if (r > 0)
-        return error_set(err, EINVAL, "%s failed: \"%s\"", name, program->complaint);
+        return error_set(err, EINVAL, "%s failed with \"%s\"", name, complaint + skip);
     if (r && !err->code)
         return error_set_errno(err, -r, "cannot run %s", name);
     return r;
@@ -315,12 +322,11 @@ static int convert_check_tables(int box, struct conversion *c, struct error *err
     int r = confined_program_run(&program, err);
     if (r == ONLY_LEAKS || r == NOT_SUPPORTED)
         return 0;
-    return r <= 0
-               ? r
-               : error_set(
-                     err, EINVAL,
-                     "the file is corrupt or truncated. Get a fresh copy. qemu-img reported \"%s\"",
-                     program.complaint);
+    return r <= 0 ? r
+                  : error_set(err, EINVAL,
+                              "the file is corrupt or truncated (qemu-img reported \"%s\"). Get a "
+                              "fresh copy",
+                              program.complaint);
 }
 
 // Whether the range in a line of `qemu-img map` lies within its file. Compressed ranges have no
@@ -638,8 +644,8 @@ static int convert_check_content(const struct image_work *work, bool was_raw, ui
         return 0;
     if (was_raw)
         return error_set(err, EINVAL,
-                         "the file is truncated. Get a fresh copy or, if only free space was cut "
-                         "off, pad it with `truncate -s %llu`",
+                         "the file is truncated. Get a fresh copy. If only free space was cut off, "
+                         "you can instead pad the file with `truncate -s %llu`",
                          needed);
     image_report_note(c->report,
                       "the disk may be truncated: a partition or file system requires %llu bytes "

@@ -147,8 +147,8 @@ static int download_explain(const struct download_transfer *t, CURLcode code, lo
                          (unsigned long long)t->limit >> 20);
     if (t->write_error == ENOSPC || t->write_error == EDQUOT)
         return error_set(err, ENOSPC,
-                         "cannot download '%s': out of disk space after %llu MiB. Free some with "
-                         "`ferry prune images`, or use a different --image-dir",
+                         "cannot download '%s': out of disk space after %llu MiB. Run `ferry prune "
+                         "images` to free up space, or use a different --image-dir",
                          url, (unsigned long long)t->offset >> 20);
     if (t->write_error)
         return error_set_errno(err, t->write_error, "cannot save '%s'", url);

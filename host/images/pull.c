@@ -167,7 +167,7 @@ static int download_and_verify(struct pull *pull, int fd, char *digest, struct e
     r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
                     &pull->report, err);
     if (!r && signature)
-        r = signature_verify_image(&pull->work, pull->published, fd, signature, length, err);
+        return signature_verify_image(&pull->work, pull->published, fd, signature, length, err);
     return r ? error_prefix(err, "cannot verify '%s'", url) : 0;
 }
 

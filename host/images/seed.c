@@ -58,8 +58,8 @@ int seed_check_user_data(const void *text, size_t length, struct error *err)
             strncasecmp(text, beginnings[i].text, beginnings[i].length) == 0)
             return 0;
     return error_set(err, EINVAL,
-                     "unrecognized cloud-init format: expected '#cloud-config' on the first line, "
-                     "or '#!/bin/sh' for a script");
+                     "the first line must be a cloud-init header such as '#cloud-config', or "
+                     "'#!/bin/sh' for a script");
 }
 
 void seed_make_host_name(const char *name, char *host, size_t size)

@@ -253,7 +253,7 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
         if (r == -ETIMEDOUT)
             return error_set(err, ETIMEDOUT,
                              "the guest is still holding '%s' and may be paused, busy or missing "
-                             "ACPI PCI hotplug support. Wait, or use --force",
+                             "PCI hotplug support (use --force to unplug the device now)",
                              id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");

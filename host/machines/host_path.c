@@ -256,8 +256,8 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
 static int host_path_refuse_socket(const char *path, struct error *err)
 {
     return error_set(err, EPERM,
-                     "socket '%s' can't be in a shared folder because the "
-                     "guest could redirect it to any host socket. Use a different directory",
+                     "socket '%s' can't be in a shared folder, where a guest could replace it with "
+                     "a symlink. Use a different directory",
                      path);
 }
 
@@ -406,8 +406,8 @@ int host_path_check_config(const char *path, const struct machine_config *config
         return 0;
     return error_set(
         err, EPERM,
-        "refusing to load '%s' because its directory has been shared with a guest, which could "
-        "have edited it to access any host file. Review the file, then move it elsewhere",
+        "refusing to load '%s' because a guest could have edited it through a shared folder to "
+        "gain access to any host file. Review the file, then move it elsewhere",
         path);
 }
 

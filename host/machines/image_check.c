@@ -150,8 +150,7 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
     if (disk->base)
         return error_set(err, EINVAL,
                          "backing file '%s' must be raw, not %s. Convert it with `qemu-img convert "
-                         "-O raw`, or boot a copy with `ferry run FILE`. To use it as raw data, "
-                         "add ',format=raw' to the --disk value",
+                         "-O raw`. If it really is raw, add ',format=raw' to the --disk value",
                          disk->base, image_format_name(format));
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
@@ -162,8 +161,7 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a metadata file");
     return error_set(err, EINVAL,
                      "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img "
-                     "convert -O raw`, or boot a copy with `ferry run FILE`. To use it as raw "
-                     "data, add ',format=raw' after its path",
+                     "convert -O raw`. If it really is raw, add ',format=raw' after its path",
                      disk->path, image_format_name(format));
 }
 
@@ -201,7 +199,7 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
                              disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(err, "cannot use '%s' except as raw data (format=raw)",
+        return error_prefix(err, "'%s' can only be attached with format=raw",
                             disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;

@@ -194,7 +194,7 @@ static int preview_check_directory(struct preview *p, struct error *err)
     const char *directory = p->request->incoming_files.directory;
     struct stat st;
     if (directory && (stat(directory, &st) != 0 || !S_ISDIR(st.st_mode)))
-        return error_set(err, ENOTDIR, "--new-disks: directory '%s' not found", directory);
+        return error_set(err, ENOTDIR, "--new-disks directory '%s' not found", directory);
     return 0;
 }
 
@@ -233,20 +233,20 @@ int incoming_check_return(const char *name, int migration, struct error *err)
             "the destination still has a copy of '%s' from an earlier migration whose outcome is "
             "in doubt. If you no longer need that copy's data, remove it from the destination",
             name);
-    return error_set(err, EEXIST,
-                     "this machine already exists on the destination as '%s', and that copy may be "
-                     "newer or contain changes of its own. If you no longer need its data, remove "
-                     "it from the destination",
-                     name);
+    return error_set(
+        err, EEXIST,
+        "a copy of the machine already exists on the destination as '%s' and may be newer or have "
+        "diverged. If you don't need that copy's data, remove the copy and try again",
+        name);
 }
 
 int incoming_check_refuse_name(const char *runtime_dir, const char *name, const char *remedy,
                                struct error *err)
 {
     const bool is_old = saved_migration_read(runtime_dir, name) == SAVED_MIGRATED;
-    return error_set(err, EEXIST,
-                     "machine '%s' already exists on this host%s. Remove that machine, or %s", name,
-                     is_old ? " (left behind when a different machine migrated away)" : "", remedy);
+    return error_set(
+        err, EEXIST, "machine '%s' already exists on the destination%s. Remove that machine, or %s",
+        name, is_old ? " (left behind when a different machine migrated away)" : "", remedy);
 }
 
 int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_dir,
@@ -265,7 +265,7 @@ int incoming_check_find_copy(const struct runtime_dir *dir, const char *runtime_
         if (migration_record_is_here(migration) && runtime_dir_may_run(dir, each))
             error_set(
                 err, EEXIST,
-                "this machine is already running on the destination as '%s'. Either the source and "
+                "the machine is already running on the destination as '%s'. Either the source and "
                 "destination are the same host, or there's a second copy that may be newer",
                 each);
         if (!*name || strcmp(each, config->name) == 0) // version 0.4.0 kept a copy for each name

@@ -126,7 +126,7 @@ int machine_client_connect_agent(const struct runtime_dir *dir, const char *name
         return r;
     r = agent_client_connect(control, thaw, timeout_ms, client, err);
     control_client_close(control);
-    return r ? error_prefix(err, "'%s'", name) : 0;
+    return r;
 }
 
 static int machine_client_send(const struct runtime_dir *dir, const char *name, const char *method,

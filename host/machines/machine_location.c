@@ -98,9 +98,12 @@ int machine_location_ask(struct machine_location *location, struct control_clien
 int machine_location_admit(const struct machine_location *location, const char *name,
                            enum machine_need need, struct error *err)
 {
-    char host[sizeof(location->host) + sizeof(" under the name ") + NAME_LIMIT];
-    snprintf(host, sizeof(host), "%s%s%s", *location->host ? location->host : "another host",
-             *location->new_name ? " under the name " : "", location->new_name);
+    char host[sizeof(location->host) + sizeof("host '' under the name ''") + NAME_LIMIT];
+    const bool is_name = *location->host && !strstr(location->host, "://");
+    snprintf(host, sizeof(host), "%s%s%s%s%s%s", is_name ? "host '" : "",
+             *location->host ? location->host : "another host", is_name ? "'" : "",
+             *location->new_name ? " under the name '" : "", location->new_name,
+             *location->new_name ? "'" : "");
     const enum location_state state = location->state;
     if (state == LOCATION_HERE || need == NEED_NOTHING)
         return 0;
@@ -128,15 +131,16 @@ int machine_location_admit(const struct machine_location *location, const char *
         return error_set(
             err, EBUSY,
             "'%s' may be running on %s after an interrupted migration. Check `ferry ps -a` on the "
-            "destination. If it's running, paused or stopped on another host, run `ferry rm -f %s` "
+            "destination. If the machine is running, paused or stopped on another host, run `ferry "
+            "rm -f %s` "
             "here. "
             "If you're sure it exists nowhere else, run: ferry %s --force %s",
             name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
         return error_set(
             err, EBUSY,
-            "'%s' was migrated to %s. Start it there. If you're sure that no other host has it, "
-            "you can start the outdated local copy: ferry start --force %s",
+            "'%s' was migrated to %s. Start it there. If you're sure that the machine no longer "
+            "exists on any other host, start the outdated local copy: ferry start --force %s",
             name, host, name);
     return error_set(err, EBUSY, "'%s' was migrated to %s", name, host);
 }

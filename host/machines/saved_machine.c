@@ -468,11 +468,10 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     }
     if (why.code)
         return error_set(err, EBUSY, "%s", why.message);
-    return error_set(
-        err, EBUSY,
-        "'%s' is locked by another ferry process. Try again later. If it's running under a "
-        "different --runtime-dir, stop it there or use a separate FERRY_DATA_DIR",
-        name);
+    return error_set(err, EBUSY,
+                     "'%s' is locked by another ferry process. Try again later, or check whether "
+                     "the machine is running under a different --runtime-dir",
+                     name);
 }
 
 bool saved_machine_is_being_created(const char *runtime_dir, const char *name)

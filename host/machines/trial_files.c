@@ -113,7 +113,7 @@ static int trial_try_image(const struct machine_trial *trial, const struct disk_
         block_overlay_map_path(disk->path, map) == 0) {
         auto_close int fd = block_image_open(map, &config, err);
         if (fd < 0)
-            return error_prefix(err, "cannot open the overlay map for disk '%s'", disk->path);
+            return fd;
     }
     return is_held ? 0 : block_image_claim(image, disk->path, disk->read_only, err);
 }

@@ -52,7 +52,7 @@ static int tuning_check_huge_pages(const struct machine_config *config, uint64_t
     if (unused >= needed)
         return 0;
     return error_set(err, ENOMEM,
-                     "--hugepages: not enough 2 MiB huge pages (%" PRIu64 " needed, %" PRIu64
+                     "not enough 2 MiB huge pages (%" PRIu64 " needed, %" PRIu64
                      " free). To reserve more, run as root: echo %" PRIu64 " >%s/nr_hugepages",
                      needed, unused, tuning_read_number(pool, "nr_hugepages", "") + needed - unused,
                      pool);
@@ -66,15 +66,13 @@ int tuning_check_host(const struct machine_config *config, const struct machine_
     char node[64], list[1024];
     snprintf(node, sizeof(node), NODE_DIRECTORY, t->numa_node);
     if (t->has_numa_node && !tuning_read_number(node, "meminfo", "MemTotal:"))
-        return error_set(
-            err, ENODEV,
-            "--numa-node: node %u doesn't exist or has no memory. To list nodes, run: lscpu",
-            t->numa_node);
+        return error_set(err, ENODEV,
+                         "NUMA node %u doesn't exist or has no memory. To list nodes, run: lscpu",
+                         t->numa_node);
     if (t->has_io_affinity && !tuning_keep_allowed(&cpus))
-        return error_set(
-            err, ENODEV,
-            "--io-affinity: no CPU in '%s' is available to this process. To list CPUs, run: lscpu",
-            cpu_list_format(&t->io_affinity, list, sizeof(list)));
+        return error_set(err, ENODEV,
+                         "no CPU in '%s' is available for --io-affinity. To list CPUs, run: lscpu",
+                         cpu_list_format(&t->io_affinity, list, sizeof(list)));
     const uint64_t freed =
         running && running->tuning.hugepages == t->hugepages ? running->memory : 0;
     if (t->hugepages)
@@ -94,7 +92,7 @@ int tuning_bind_process(const struct machine_config *config, struct error *err)
     nodes[node / 64] = UINT64_C(1) << node % 64;
     // The kernel reads one bit less than it is told.
     if (syscall(SYS_set_mempolicy, MPOL_BIND, nodes, NUMA_NODES_LIMIT + 1UL) != 0)
-        return error_set_errno(err, errno, "--numa-node: cannot bind memory to node %u", node);
+        return error_set_errno(err, errno, "cannot bind memory to NUMA node %u", node);
     char list[1024];
     struct sched_cpus cpus;
     bounded_read_file(list, sizeof(list), NODE_DIRECTORY "/cpulist", node);
@@ -105,7 +103,7 @@ int tuning_bind_process(const struct machine_config *config, struct error *err)
     cpu_list_parse(list, &cpus); // stops at the first range beyond SCHED_CPUS_LIMIT
     int r = tuning_keep_allowed(&cpus) ? sched_attributes_set_affinity(gettid(), &cpus) : -EPERM;
     return r ? error_set_errno(err, -r,
-                               "--numa-node: cannot bind to CPUs %s on node %u (use --cpu-affinity "
+                               "cannot bind to CPUs %s on NUMA node %u (use --cpu-affinity "
                                "to override)",
                                list, node)
              : 0;

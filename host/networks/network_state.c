@@ -103,7 +103,7 @@ static int network_check_routes(const struct network *network, const struct host
         return 0;
     return error_set(
         err, EADDRINUSE,
-        "subnet %s overlaps the host's route to %s. The network needs a different --subnet",
+        "subnet %s overlaps the host's route to %s. Create the network with a different --subnet",
         subnet_format(&network->subnet, subnet),
         network_describe_route(host, route, other, sizeof(other)));
 }

@@ -75,7 +75,7 @@ int subnet_check_address(const struct subnet *subnet, uint32_t address, struct e
     const uint32_t first = subnet->address + 2, last = subnet->address + ~subnet_mask(subnet) - 1;
     if (address >= first && address <= last)
         return 0;
-    return error_set(err, EINVAL, "ip=%s must be in the range from %s to %s",
+    return error_set(err, EINVAL, "ip=%s is out of range. Use an address from %s to %s",
                      subnet_format_address(address, texts[0]),
                      subnet_format_address(first, texts[1]), subnet_format_address(last, texts[2]));
 }

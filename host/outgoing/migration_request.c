@@ -119,7 +119,8 @@ static void request_check_options(const struct migration_request *q)
             request_report(q->obstacles, "invalid --disk: the machine has no disk%u",
                            changes->disks[i].number);
     if (changes->vsock.socket && changes->vsock.cid != q->config.vsock.cid)
-        request_report(q->obstacles, "--vsock: the machine has no vsock device with cid=%u",
+        request_report(q->obstacles,
+                       "cannot use --vsock: the machine has no vsock device with cid=%u",
                        changes->vsock.cid);
 }
 
@@ -440,12 +441,11 @@ static uint64_t request_check_space(const struct migration_request *q, const jso
         return bytes;
     bytes = boot + snapshot_send_measure(SNAPSHOTS_OF(q->runtime_dir, q->name), snapshots);
     if (bytes > left)
-        request_report(
-            obstacles,
-            "the snapshots and boot files need %s, but only %s will be left after copying the "
-            "disks and reserving space for other machines. Free up space, or pass --no-snapshots",
-            units_format_size(bytes, sizes[0], sizeof(sizes[0])),
-            units_format_size(left, sizes[1], sizeof(sizes[1])));
+        request_report(obstacles,
+                       "not enough space for the snapshots and boot files (%s needed, %s available "
+                       "once the disks are copied). Free up space, or pass --no-snapshots",
+                       units_format_size(bytes, sizes[0], sizeof(sizes[0])),
+                       units_format_size(left, sizes[1], sizeof(sizes[1])));
     return bytes;
 }
 

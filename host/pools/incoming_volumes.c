@@ -30,8 +30,8 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
         return INCOMING_NEW;
     if (found.status == DISK_EVIDENCE_CLAIMED && !uuid_equal(&found.machine, &expected.machine))
         return error_set(err, EEXIST,
-                         "'%s' on this host belongs to another machine. Choose a different host, "
-                         "or check if the file is still needed: ferry disk ls",
+                         "'%s' on the destination belongs to another machine. Choose a different "
+                         "host, or use `ferry disk ls` to check whether the file is still needed",
                          basename(disk->path));
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),
@@ -39,15 +39,18 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const struct disk_facts facts = disk_evidence_judge_copy(&found, &expected, disk->number);
     // No migration has left this file behind, and the machine has claimed it in its last epoch.
     if (facts.state == DISK_STATE_DIVERGED && !found.copy && found.epoch >= expected.record.epoch)
-        return error_set(err, EEXIST,
-                         "'%s' on this host may be the source disk itself (shared pools must not "
-                         "be 'local'). Rename the file only if it's a copy",
-                         basename(disk->path));
+        return error_set(
+            err, EEXIST,
+            "'%s' on the destination may be the source disk itself. If the pool is shared, don't "
+            "mark it 'local'. Rename the file only if it's a separate copy",
+            basename(disk->path));
     const char *refusal = disk_rules_refuse_replacement(&facts);
     if (refusal) // keep these messages short, because the migration's record truncates them
-        return error_set(err, EEXIST, "'%s' exists on this host and %s. Rename it",
-                         basename(disk->path),
-                         facts.state == DISK_STATE_DETACHED ? "is a different disk" : refusal);
+        return error_set(
+            err, EEXIST,
+            "'%s' already exists on the destination, and %s. Rename that file and try again",
+            basename(disk->path),
+            facts.state == DISK_STATE_DETACHED ? "it is a different disk" : refusal);
     if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))
         return INCOMING_NEW;
     auto_close int fd = path_open(disk->path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);

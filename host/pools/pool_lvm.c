@@ -47,7 +47,7 @@ static bool pool_lvm_is_name(const char *name)
 static int pool_lvm_find(const char *where, char path[PATH_MAX], struct error *err)
 {
     if (!pool_lvm_is_name(where))
-        return error_set(err, EINVAL, "invalid volume group name '%s' (see `vgs`)", where);
+        return error_set(err, EINVAL, "invalid volume group name '%s'", where);
     snprintf(path, PATH_MAX, "/dev/%s", where);
     return 0;
 }

@@ -1,6 +1,7 @@
 #include "host/snapshots/machine_snapshot.h"
 
 #include <errno.h>
+#include <string.h>
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
@@ -113,6 +114,11 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
     if (home->is_running)
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);
+    // A suggested command must stay at the end.
+    const char *advice = r && strstr(why.message, ", run") ? strstr(why.message, ". To ") : NULL;
+    if (advice)
+        return error_set(err, -r, "%.*s. Nothing was changed%s", (int)(advice - why.message),
+                         why.message, advice);
     if (r && !restore->has_memory)
         return error_set(err, -r, "cannot start the machine: %s. Nothing was changed", why.message);
     if (r)
@@ -197,8 +203,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     r = snapshot_restore_begin(&restore, &home, name, err);
     if (!r && is_running && restore.before.temporary)
         r = error_set(err, EINVAL,
-                      "cannot restore '%s' in place: the machine is temporary (--rm), so stopping "
-                      "it would delete it and its snapshots. Use --name to restore a copy",
+                      "'%s' is temporary (--rm), so restoring in place would delete the machine "
+                      "and its snapshots. Use --name to restore a copy",
                       machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);

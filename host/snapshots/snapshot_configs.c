@@ -118,8 +118,8 @@ static int describe_check_same_file(const struct snapshot_home *home,
         describe_is_in_copied_directory(machine, known))
         return r;
     return error_set(err, EEXIST,
-                     "restoring would overwrite '%s', which isn't the file that the machine used "
-                     "as disk%u. Move it aside, or pass --force",
+                     "restoring would overwrite '%s', which isn't the file originally attached as "
+                     "disk%u. Move the file aside, or pass --force",
                      disk->path, disk->number);
 }
 

@@ -513,8 +513,7 @@ static int restore_stage_qcow2(struct snapshot_restore *restore,
     if (!r)
         return restore_copy_access(&restore->home, disk->path, copy, err);
     const struct error why = *err;
-    return error_set(err, -r, "cannot restore '%s': %s. Nothing was changed", restore->home.machine,
-                     why.message);
+    return error_set(err, -r, "%s. Nothing was changed", why.message);
 }
 
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
@@ -831,7 +830,8 @@ static int restore_give_up(struct snapshot_restore *restore, const struct restor
                             "rollback failed (%s), so the machine now has the snapshot's disks. "
                             "The guest couldn't be resumed",
                             why.message);
-    return error_set(err, err->code, "%s. The guest couldn't be resumed, so the restore was undone",
+    return error_set(err, err->code,
+                     "%s. The restore was undone because the guest couldn't be resumed",
                      err->message);
 }
 

@@ -70,7 +70,7 @@ static int seal_file(int snapshots, int dir, json_t *record, unsigned number, st
         r = seal_compute(snapshots, json_field_text(record, "parent"), path, &file);
     if (!r)
         r = seal_save(&file, dir, snapshot_layers_name(number, ".sums", name), entry);
-    return r ? error_set_errno(err, -r, "cannot finalize the copy of '%s'", path) : 0;
+    return r ? error_set_errno(err, -r, "cannot save '%s' in the snapshot", path) : 0;
 }
 
 // Reads a whole file, and takes ownership of `fd`, which may be -errno.

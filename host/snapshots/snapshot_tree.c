@@ -423,7 +423,7 @@ static int tree_merge_one(int snapshots, const char *name, bool only_leaf, struc
     // The merge changes the snapshot's files, so the removal must be durable.
     int r = snapshot_tree_remove(snapshots, name);
     if (r)
-        return error_set_errno(err, -r, "cannot update its metadata");
+        return error_set(err, -r, "cannot update its metadata (%s)", strerror(-r));
     unlinkat(dir, "state", 0); // no child needs the memory file, and the merge may need its space
     r = tree_find_children(snapshots, name, children, err);
     size_t count = json_array_size(children);

@@ -148,8 +148,8 @@ static int snapshots_refuse_non_file(const struct snapshot_copy *copy, const cha
 {
     return error_set(
         err, EINVAL,
-        "cannot copy %s '%s': not a regular file. Pause the machine, take a storage-level "
-        "snapshot, and save the memory to a file: ferry snapshot %s ./FILE",
+        "cannot copy %s '%s' because it's not a regular file. Instead, pause the machine, take a "
+        "snapshot on your storage system, then save the memory to a file: ferry snapshot %s ./FILE",
         what, path, copy->home.machine);
 }
 
@@ -496,10 +496,8 @@ static int snapshots_complete(struct snapshot_copy *copy, struct error *err)
 int snapshot_copy_end(struct snapshot_copy *copy, int result, struct error *err)
 {
     int r = result ? result : snapshots_complete(copy, err);
-    if (r && !result) {
-        error_prefix(err, "cannot save snapshot '%s'", copy->name);
+    if (r && !result)
         snapshot_explain_lack_of_space(err);
-    }
     if (r && copy->fd >= 0)
         image_remove_tree(copy->snapshots, SNAPSHOT_PARTIAL);
     cleanup_close(&copy->fd);
@@ -753,7 +751,7 @@ int snapshot_merge(const struct snapshot_home *home, struct error *err)
                      why.message,
                      why.code == ENOSPC || why.code == EDQUOT
                          ? "Free up space"
-                         : "Fix the problem or remove any damaged snapshot",
+                         : "Fix the problem (or remove any damaged snapshots)",
                      home->machine);
 }
 

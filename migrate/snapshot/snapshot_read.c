@@ -204,8 +204,8 @@ int snapshot_check_disk(const struct snapshot_file *f, unsigned index, int fd, s
         return error_set_errno(err, -rc, "cannot access disk '%s'", path);
     if (size != f->layout.disks[index].size || changed_ns != f->layout.disks[index].changed_ns)
         return error_set(err, ESTALE,
-                         "disk '%s' has changed since the snapshot and no longer matches the saved "
-                         "memory, so the guest would corrupt it. "
+                         "disk '%s' has changed since the snapshot was taken, so resuming the "
+                         "guest would corrupt the disk. "
                          "To restore anyway, pass --force",
                          path);
     return 0;

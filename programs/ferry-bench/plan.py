@@ -68,9 +68,9 @@ def read_baseline(request, parameters):
         return next(({"name": name, "value": parameters[name][0]} for name in reversed(named or varied)), None)
     name, has_value, value = last(request, "baseline").partition("=")
     if name not in varied:
-        raise UsageError(f"--baseline: '{name}' isn't a parameter with multiple values (available: {', '.join(varied) or 'none'})")
+        raise UsageError(f"'{name}' in --baseline isn't a parameter with multiple values (available: {', '.join(varied) or 'none'})")
     if has_value and value not in parameters[name]:
-        raise UsageError(f"--baseline: unknown value '{value}' for parameter '{name}' (available: {', '.join(parameters[name])})")
+        raise UsageError(f"unknown value '{value}' for parameter '{name}' in --baseline (available: {', '.join(parameters[name])})")
     return {"name": name, "value": value if has_value else parameters[name][0]}
 
 

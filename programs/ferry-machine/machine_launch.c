@@ -324,7 +324,7 @@ static int machine_launch_check_options(const struct machine_config *options,
             return error_set(err, ENODEV, "invalid --net: the machine has no NIC named net%u",
                              options->nets[i].number);
     return options->vsock.socket && !config->vsock.socket
-               ? error_set(err, ENODEV, "--vsock: the machine has no vsock device")
+               ? error_set(err, ENODEV, "cannot use --vsock: the machine has no vsock device")
                : 0;
 }
 

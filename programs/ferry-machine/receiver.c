@@ -191,7 +191,9 @@ static int receiver_copy_file(struct start_request *request, unsigned which, con
                      : disk_files_move(partial, path, NULL);
     disk_files_delete_staged(partial);
     request->awaits_renewal |= which >= 2;
-    return r && r != -EEXIST ? error_set_errno(err, -r, "cannot copy '%s'", path) : 0;
+    return r && r != -EEXIST
+               ? error_set_errno(err, -r, "cannot create '%s' on the destination", path)
+               : 0;
 }
 
 // Ensures that the next boot uses the same file here as it would on the source.

@@ -149,10 +149,9 @@ static int cli_receive(const struct subcommand *command, int argc, char **argv)
     else if (name && receiver->keep)
         error_set(&err, EINVAL, "--keep and NAME cannot be used together");
     else if (receiver->token && receiver->keep)
-        error_set(
-            &err, EINVAL,
-            "--keep accepts multiple migrations, so it can't use a single-use token. Listen on a "
-            "tls:// address to authenticate with certificates instead, or pass --insecure");
+        error_set(&err, EINVAL,
+                  "--keep doesn't work with a single-use token. Listen on a tls:// address to use "
+                  "certificates instead, or pass --insecure to skip authentication");
     else if (receive_resolve_paths(&o, &err) == 0)
         status = machine_spawn_receiver(receiver, &err);
     fprintf(stderr, "ferry receive: %s\n", err.message);

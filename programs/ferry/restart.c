@@ -21,6 +21,13 @@
 #include "programs/ferry/text/output.h"
 #include "programs/libvirt/domains/transient.h"
 
+// The machine's state gets its own line, because the error often ends with a command to copy.
+static int restart_refuse(const char *name, const struct error *err)
+{
+    fprintf(stderr, "note: '%s' was not restarted and is still running\n", name);
+    return -err->code;
+}
+
 static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                        const struct machine_config *config, struct error *err)
 {
@@ -29,16 +36,16 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
     struct machine_trial trial = {
         .runtime_dir = runtime_dir, .config = config, .predecessor = is_known ? &running : config};
     if (is_known && running_disks_check_same_files(dir, name, &running, err) != 0)
-        return error_prefix(err, "cannot restart '%s' (still running)", name);
+        return restart_refuse(name, err);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
-        return error_set(err, ESTALE,
-                         "cannot restart '%s': one of its disk files was deleted, so a restart "
-                         "would lose that disk's data. The machine was left running. Run `ferry "
-                         "stop` first, which recovers the deleted file",
-                         name);
+        return error_set(
+            err, ESTALE,
+            "restarting '%s' would lose data because one of its disk files was deleted. The "
+            "machine was left running. To recover the file, run `ferry stop` first",
+            name);
     if (machine_trial_run(&trial, err) != 0)
-        return error_prefix(err, "cannot restart '%s' (still running)", name);
+        return restart_refuse(name, err);
     if (*trial.untried)
         fprintf(stderr, "note: skipped in the trial start of '%s': %s\n", name, trial.untried);
     return 0;
@@ -66,7 +73,7 @@ static int restart_check(const struct runtime_dir *dir, const char *runtime_dir,
     json_auto_t *labels = r ? NULL : domain_read_labels(runtime_dir, name, &config.uuid);
     if (transient_is_set(labels))
         r = error_set(err, EINVAL,
-                      "cannot restart '%s': it's transient, so stopping it would remove it", name);
+                      "cannot restart '%s': transient machines are removed when they stop", name);
     if (!r && !no_command) {
         struct saved_command command;
         r = saved_command_read_for(runtime_dir, &config, &command, err);
@@ -87,7 +94,7 @@ static int restart_fail_after_stop(const struct runtime_dir *dir, const char *na
 {
     if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
         return -err->code;
-    return error_prefix(err, "'%s' stopped, but `ferry start %s` then failed", name, name);
+    return error_prefix(err, "'%s' stopped, but `ferry start %s` failed", name, name);
 }
 
 static void restart_warn_of_kill(const char *name, const char *how)
@@ -105,11 +112,10 @@ static int restart_here(const struct runtime_dir *dir, const char *name, void *o
     __attribute__((unused)) auto_close int lock = restart_lock_take(runtime_dir, name);
     const bool is_alive = runtime_dir_may_run(dir, name);
     if (is_alive && o->timeout == VM_TIMEOUT_UNSET && stop_waits_for_space(dir, name))
-        return error_set(
-            err, ENOSPC,
-            "cannot restart '%s': it's waiting for disk space and will resume once "
-            "you free some. To force a restart and lose its pending writes, pass --timeout 0",
-            name);
+        return error_set(err, ENOSPC,
+                         "'%s' is waiting for disk space and will resume when space is available. "
+                         "To restart anyway and lose any pending writes, pass --timeout 0",
+                         name);
     auto_held_devices struct held_devices held = {0};
     int r = restart_check(dir, runtime_dir, name, is_alive, o->no_command, &held, err);
     if (r)

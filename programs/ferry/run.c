@@ -329,7 +329,7 @@ static int run_check_command(struct run_options *o, struct error *err)
         return 0;
     if (!o->new_machine.from_image)
         return error_set(err, EINVAL,
-                         "cannot run '%s' in the guest without a cloud-init image. To import a "
+                         "cannot run command '%s' without a cloud-init image. To import a "
                          "disk as an image, use `ferry image import`%s",
                          o->command.arguments[0],
                          o->command.options.interactive
@@ -715,7 +715,7 @@ static int run_main(const struct subcommand *command, int argc, char **argv)
     o.new_machine.runtime_dir = o.command.runtime_dir = o.common.runtime_dir;
     if (status == OPTIONS_GO &&
         host_path_check_config(o.file, &o.config, o.common.runtime_dir, &err) != 0)
-        status = options_usage_error(command, "--config: %s", err.message);
+        status = options_usage_error(command, "%s", err.message);
     if (status == OPTIONS_GO) {
         status = strcmp(command->name, snapshot_import.name) == 0
                      ? run_prepare_archive(&o, what, &err)

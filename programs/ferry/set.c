@@ -624,7 +624,7 @@ static int set_check(struct change *change, struct set_options *o, struct error 
         r = set_check_files(change->set, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         r = set_choose_size(change, &o->edits[i], &size, err);
-    return r ? error_prefix(err, "cannot change '%s'", change->name) : 0;
+    return r ? -err->code : 0;
 }
 
 // A guest that has seen the new size may rely on it.
@@ -697,9 +697,9 @@ static int set_change_machine(struct change *change, struct error *err)
                 "info %s`)\n",
                 change->name);
     if (is_pending)
-        return error_prefix(err, DEVICE_REMOVAL_PENDING " (nothing else was changed)",
-                            change->unreleased, change->name);
-    return error_prefix(err, "cannot change '%s'", change->name);
+        return error_set(err, err->code, DEVICE_REMOVAL_PENDING ". Nothing else was changed",
+                         err->message, change->unreleased, change->name);
+    return -err->code;
 }
 
 // Only warns, because the user may remove the obstacle before the next start.

@@ -306,8 +306,8 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
               host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
     return error_set(err, why.code,
-                     "%s. This copy requires scp, which could follow symlinks planted by the "
-                     "guest. Use another directory, or copy from inside the guest",
+                     "%s. Use a path outside the shared folder, since this copy requires scp, "
+                     "which could follow the guest's symlinks",
                      why.message);
 }
 
@@ -422,9 +422,8 @@ static int cp(const struct subcommand *command, void *values, struct error *err)
     const bool from_machine = !ssh_split(arguments[count], name, &path);
     for (size_t i = 0; i < count; i++) {
         if (ssh_split(arguments[i], name, &path) != from_machine)
-            return options_usage_error(
-                command, "files can only be copied between the host and a guest, so either the "
-                         "target or every source must be a guest path, such as web:/srv");
+            return options_usage_error(command, "either the source or the target (but not both) "
+                                                "must be a guest path, such as web:/srv");
         if (strcmp(arguments[from_machine ? count : i], "-") == 0)
             return options_usage_error(
                 command, "streaming an archive with '-' isn't supported. Use `ferry exec %s`",

@@ -161,8 +161,8 @@ static int cli_start(const struct subcommand *command, void *values, struct erro
     char **names = o->vm.common.arguments;
     int status = STATUS_OK;
     if (o->at_boot ? *names || o->attach || o->force : !*names)
-        return options_usage_error(command, "specify either machine names or --at-boot, which "
-                                            "can't be combined with names, --attach or --force");
+        return options_usage_error(command, "specify either machine names or --at-boot. The "
+                                            "--attach and --force options require machine names");
     if (o->at_boot &&
         options_check_form(command, o->vm.common.given, "with --at-boot",
                            "at-boot ram-margin sandbox wait format runtime-dir") != OPTIONS_GO)

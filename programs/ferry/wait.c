@@ -160,8 +160,8 @@ static int wait_report(const struct runtime_dir *dir, const char *name, int comm
         o->has_lost_command = true;
         return error_set(
             err, EREMOTE,
-            "the exit status of '%s' wasn't transferred when it migrated here. Run `ferry wait` on "
-            "the host where the command ran (unless you used --rm, which discards the status)",
+            "the exit status of '%s' wasn't transferred during migration. Run `ferry wait` on the "
+            "host where the command ran. If you used --rm, the status is no longer available",
             name);
     }
     return has_migrated ? -err->code : 0;

@@ -392,7 +392,8 @@ static int ferryd_check_address(const char *option, const char *listens, const c
         return 0;
     if (ferryd_name_means_loopback(endpoint.host, number))
         return error_set(err, EINVAL,
-                         "--listen-%s %s: '%s' resolves to the loopback address %s, which other "
+                         "cannot use --listen-%s %s because '%s' resolves to the loopback address "
+                         "%s, which other "
                          "hosts can't reach. Specify this host's IP address, or fix /etc/hosts",
                          option, listens, endpoint.host, number);
     if (advertised || (strcmp(endpoint.host, "0.0.0.0") != 0 && strcmp(endpoint.host, "::") != 0))
@@ -524,7 +525,7 @@ static int check_directory(const char *path, struct error *err)
     if (r)
         return error_set_errno(err, -r, "cannot create directory '%s'", path);
     if (stat(path, &there) == 0 && !S_ISDIR(there.st_mode))
-        return error_set(err, ENOTDIR, "--data: '%s' is not a directory", path);
+        return error_set(err, ENOTDIR, "the --data path '%s' is not a directory", path);
     if (access(path, R_OK | W_OK | X_OK) < 0)
         return error_set_errno(err, errno, "cannot access directory '%s'", path);
     return 0;

@@ -423,7 +423,7 @@ class World:
         machine = self.pick(dice)
         is_blocked = self.is_blocked(machine)
         self.ferry("vm", "migrate", machine, "--to", f"h{3 - machine.host}", "--wait", *["--offline"] * (not machine.runs),
-                   refusal=is_blocked and "exists on that host|on that host belongs to another machine")
+                   refusal=is_blocked and "exists on (that host|the destination)|on the destination belongs to another machine")
         if not is_blocked:
             self.has_migrated(machine)
         elif not machine.runs:

@@ -164,7 +164,7 @@ said_where() {
     refuses "is a client host.*on a member host" on 4 cluster "$@"
 }
 check "what members do is refused there" said_where token
-check "or from where the store lets it" refuses "requires the certificate.*member hosts" on 4 cluster backup "$work/saved"
+check "or from where the store lets it" refuses "requires a certificate.*member hosts" on 4 cluster backup "$work/saved"
 check "the refusal doesn't advise that a member leaves" refuses "cluster remove h4" on 4 cluster leave
 check "also to drain others" said_where drain h1
 check "itself it may drain" quiet on 4 cluster drain h4

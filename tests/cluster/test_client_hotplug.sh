@@ -45,7 +45,7 @@ uuid=$(on 2 vm create spy --kernel "$guest" --memory 64M --append test=idle --ho
 require "the client host has a machine on h1" await machine_runs_with spy .has_run
 require "and names a file for it" quiet on 2 cluster api vm.set name=spy "revision=$(machine_field spy revision)" \
     "next={\"disks\":[{\"path\":\"$secret\"}]}"
-check "h1 refuses a file that it doesn't offer" is_refused "isn't .*ble by .* role on this host"
+check "h1 refuses a file that it doesn't offer" is_refused "role can't .*host-dir = "
 ferryd_stop 2 # its own agent would start the machine
 require "the client host names itself as the owner" quiet client put "ferry/owners/$uuid" \
     "$(client get "ferry/owners/$uuid" | jq -c '.host = "h2"')"

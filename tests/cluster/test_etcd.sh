@@ -96,7 +96,7 @@ old_reads() {
 etcd_signal STOP 2
 etcd_signal STOP 3
 check "two of etcd's members sleep, and the third one still answers old reads" old_reads
-check "ferry doesn't ask for these" await refuses "cluster store (etcd)" on 1 vm show web
+check "ferry doesn't ask for these" await refuses "cannot use etcd" on 1 vm show web
 etcd_signal CONT 2
 etcd_signal CONT 3
 check "it goes on when they are back" await machine_is web stopped
@@ -129,7 +129,7 @@ change_password() { # OLD NEW
         user passwd root --interactive=false >/dev/null 2>&1
 }
 check "the password is changed in etcd" await change_password secret other
-check "the status says that the login is refused" await status_says "cluster store (etcd).*authentication failed"
+check "the status says that the login is refused" await status_says "cannot use etcd.*authentication failed"
 check "the old password is back" await change_password other secret
 check "and nothing is wrong" await no_problem
 ferryd_kill 2

@@ -75,7 +75,7 @@ crowd_end
 if command -v openssl >/dev/null; then
     openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=other \
         -keyout "$work/other.key" -out "$work/other.pem" 2>/dev/null
-    check "a certificate of another CA isn't let in" refuses "permission denied.*requires the certificate" \
+    check "a certificate of another CA isn't let in" refuses "permission denied.*requires a certificate" \
         ip netns exec "$net-4" "$ferry" cluster store get a --store "$(member_address 1)" --timeout 3s --tls-cert \
         "$work/other.pem" --tls-key "$work/other.key" --tls-ca "$work/data1/tls/ca.pem"
 fi

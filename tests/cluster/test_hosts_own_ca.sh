@@ -78,7 +78,7 @@ removed() {
 check "the host is removed" await removed
 for i in 1 2; do
     refused() {
-        refuses "permission denied.*requires the certificate" as c3 "$i" get ferry/settings
+        refuses "permission denied.*requires a certificate" as c3 "$i" get ferry/settings
     }
     check "then member $i refuses its certificate" await refused
 done
@@ -130,6 +130,6 @@ check "a host leaves" await on 1 cluster leave
 has_left() { ! ferryd_runs 1 && [ -e "$work/data1/left" ]; }
 check "its member is removed, and its ferryd ends" await has_left
 check "the refusal was stored before that" test -n "$(as c2 2 get ferry/refused/ --prefix | grep '"member"')"
-check "then its certificate is refused" await refuses "permission denied.*requires the certificate" as c1 2 get ferry/settings
+check "then its certificate is refused" await refuses "permission denied.*requires a certificate" as c1 2 get ferry/settings
 check "and the other voter goes on" await quiet as c2 2 put after leave
 finish

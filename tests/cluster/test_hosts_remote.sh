@@ -67,9 +67,9 @@ refused() { # WHY HOST OPTION...
     quiet far "$work/alice" vm delete spy --wait
     return $result
 }
-check "no file of a host as its kernel" refused "isn't accessible by the operator role on this host. Allow it in ferryd.conf: host-dir = operator=" \
+check "no file of a host as its kernel" refused "operator role can't access .* Add this line to the host's ferryd.conf: host-dir = operator=" \
     h1 --kernel "$guest"
-check "nor the CA's key as its initrd" refused "isn't .*ble by the operator role" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
+check "nor the CA's key as its initrd" refused "the operator role can't [a-z ]* '/" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "also if the host offers a directory above it" refused "Operation not permitted" \
     h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "nor a disk outside of it" refused "isn't writable" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
@@ -85,7 +85,7 @@ check "what they offer can be used" runs_offered
 check "the record doesn't take it for a local user's" test "$(machine_field mine origins)" = "{}"
 quiet far "$work/alice" vm stop mine --wait
 restores() {
-    refuses "isn't .*ble by the operator role" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
+    refuses "the operator role can't [a-z ]* '/" far "$work/alice" vm restore mine "$work/data1/tls/host.key" --wait
 }
 check "a snapshot is such a file, too" restores
 quiet far "$work/alice" vm delete mine --wait
@@ -235,7 +235,7 @@ removed() {
 }
 check "the host is removed" await removed
 worthless() { # HOST-ASKED
-    refuses "permission denied.*requires the certificate" stolen "$1"
+    refuses "permission denied.*requires a certificate" stolen "$1"
 }
 check "then its certificate is worth nothing" await worthless 1
 check "at any host" await worthless 2

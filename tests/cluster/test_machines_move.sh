@@ -64,7 +64,7 @@ check "a migration to an unknown host is refused" sh -c \
 
 wait "$hopeless"
 check "a migration that can't end fails, and says why" \
-    grep -q "faster than --bandwidth allows.*--downtime; 'writer' is still running on" "$work/writer"
+    grep -q "faster than --bandwidth allows.*--downtime. Machine 'writer' is still running on" "$work/writer"
 throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
 check "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
 move_writer --bandwidth 3M --downtime 1ms &

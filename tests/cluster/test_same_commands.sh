@@ -51,7 +51,7 @@ rows() {
 0|*2 MiB*|off|kill M; set M --disk-size +1M
 1|*can't be shrunk*|off|kill M; set M --disk-size 512K
 1|*can't be shrunk*|running|set M --disk-size 512K
-1|ferry set: cannot change 'M'*|running|set M --cpus 2 --disk-size 512K
+1|ferry set: '*' can't be shrunk*|running|set M --cpus 2 --disk-size 512K
 0|s|running|snapshot M s
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
 0|*|running|snapshot M s; snapshot rm M s

@@ -81,7 +81,7 @@ hub timeout 60 python3 -c 'import socket
 client, _ = socket.create_server(("10.77.0.254", 7001)).accept()
 client.sendall(b"HTTP/1.1 400 Bad Request\r\n\r\n")
 while client.recv(4096): pass' 2>/dev/null &
-check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*reaches a store member" \
+check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*belongs to a store member" \
     hub "$ferry" cluster store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
 check "nor one that has expired" refuses "the peer rejected the TLS" as expired get key

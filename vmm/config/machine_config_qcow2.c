@@ -89,9 +89,8 @@ int disk_config_check_format(const struct disk_config *disk, struct error *err)
                          disk->path);
     if (disk->is_qcow2 && (disk->size || disk->base))
         return error_set(err, EINVAL,
-                         "cannot use size= or base= with qcow2 disk '%s': these options only apply "
-                         "to raw disks. For a raw disk, use a name such as NAME.img. To create or "
-                         "resize a qcow2 file, use qemu-img",
+                         "size= and base= only apply to raw disks, but '%s' is qcow2. Use a raw "
+                         "file such as NAME.img, or create or resize this one with qemu-img",
                          disk->path);
     return 0;
 }

@@ -402,7 +402,7 @@ static int disk_epoch_check_record(int found, const struct record *record, const
     if (found > 0 && record->epoch >= INCOMPLETE)
         return error_set(
             err, ESTALE,
-            "disk image '%s' is a stale or incomplete copy; the current disk is on another host",
+            "disk image '%s' is a stale or incomplete copy of a disk that is on another host",
             path);
     return 0;
 }

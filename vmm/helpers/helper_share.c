@@ -329,7 +329,7 @@ int helper_share_start(const char *path, bool read_only, int *connection, int *s
         return helper_share_check(err);
     int folder = path_open(path, O_PATH | O_DIRECTORY | O_CLOEXEC, 0);
     if (folder < 0)
-        return error_set_errno(err, errno, "cannot open the directory");
+        return error_set_errno(err, errno, "cannot share '%s'", path);
     const struct share share = {.server = (unsigned)(server - servers), .read_only = read_only};
     const struct helper_request request = {.kind = &share_helper,
                                            .arguments = &share,

@@ -836,7 +836,6 @@ int helper_user_net_start(const struct helper_user_net_options *o, int *socket, 
     if (r == 0 && o->at_once) {
         r = helper_await_connection(*socket, 2 * START_LIMIT_MS, err);
         if (r < 0) {
-            error_prefix(err, "network 'user'");
             close(*socket);
         }
     }

@@ -93,9 +93,9 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
         return error_set(
             err, ESTALE,
             "using disk '%s' could corrupt it because its backing file '%s' changed. Restore the "
-            "original backing file. The change is safe only if you merely recompressed the backing "
-            "file, or if you committed, rebased, recreated or plan to overwrite the disk. In that "
-            "case, run: ferry disk accept-backing %s",
+            "original backing file. Accepting the change is safe only if the file was simply "
+            "recompressed, or if the disk has been committed, rebased or recreated, or will be "
+            "overwritten. To accept it, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(

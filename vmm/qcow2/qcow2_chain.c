@@ -132,9 +132,9 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
             allowed.st_ino == named.st_ino)
             return disk->backing[i];
     error_set(err, EPERM,
-              "disk image '%s' needs access to its backing file. To let the guest read it, append "
-              "',backing=%s' to the disk's existing options (libvirt: <backingStore>). If the disk "
-              "is already attached, use `ferry set NAME --disk ID,backing=...`",
+              "disk image '%s' needs access to its backing file. To let the guest read that file, "
+              "append ',backing=%s' to the --disk value (<backingStore> in libvirt). For an "
+              "attached disk, use `ferry set NAME --disk ID,backing=...`",
               path, backing);
     return NULL;
 }

@@ -505,7 +505,7 @@ static int restore_check_space(const struct restoring *restoring, const json_t *
     const char *directory = restore_target_of(copy, file);
     return error_refuse(
         err, "failed", ENOSPC,
-        "cannot restore '%s': no live host has a pool '%.*s' with enough space. Choose "
+        "cannot restore '%s': no live host has a pool named '%.*s' with enough space. Choose "
         "another pool with --pool (see `ferry cluster hosts --wide`), or free up space and retry "
         "in a minute",
         restoring->machine.name, (int)pool_name_length(directory), directory);

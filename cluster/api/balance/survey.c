@@ -125,12 +125,11 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
     bool has_option = false;
     for (const struct api_field *param = call->method->params; param->name; param++)
         has_option |= strcmp(param->name, "use_room") == 0;
-    return error_refuse(&call->err, "no-room", EBUSY,
-                        "'%s' would use capacity reserved for failover: %s. Add a host, "
-                        "stop some machines, or %s",
-                        name, reason,
-                        has_option ? "pass --use-room to override"
-                                   : "run: ferry cluster set --keep-room off");
+    return error_refuse(
+        &call->err, "no-room", EBUSY,
+        "'%s' would use capacity reserved for failover, so %s. Free up or add capacity, or %s",
+        name, reason,
+        has_option ? "pass --use-room to override" : "run: ferry cluster set --keep-room off");
 }
 
 // No machine finds a host in a stopped cluster, so all starts would seem harmless.

@@ -658,11 +658,11 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                          "resolve it, run: ferry vm migrate %s --cancel",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
-        return error_set(
-            &call->err, EBUSY,
-            "host '%s' may still be running '%s', which doesn't stop when its host loses contact. "
-            "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
-            host, name, name);
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may still be running '%s', which keeps running even if its "
+                         "host is unreachable. "
+                         "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
+                         host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
                          "'%s' is pinned to host '%s'. Delete the machine, or unpin it with: ferry "
@@ -688,15 +688,15 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
             return error_set(
                 &call->err, EBUSY,
                 "cannot remove host '%s': machine '%s' has never run, and its disks may exist only "
-                "on that host. To specify where they are, run: ferry set %s %s",
+                "on that host. To change the machine's host, run: ferry set %s %s",
                 host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
     return names[0]
                ? error_set(&call->err, EBUSY,
-                           "some machines need disks, files or NICs that exist only on host '%s' "
-                           "(%s). Drain the host while it's running, or delete those machines. If "
-                           "the host is permanently lost, run: ferry cluster declare-dead %s",
+                           "disks, files or NICs that exist only on host '%s' are still needed by "
+                           "these machines: %s. Delete the machines, or drain the host while it's "
+                           "up. If it's permanently lost, run: ferry cluster declare-dead %s",
                            host->name, names, host->name)
                : 0;
 }

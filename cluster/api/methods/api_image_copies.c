@@ -308,7 +308,7 @@ static int api_image_check_address(const char *url, bool *is_http, struct error 
     const char *server = strstr(url, "//") + 2;
     if (memchr(server, '@', strcspn(server, "/")))
         return error_set(err, EINVAL,
-                         "other users can see the URL, so it must not contain a password");
+                         "the URL is visible to other users and must not contain a password");
     for (const char *at = url; *at; at++)
         if (*at <= ' ' || *at > '~')
             return error_set(

@@ -39,12 +39,12 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
                 "host '%s' is not a cluster member. To list hosts, run: ferry cluster hosts", name);
         if (strcmp(what, "remove") == 0)
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
-        return error_set(
-            &call->err, EBUSY,
-            "'%s' can't vote because it joined as a client, not a member. To convert it, drain "
-            "it and stop its ferryd. Once it's reported as dead, run `ferry cluster remove %s` on "
-            "another host. Then empty its data directory and rejoin with --role member",
-            name, name);
+        return error_set(&call->err, EBUSY,
+                         "'%s' can't vote because it joined as a client. To make it a member, "
+                         "first drain it and stop its ferryd. Once it's reported as dead, run "
+                         "`ferry cluster remove %s` on another host. Finally, empty the removed "
+                         "host's data directory and rejoin with --role member",
+                         name, name);
     }
     return 0;
 }

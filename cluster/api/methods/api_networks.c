@@ -137,10 +137,10 @@ static int api_network_check_tunnel(struct api_call *call, struct network_record
     struct network_underlay underlay;
     struct error why = {0};
     if (network->encrypted && wireguard_check(&why))
-        return error_set(
-            &call->err, ENOTSUP,
-            "host '%s' needs WireGuard (or --no-encryption, if you trust the network): %s",
-            call->api->host, why.message);
+        return error_set(&call->err, ENOTSUP,
+                         "host '%s' needs WireGuard to encrypt traffic (on a trusted network, you "
+                         "can pass --no-encryption instead): %s",
+                         call->api->host, why.message);
     int r =
         network_find_underlay(call->api->address ? call->api->address : "", &underlay, &call->err);
     if (r)

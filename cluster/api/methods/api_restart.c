@@ -147,8 +147,8 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         error_set(&trial->obstacle, EBUSY, "%s", json_field_text(answer, "obstacle"));
     else if (r && trial->needs_answer)
         error_set(&trial->obstacle, EBUSY,
-                  "a trial start on host '%s' wasn't possible (%s). Retry from that host, or skip "
-                  "the trial with --no-trial",
+                  "the trial start on host '%s' couldn't be run (%s). Retry from that host, or "
+                  "pass --no-trial to skip this check",
                   trial->host, call->err.message);
     else if (r)
         message_format(trial->untried, sizeof(trial->untried),

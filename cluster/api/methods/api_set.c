@@ -127,7 +127,7 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = error_set(&call->err, EBUSY,
-                          "the new settings would prevent the machine from restarting because %s",
+                          "the machine would be unable to restart with these settings (%s)",
                           place.reason);
     }
     api_all_end(call, &own);
@@ -145,9 +145,7 @@ static int api_set_check_next(struct api_call *call, const struct machine_entry 
         return -call->err.code;
     if (machine_config_check(&old_next.config, &(struct error){0}) != 0)
         return 0;
-    return machine_config_check(next, &call->err)
-               ? error_prefix(&call->err, "'%s' would no longer start", entry->machine.name)
-               : 0;
+    return machine_config_check(next, &call->err);
 }
 
 static int api_set_check(struct api_call *call, const struct machine_entry *entry,

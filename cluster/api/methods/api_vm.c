@@ -524,7 +524,7 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
         own_disks_holder_is_replaced(&call->view, owner))
         return error_set(&call->err, EBUSY, "host '%s' holds the disks for '%s', but %s", from,
                          name,
-                         holder->status.fenced ? "the host is dead"
+                         holder->status.fenced ? "that host is dead"
                                                : "the machine must be started once to verify them");
     return 0;
 }
@@ -556,7 +556,7 @@ static int api_vm_ask_placement(struct api_call *call, const struct machine_entr
         r = error_set(&call->err, EBUSY, "cannot migrate '%s' to host '%s': %s",
                       entry->machine.name, to, verdict.text);
     } else if (!to && !decision.host) {
-        r = error_set(&call->err, EBUSY, "cannot migrate '%s': %s", entry->machine.name,
+        r = error_set(&call->err, EBUSY, "cannot migrate '%s' because %s", entry->machine.name,
                       placement_summary(&decision, summary, sizeof(summary)));
     }
     return r;

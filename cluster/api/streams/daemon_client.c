@@ -12,7 +12,7 @@ int daemon_client_connect(const struct runtime_dir *dir, int timeout_ms,
     int r = control_client_connect(client, path, timeout_ms, err);
     if (r == -ENOENT || r == -ECONNREFUSED)
         error_set(err, ENOENT,
-                  "ferryd isn't running on this host (no socket is listening in '%s'). To start "
+                  "ferryd isn't running on this host (no active socket in '%s'). To start "
                   "it, see `man ferryd`",
                   dir->path);
     return r;

@@ -30,7 +30,7 @@ static void etcd_create_take_answer(void *context, const struct etcd_result *res
     if (result->outcome == ETCD_DONE)
         awaited->answer = json_deep_copy(result->answer);
     else
-        error_set(awaited->err, EAGAIN, "etcd: %s", result->message);
+        error_set(awaited->err, EAGAIN, "cannot use etcd: %s", result->message);
     etcd_close(awaited->etcd);
 }
 
@@ -62,11 +62,11 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
 
 static int refuse_prefix(const struct etcd_file *file, struct error *err)
 {
-    return error_set(err, EEXIST,
-                     "etcd prefix '%s' already contains data. If it belongs to a cluster, join "
-                     "that cluster (run `ferry cluster token` on one of its hosts). Otherwise, use "
-                     "a different prefix or delete the keys: etcdctl del --prefix %s",
-                     file->prefix, file->prefix);
+    return error_set(
+        err, EEXIST,
+        "etcd prefix '%s' already contains data. Choose another prefix, or join the existing "
+        "cluster. If no cluster uses the data, you can delete it: etcdctl del --prefix %s",
+        file->prefix, file->prefix);
 }
 
 static int etcd_create_write_all(const struct etcd_file *file, const struct state_machine *machine,

@@ -206,7 +206,7 @@ int store_link_next(struct store_link *link, struct store_route *route, uint64_t
             store_link_close(link);
             return error_set(err, EBADMSG,
                              "the response from %s is corrupt or from a different ferry version. "
-                             "Check that this address reaches a store member from this host",
+                             "Check that the address belongs to a store member",
                              link->address);
         }
         if (length > 0) {

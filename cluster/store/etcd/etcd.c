@@ -380,7 +380,8 @@ static void take_failure(struct etcd_call *call, CURLcode code)
     if (call->too_long)
         snprintf(call->error, sizeof(call->error), "the response to %s exceeds %d MiB",
                  call->method, ANSWER_MAX >> 20);
-    message_format(message, sizeof(message), "%s: %s", etcd->options.endpoints[call->used],
+    message_format(message, sizeof(message), "the request to %s failed (%s)",
+                   etcd->options.endpoints[call->used],
                    call->error[0] ? call->error : curl_library.curl_easy_strerror(code));
     const struct etcd_result result = {.outcome = unsent ? ETCD_REFUSED : ETCD_UNKNOWN,
                                        .code = call->too_long ? ETCD_TOO_LONG : ETCD_UNAVAILABLE,
@@ -447,7 +448,7 @@ static void take_error(struct etcd_call *call, long status, const json_t *answer
         authenticate(etcd);
         return;
     }
-    message_format(message, sizeof(message), "%s: %s (status %ld)",
+    message_format(message, sizeof(message), "%s returned \"%s\" (HTTP %ld)",
                    etcd->options.endpoints[call->used], text ? text : "no reason given", status);
     bool refused = is_refusal(code);
     const struct etcd_result result = {

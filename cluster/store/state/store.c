@@ -35,8 +35,8 @@ const char *store_status_text(enum store_status status)
         [STORE_SLOW] = "the reader was too slow",
         [STORE_MEMBER_NOT_FOUND] = "member not found",
         [STORE_CHANGE_PENDING] = "another membership change is in progress",
-        [STORE_DENIED] = "permission denied. This operation requires the certificate of one of "
-                         "this cluster's member hosts",
+        [STORE_DENIED] = "permission denied. This operation requires a certificate from one of the "
+                         "cluster's member hosts",
         [STORE_NO_LEADER] = "no leader has been elected",
         [STORE_NO_CA] = "this cluster uses an external CA and doesn't issue certificates",
         [STORE_MEMBERS_ENOUGH] = "the store has reached its maximum number of members",
@@ -44,12 +44,11 @@ const char *store_status_text(enum store_status status)
                              "remove that host with `ferry cluster remove`",
         [STORE_NO_VOTERS] = "this cluster can't use a witness because its data is in etcd, which "
                             "has its own quorum",
-        [STORE_LAST_VOTER] = "no voters would remain because the other hosts are learners, client "
-                             "hosts or also leaving. Add another member first, or promote a "
+        [STORE_LAST_VOTER] = "no voters would remain. First add another member, or promote a "
                              "learner with `ferry cluster voter replace`",
         [STORE_TOO_FEW_VOTERS] =
             "the store would lose quorum because too many of the remaining voters are down. Start "
-            "or remove them first (see `ferry cluster store members`)",
+            "or remove those hosts first (see `ferry cluster store members`)",
         [STORE_LAST_MEMBER] = "no members would remain. Add another host as a member first",
     };
     if ((size_t)status < sizeof(texts) / sizeof(texts[0]) && texts[status])

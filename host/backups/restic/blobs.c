@@ -114,11 +114,11 @@ int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *s
 static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
-    return error_set(
-        err, EBADMSG,
-        "data/%s is corrupt. Take a new backup to repair it. If the storage is append-only, move "
-        "the file out of the repository and run: restic rebuild-index",
-        restic_id_format(&pack->id, name));
+    return error_set(err, EBADMSG,
+                     "found a corrupt file in the repository (data/%s). Take a new backup to "
+                     "replace the damaged data. If the storage is append-only, first move the file "
+                     "elsewhere and run: restic rebuild-index",
+                     restic_id_format(&pack->id, name));
 }
 
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,
@@ -183,7 +183,8 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     pthread_mutex_unlock(&blobs->lock);
     if (blob.pack == RESTIC_NEW_PACK)
         return error_set(err, EBADMSG,
-                         "blob %.8s is missing. To try to recover it, run: restic rebuild-index",
+                         "data block %.8s is missing from the repository. To try to recover the "
+                         "block, run: restic rebuild-index",
                          restic_id_format(id, name));
     // Compression can make a blob a little longer.
     if (blob.plain_length > limit ||

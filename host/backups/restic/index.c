@@ -113,7 +113,8 @@ static const struct restic_entry *index_find_pack(struct restic_index *index, st
     const struct restic_id id = scan_id(&in);
     const struct restic_entry *pack = index_search_pack(index, &id);
     if (!pack)
-        error_set(&index->damage, EBADMSG, "data/%s is missing", restic_id_format(&id, name));
+        error_set(&index->damage, EBADMSG, "a file is missing from the repository (data/%s)",
+                  restic_id_format(&id, name));
     return pack;
 }
 
@@ -140,7 +141,8 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
     }
     if (!pack || size <= pack->size)
         return 0;
-    error_set(&index->damage, EBADMSG, "data/%s is truncated", restic_id_format(&pack->id, name));
+    error_set(&index->damage, EBADMSG, "found a truncated file in the repository (data/%s)",
+              restic_id_format(&pack->id, name));
     while (index->is_for_writing && index->count > count_before)
         index_remove_last(index);
     return 0;

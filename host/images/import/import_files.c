@@ -170,10 +170,11 @@ static int import_files_verify(const struct import_files *files, const char *pat
     int r = digest_file(&(struct digest_request){.fd = fd, .checksum = &checksum}, digest,
                         files->report, err);
     return r == -EBADMSG
-               ? error_set(err, EBADMSG,
-                           "'%s' doesn't match its checksum in the manifest. Get a fresh "
-                           "copy or, if you edited the file on purpose, remove the .mf file",
-                           path)
+               ? error_set(
+                     err, EBADMSG,
+                     "'%s' doesn't match its checksum in the manifest. If you edited the file on "
+                     "purpose, remove the manifest (.mf). Otherwise, get a fresh copy",
+                     path)
                : r;
 }
 

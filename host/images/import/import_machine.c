@@ -40,11 +40,11 @@ static int import_check_raw(int fd, struct error *err)
     const enum image_format format = image_format_of(fd);
     return image_format_is_plain(format)
                ? 0
-               : error_set(
-                     err, EINVAL,
-                     "it's declared as raw but looks like %s. Correct the declared format or, if "
-                     "it really is raw, convert it with `qemu-img convert -f raw -O qcow2`",
-                     image_format_name(format));
+               : error_set(err, EINVAL,
+                           "the file is declared as raw but looks like %s. Correct the declared "
+                           "format. If the data really is raw, convert it with `qemu-img convert "
+                           "-f raw -O qcow2`",
+                           image_format_name(format));
 }
 
 int import_disk(struct import_files *files, const char *path, bool is_raw,

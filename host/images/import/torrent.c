@@ -78,7 +78,7 @@ static int torrent_list_files(struct torrent *t, struct error *err)
                ? r
                : error_set(
                      err, EINVAL,
-                     "aria2c can't read the torrent: it's either corrupt or BitTorrent v2-only");
+                     "aria2c can't read the torrent, which is corrupt or requires BitTorrent v2");
 }
 
 // ---- the download ----
@@ -105,7 +105,7 @@ static int torrent_explain(int status, struct error *err)
         return error_set(err, EFBIG, "aria2c wrote more data than the torrent specifies");
     if (status == ARIA_DISK_FULL)
         return error_set(err, ENOSPC,
-                         "out of disk space. Free some with `ferry prune images`, or use a "
+                         "out of disk space. Run `ferry prune images` to free up space, or use a "
                          "different --image-dir");
     if (status == ARIA_TIMEOUT || status == ARIA_UNFINISHED)
         return error_set(

@@ -40,7 +40,7 @@ int vagrant_box_read(struct appliance *a, const char *text, size_t length, struc
         return 0;
     if (!json_list_has(x86, json_field_text(box, "architecture")))
         return error_set(err, ENOTSUP,
-                         "unsupported box architecture '%.20s': ferry only runs x86 guests",
+                         "the box is built for '%.20s', but ferry only runs x86 guests",
                          json_field_text(box, "architecture"));
     if (strcmp(provider, "libvirt") != 0 && strcmp(provider, "qemu") != 0)
         return 0;

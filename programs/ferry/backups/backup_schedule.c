@@ -121,7 +121,8 @@ static void schedule_back_up(struct schedule_walk *walk, const struct schedule_d
         backups_print_made(summary, o.common.format);
         return;
     }
-    schedule_report(walk, duty->name, err.message);
+    error_prefix(&err, "cannot back up '%s'", duty->name);
+    schedule_report(walk, "", err.message);
 }
 
 static void schedule_note_rule(struct schedule_walk *walk, const struct schedule_duty *duty)
@@ -160,8 +161,8 @@ static void schedule_remove_old(struct schedule_walk *walk, const char *location
     if (!json_object_size(rules))
         return;
     if (!backup_may_retry(&walk->retention, schedule_now_ms())) {
-        schedule_report(walk, location,
-                        json_field_text(json_object_get(histories, location), "failure"));
+        const char *failure = json_field_text(json_object_get(histories, location), "failure");
+        schedule_report(walk, strstr(failure, location) ? "" : location, failure);
         return;
     }
     if (backups_find_target(walk->options, location, &target, &err) ||

@@ -74,9 +74,10 @@ static int trial_await_boot(struct boot_trial *trial, struct error *err)
         if (has_stopped || clock_monotonic_ns() > deadline)
             return error_set(
                 err, ETIMEDOUT,
-                "the backup is intact, but the boot test failed: %s before the guest printed '%s' "
+                "the backup is intact but may not be bootable: %s before the guest printed '%s' "
                 "or started its agent.%s The console output ended with \"%s\"",
-                has_stopped ? "the machine stopped" : "it timed out (see --timeout)", trial->text,
+                has_stopped ? "the machine stopped" : "the test timed out (see --timeout)",
+                trial->text,
                 trial->options->expect ? "" : " To wait for different text, use --expect.",
                 trial->tail + strspn(trial->tail, " "));
     }

@@ -252,7 +252,9 @@ int backups_cluster_make(const struct backup_options *o, const char *location, c
     if (json_object_get(end, "summary"))
         backups_print_made(json_object_get(end, "summary"), o->common.format);
     const char *failure = json_field_text(end, "failure");
-    return failure[0] ? error_set(err, EIO, "%s: %s", name, failure) : 0;
+    if (failure[0] && json_object_get(end, "summary"))
+        return error_set(err, EIO, "%s", failure);
+    return failure[0] ? error_set(err, EIO, "cannot back up '%s': %s", name, failure) : 0;
 }
 
 int backups_cluster_list(const struct backup_options *o, const char *machine, const char *location,

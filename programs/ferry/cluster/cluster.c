@@ -340,9 +340,9 @@ static int cluster_check_rest(void *opaque, const json_t *list, struct error *er
     emptying->still = emptying->stuck == emptying->left ? emptying->still + 1 : 0;
     if (!emptying->left)
         return 0;
-    error_set(err, EBUSY, "%u machine%s on '%s' %s", emptying->left,
+    error_set(err, EBUSY, "%u machine%s on '%s'%s", emptying->left,
               emptying->left == 1 ? " is still" : "s are still", emptying->host,
-              emptying->still < STUCK_POLLS ? "after the timeout" : "and can't be migrated");
+              emptying->still < STUCK_POLLS ? "" : " and can't be migrated");
     if (!emptying->still)
         return 1;
     return emptying->still < STUCK_POLLS ? DAEMON_POLL : -EBUSY;
@@ -373,7 +373,8 @@ static int await_empty(const struct drain_options *o, const char *host, struct e
     if (r)
         print_rest(&emptying);
     json_decref(emptying.last);
-    return r == -ETIMEDOUT ? error_prefix(err, "stopped waiting for host '%s' to drain", host) : r;
+    return r == -ETIMEDOUT ? error_prefix(err, "timed out waiting for host '%s' to drain", host)
+                           : r;
 }
 
 // The drain's operation names the machines that have left the host by a reboot.

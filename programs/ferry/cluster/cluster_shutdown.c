@@ -83,8 +83,8 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
         return 0;
     return error_set(
         err, ESTALE,
-        "shutting down would lose data, because these machines are still using deleted disks: %s. "
-        "Save each machine with `ferry backup`, then stop it with `ferry kill`",
+        "shutting down would lose data because the following machines are still using deleted "
+        "disks: %s. Back up each one with `ferry backup`, then stop it with `ferry kill`",
         names);
 }
 

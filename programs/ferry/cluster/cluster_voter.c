@@ -42,11 +42,10 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
         if ((!json_list_has(awaited->add, name) || now) &&
             (!json_list_has(awaited->remove, name) || (!now && !leaving)))
             continue;
-        error_set(
-            err, EAGAIN,
-            "the role change for '%s' is continuing in the background and can't finish until any "
-            "new voter is online and in sync. To check progress, run: ferry cluster status",
-            name);
+        error_set(err, EAGAIN,
+                  "the role change for host '%s' will finish in the background once all new voters "
+                  "are online and in sync. To check progress, run: ferry cluster status",
+                  name);
         return DAEMON_POLL; // the roles are in Raft's configuration
     }
     return 0;

@@ -248,7 +248,8 @@ static void vm_complete_error(const struct vm_options *o, const char *name, stru
     while ((gap = strstr(ending, MESSAGE_GAP)))
         ending = gap + strspn(gap, MESSAGE_GAP " ");
     if (*ending && strstr(whole, ending))
-        error_set(err, err->code, "migration failed: %s", whole);
+        error_set(err, err->code, "%s%s",
+                  strstr(whole, "the migration: ") ? "" : "migration failed: ", whole);
 }
 
 // Adds where the machine is to the error of a migration that was aborted, or is still queued.
@@ -266,13 +267,17 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
     if (cause.code == EIO && strcmp(place, to) == 0)
         return; // it has arrived without its memory
     const char *state = output_text_of(machine, "state");
-    if (cause.code == EIO && strcmp(state, "running") == 0)
-        error_set(err, ECANCELED, "%s; '%s' is still running on '%s'", cause.message, name, place);
+    if (cause.code == EIO && strstr(cause.message, "run: ")) // a command to copy must come last
+        error_set(err, ECANCELED, "'%s' is still %s on '%s' because %s", name, state, place,
+                  cause.message);
+    else if (cause.code == EIO && strcmp(state, "running") == 0)
+        error_set(err, ECANCELED, "%s. Machine '%s' is still running on '%s'", cause.message, name,
+                  place);
     else if (cause.code == EIO)
         error_set(err, ECANCELED, "%s. Machine '%s' remains %s on '%s'", cause.message, name, state,
                   place);
     else if (waits[0])
-        error_set(err, cause.code, "the machine is %s on '%s', waiting %s", state, place, waits);
+        error_set(err, cause.code, "it's %s on '%s' and waiting %s", state, place, waits);
 }
 
 // A stopped machine reports no progress, so its record has to tell.
@@ -307,7 +312,7 @@ static int vm_await_migration(const struct vm_options *o, const char *name, cons
     if (r == -EIO || r == -ETIMEDOUT)
         vm_explain_migration(o, name, output_text_of(result, "to"), err);
     if (r == -ETIMEDOUT)
-        error_prefix(err, "'%s' is still migrating to '%s'", name,
+        error_prefix(err, "'%s' hasn't reached '%s' yet", name,
                      o->host ? o->host : output_text_of(result, "to"));
     return r ? -err->code : 0;
 }

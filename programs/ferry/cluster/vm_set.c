@@ -227,7 +227,7 @@ static int vm_set_resize(struct vm_change *change, const struct device_edit *edi
         json_object_set_new(params, edit->resize == RESIZE_BY ? "increase" : "size",
                             json_integer((json_int_t)edit->size));
     if (vm_set_call(change, "vm.device.resize", params, &result, err) != 0)
-        return error_prefix(err, "cannot resize %s", edit->id);
+        return dry_run ? -err->code : error_prefix(err, "cannot resize %s", edit->id);
     if (!dry_run)
         set_report_size(change->report, vm_set_effect_of(result), edit->id,
                         output_number_of(result, "size_bytes"));
@@ -329,9 +329,8 @@ int vm_set(const char *name, void *options, struct error *err)
     struct vm_change change = {.set = o, .name = name, .rest = *o, .report = report};
     r = vm_set_apply(&change, err);
     set_report_print(report, name, change.running, o->common.format);
-    if (r)
-        error_prefix(err, "cannot %s '%s'",
-                     json_array_size(report) ? "apply all changes to" : "change", name);
+    if (r && json_array_size(report))
+        error_prefix(err, "cannot apply all changes to '%s'", name);
     // This is only a warning, because the files may still arrive before the next start.
     struct error why = {0};
     const bool has_files = change.rest.added.disk_count || o->added.kernel || o->added.initrd;

@@ -260,8 +260,8 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
         return error_set(
             err, ENOTSUP,
             "cannot move a cluster machine's disks. To change hosts, use `ferry migrate NAME HOST "
-            "--offline`. Changing pools deletes the machine's snapshots. To do so, stop and back "
-            "up the machine, then run `ferry rm NAME --keep-disks` and `ferry vm backup restore "
+            "--offline`. To change pools, stop and back up the machine, remove it with `ferry rm "
+            "NAME --keep-disks` (which deletes its snapshots), then run `ferry vm backup restore "
             "NAME --pool "
             "POOL --accept-settings`");
     if (!r)

@@ -71,9 +71,9 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
         return cluster_image_list(&o->common, err);
     // In other commands, the word after --cluster names another cluster.
     if (o->common.arguments[1])
-        return options_usage_error(
-            command, "expected only one image name. If you meant to select a remote cluster, set "
-                     "FERRY_CLUSTER, because --cluster takes no value here");
+        return options_usage_error(command,
+                                   "expected only one image name (--cluster takes no value in this "
+                                   "command). To select a remote cluster, set FERRY_CLUSTER");
     return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 

@@ -212,8 +212,8 @@ static int cli_net_create(const struct subcommand *command, void *values, struct
     if (!network_name_is_valid(name))
         return options_usage_error(
             command,
-            "invalid network name '%s': it can't be a reserved word such as 'user' or 'none', and "
-            "must be at most %d lowercase letters, digits or hyphens",
+            "invalid network name '%s': use up to %d lowercase letters, digits or hyphens, and "
+            "avoid reserved words such as 'user' and 'none'",
             name, NETWORK_NAME_LIMIT);
     if (o->in_cluster)
         return net_create_in_cluster(command, o, err);

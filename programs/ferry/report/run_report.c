@@ -177,12 +177,12 @@ int run_report_check_path(const char *path, struct error *err)
     struct stat st;
     if (lstat(path, &st) == 0 &&
         S_ISLNK(st.st_mode)) // such as /dev/stdout, which would be replaced
-        return error_set(err, EINVAL, "--report: '%s' is a symbolic link. Specify a regular file",
-                         path);
+        return error_set(err, EINVAL,
+                         "the --report path '%s' is a symbolic link. Specify a regular file", path);
     auto_free char *resolved = strncmp(path, "/proc/", 6) == 0 ? NULL : realpath(path, NULL);
     if (whole_file_check_kind(resolved ? resolved : path, "{", "report", err) ||
         whole_file_open(&file, path, err))
-        return error_prefix(err, "--report");
+        return error_prefix(err, "invalid --report path");
     whole_file_end(&file, -ECANCELED, err);
     return 0;
 }

@@ -420,6 +420,6 @@ int snapshots_read_name_or_file(const struct subcommand *command, const char *sn
     return options_usage_error(
         command,
         "invalid snapshot name '%s': expected up to %d lowercase letters, "
-        "digits, '-' and '_'. For a snapshot file, which contains no disks, use --file",
+        "digits, '-' and '_'. To use a snapshot file (without disks), pass --file",
         snapshot, NAME_LIMIT);
 }

@@ -78,7 +78,8 @@ static void plan_print_obstacles(const json_t *obstacles, const char *host)
     const json_t *obstacle;
     size_t i;
     if (json_array_size(obstacles))
-        fprintf(stderr, "%s reports:\n", host);
+        fprintf(stderr, "%s on the %s host:\n",
+                json_array_size(obstacles) == 1 ? "Problem" : "Problems", host);
     json_array_foreach (obstacles, i, obstacle)
         fprintf(stderr, "  - %s\n", output_text(obstacle));
 }
@@ -95,10 +96,10 @@ bool migration_plan_report(const json_t *plan, bool dry_run, int format)
     else if (dry_run && !is_refused)
         plan_print(plan);
     if (is_refused) {
-        fprintf(stderr, "ferry migrate: cannot migrate '%s' to %s. No changes were made.\n", name,
-                target);
-        plan_print_obstacles(here, "This host");
-        plan_print_obstacles(there, target);
+        fprintf(stderr, "ferry migrate: cannot migrate '%s' to host '%s'. No changes were made.\n",
+                name, target);
+        plan_print_obstacles(here, "source");
+        plan_print_obstacles(there, "destination");
         return false;
     }
     json_array_foreach (json_object_get(plan, "notes"), i, note)

@@ -39,7 +39,7 @@ says "once in an interval" 0 "" tick
 pass_days
 says "ferry ps shows their age" 0 "*BACKUP*db*2d00h ago*web*2d00h ago*" ferry ps --all
 mv "$nas" "$nas.away"
-says "the service fails without the repository" 1 "*web: *$nas*" tick
+says "the service fails without the repository" 1 "*cannot back up 'web': *$nas*" tick
 check "and makes no new one" test ! -e "$nas"
 says "the list has the failure" 0 "*(all)*web: *$nas*" ferry backup schedule list
 mv "$nas.away" "$nas"

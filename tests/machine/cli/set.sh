@@ -21,7 +21,7 @@ says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" f
 says "CPU time" 0 "web: CPU time: effective now" ferry set web --cpu-weight 200 --cpu-cap 50%
 check "applies" has web '.cpu_time.weight == 200'
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
-    says "settings that the machine refuses" 1 "*'web': *pinned to host CPU 255*" ferry set web --cpus 3 --cpu-affinity 255
+    says "settings that the machine refuses" 1 "ferry set: *pinned to host CPU 255*" ferry set web --cpus 3 --cpu-affinity 255
     check "aren't saved" jq -e '.cpus == 2' "$FERRY_RUNTIME_DIR/.machines/web/description.json"
 fi
 says "a disk" 0 "web: disk1 added: effective now*created $work/second for disk1*/dev/disk/by-id/virtio-disk1" ferry set web --disk "$work/second,size=2M"
@@ -82,9 +82,9 @@ says "a card that would lose them is refused" 1 "*tcp=9090:90*--unpublish*" ferr
 says "a card that isn't there" 1 "*device 'net3' not found*" ferry set web --net net3=user
 says "removing the NIC warns about its ports" 0 "*warning: *9090->90/tcp*warning: *ferry ssh*" ferry set web --remove net0
 
-says "a device that isn't there" 1 "*'web': device 'disk7' not found. Available devices: disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
+says "a device that isn't there" 1 "ferry set: device 'disk7' not found. Available devices: disk0" ferry set web --remove disk7 --disk "$work/third,size=1M"
 check "changes nothing" [ ! -e "$work/third" ]
-says "too little memory" 1 "*'web': *16 MiB*" ferry set web --memory 1M
+says "too little memory" 1 "ferry set: *16 MiB*" ferry set web --memory 1M
 check "changes nothing either" has web '.memory == 50331648'
 says "an ID isn't mistaken for a new file" 1 "*device 'disk5' not found*" ferry set web --disk disk5,size=1M
 says "nor is a guest's device name" 2 "*such as disk0*" ferry set web --disk vda,size=2M
@@ -95,11 +95,11 @@ says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web -
 require "a disk grows after a snapshot" eval 'ferry snapshot web small && ferry set web --disk-size +1M'
 says "a restore says that it undoes that" 0 "*disk0 reverted to its previous size of 1 MiB*" ferry restore web small --yes
 says "a size needs a unit" 2 "*missing a unit*" ferry set web --disk-size +1024
-says "a disk doesn't shrink" 1 "*cannot change 'web'*" ferry set web --disk-size 512K --cpus 4
+says "a disk doesn't shrink" 1 "ferry set: '*' can't be shrunk*" ferry set web --disk-size 512K --cpus 4
 check "and the rest of that command isn't applied" has web '.cpus == 2'
 ferry create "$GUEST" --name sleeper --disk "$work/busy,size=1M" >/dev/null
 run rival idle --disk "$work/busy" >/dev/null
-says "a disk that another machine is using doesn't grow" 1 "*cannot change 'sleeper'*in use*" ferry set sleeper --disk-size 2M --cpus 2
+says "a disk that another machine is using doesn't grow" 1 "ferry set: *busy*in use*" ferry set sleeper --disk-size 2M --cpus 2
 check "and nothing else is saved" has sleeper '.cpus == 1'
 says "a failure undoes a live limit" 1 "*in use*" ferry set holder --disk disk0,iops=5 --disk "$work/busy"
 check "in the running machine" has holder '.disks[0].limits == null'

@@ -67,7 +67,7 @@ rm one
 says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*only copy*ferry disk export web/disk2*" ferry why web --interval 10ms
 says "it isn't unplugged" 1 "*data on disk2 would be lost*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
-says "nor dropped by a restart" 1 "*'web': one of its disk files was deleted*would lose*left running*" ferry restart web --timeout 0
+says "nor dropped by a restart" 1 "*'web' would lose data*disk files was deleted*left running*" ferry restart web --timeout 0
 says "nor dropped by a restore" 1 "*would lose disk*isn't in the snapshot*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data on disk2 was lost*" ferry kill web
 

@@ -27,7 +27,7 @@ require "a machine runs" ferry run -d --name web --kernel "$work/kernel" --appen
 # ---- being sent ----
 require "it's being sent" send_slowly
 says "ps shows the target" 0 "*running (migrating to b)*" ferry ps
-rejects_changes "during the copy" "*'web' is migrating to b*"
+rejects_changes "during the copy" "*'web' is migrating to host 'b'*"
 check "the guest can be paused" ferry pause web
 check "and resumed" ferry resume web
 says "the target can't be forced to start it" 1 "*still migrating to this host*" at b ferry start --force web
@@ -41,8 +41,8 @@ require "the target cleans up" await is_located b web ""
 ferry kill web >/dev/null
 require "it's being sent offline" send_slowly --offline
 says "ps still shows it as stopped" 0 "*stopped (migrating to b)*" ferry ps -a
-rejects_changes "during an offline copy" "*'web' is migrating to b*"
-says "its guest can't be forced to boot" 1 "*'web' is migrating to b*" ferry resume --force web
+rejects_changes "during an offline copy" "*'web' is migrating to host 'b'*"
+says "its guest can't be forced to boot" 1 "*'web' is migrating to host 'b'*" ferry resume --force web
 ferry migrate web --cancel
 await is_at a web ended
 require "the target cleans up" await is_located b web ""
@@ -57,10 +57,10 @@ ferry start web >/dev/null
 require "it migrates" move web b
 rm -r "$work/a/web" # as a reboot does
 says "ps shows where it went after a reboot" 0 "*web *migrated to b*" ferry ps -a
-rejects_changes "after the migration" "*'web' was migrated to b*"
+rejects_changes "after the migration" "*'web' was migrated to host 'b'*"
 for words in "logs web" "migrate web --status" "wait web" "console web" "stats web" "why web" "kill web"; do
     # shellcheck disable=SC2086 # several words
-    says "'ferry $words' names the new host" 1 "*'web' was migrated to b*" ferry $words
+    says "'ferry $words' names the new host" 1 "*'web' was migrated to host 'b'*" ferry $words
 done
 says "its name is still taken" 1 "*old copy*" ferry run -d --name web --kernel "$GUEST"
 echo damaged >"$work/kernel"

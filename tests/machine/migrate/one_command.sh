@@ -72,9 +72,9 @@ check "its port is open" await eval 'on b ss -ltn | grep -q :8080'
 # shellcheck disable=SC2086 # a list
 wait $followers
 for command in logs console; do
-    check "ferry $command says where it went" grep -q "'all' was migrated to b" "$work/$command"
+    check "ferry $command says where it went" grep -q "'all' was migrated to host 'b'" "$work/$command"
 done
-says "so does ferry wait, and reports no end" 1 "*'all' was migrated to b*" ferry wait all
+says "so does ferry wait, and reports no end" 1 "*'all' was migrated to host 'b'*" ferry wait all
 says "the plan for its return names the old copy" 0 "*replace the old copy at $work/local/disk*" on b ferry migrate all a --dry-run
 require "it comes back" on b ferry migrate all a --downtime 10s
 check "with the same settings" is_same_on a
@@ -108,7 +108,7 @@ says "the options also count for the next start" 0 "t0 lan tcp=9081:80 $work/loc
     query b shop '[.nets[0].interface, .nets[1].network, .nets[2].forward[], .vsock.socket] | join(" ")'
 
 run small idle --net user >/dev/null
-says "the target's processor is compared" 1 "*b reports:*needs a cold boot*" ferry migrate small b --dry-run \
+says "the target's processor is compared" 1 "*host 'b'*on the destination host:*needs a cold boot*" ferry migrate small b --dry-run \
     --ferry-path "head -n 1 | jq -c '(.preview.cpuid[] | select(.[0] == 0))[4] = 1094795585' | ferry"
 ferry migrate small b --bandwidth 1K --detach >/dev/null 2>&1
 says "settings can't change during a migration" 1 "*is migrating*" ferry set small --cpus 2

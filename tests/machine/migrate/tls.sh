@@ -159,5 +159,5 @@ receive a --token-file "$work/token"
 says "a receiver requires the token in its file" 1 "*token*" at b ferry migrate hidden "$place" --token wrong
 check "and accepts that token" at b ferry migrate hidden "$place" --token "$(cat "$work/token")"
 check "without printing it" not grep -qFf "$work/token" "$heard"
-says "an empty token file is rejected" 2 "*--token-file*empty*" at a ferry receive --listen tcp://127.0.0.1:0 --token-file /dev/null
+says "an empty token file is rejected" 2 "*first line of '/dev/null' is empty*" at a ferry receive --listen tcp://127.0.0.1:0 --token-file /dev/null
 finish

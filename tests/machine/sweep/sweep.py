@@ -462,7 +462,7 @@ class Rename(Command):
         return names == ["shop"]
 
     def check_failure(self, result):
-        if self.is_done() and "cannot rename 'db'" in result.errors:
+        if self.is_done() and "rename: cannot rename" in result.errors:
             raise Wrong("the machine was renamed, but the message denies it")
 
     def check_end(self):
