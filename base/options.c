@@ -424,17 +424,12 @@ static int options_reject_misread(const struct subcommand *command, char **argv)
 }
 
 // Puts the option's name into the sentence if possible: "invalid size '3x' for --memory".
-static int options_reject(const struct subcommand *command, const char *name, const char *value,
-                          const char *why)
+static int options_reject(const struct subcommand *command, const char *name, const char *why)
 {
     int end = 0;
     (void)sscanf(why, "invalid %*[^':]'%*[^']'%n", &end);
-    (void)sscanf(why, "%*[a-z] '%*[^']'%n", &end); // "size '0' is out of range"
-    if (end)
-        return options_usage_error(command, "%.*s for --%s%s", end, why, name, why + end);
-    if (strchr(value, '/') && strstr(why, value)) // the path identifies the option
-        return options_usage_error(command, "%s", why);
-    return options_usage_error(command, "--%s: %s", name, why);
+    return end ? options_usage_error(command, "%.*s for --%s%s", end, why, name, why + end)
+               : options_usage_error(command, "--%s: %s", name, why);
 }
 
 // Prints the error that getopt found in argv[optind - 1], or in the letter optopt.
@@ -646,7 +641,7 @@ static int options_read(const struct subcommand *command, int argc, char **argv,
         if (!texts[row])
             return options_usage_error(command, "--%s: out of memory", option->name);
         if (options_set(values, option, texts[row], &err) != 0)
-            return options_reject(command, option->name, texts[row], err.message);
+            return options_reject(command, option->name, err.message);
     }
     // In `ferry run debian -- $EMPTY`, the machine must not start without its command.
     if (first && optind == argc && word && strcmp(word, "--") == 0)

@@ -121,8 +121,6 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
     char reason[MIGRATE_TEXT_LIMIT];
     if (type == MIGRATE_REFUSE || type == MIGRATE_ABORT || type == MIGRATE_NOT_STARTED) {
         source_read_reason(frame, reason, sizeof(reason));
-        if (strstr(reason, "on the destination")) // already says where it failed
-            return error_set(err, ECONNREFUSED, "%s", reason);
         return error_set(err, ECONNREFUSED, "the destination rejected the migration: %s", reason);
     }
     return error_set(err, EPROTO, "the destination sent %s (expected %s)", migrate_frame_name(type),

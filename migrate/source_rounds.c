@@ -343,9 +343,7 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
                      timed_out ? "timed out: " : "",
                      s->params.bandwidth ? "--bandwidth allows" : "the network can transfer it",
                      c->expected_downtime_ns / NSEC_PER_MSEC,
-                     !s->params.bandwidth                              ? ""
-                     : c->throttle_limit < CONVERGENCE_STRONG_THROTTLE ? "--bandwidth, "
-                                                                       : "--bandwidth or ",
+                     s->params.bandwidth ? "--bandwidth or " : "",
                      c->throttle_limit < CONVERGENCE_STRONG_THROTTLE ? "--throttle or " : "",
                      timed_out ? ", or use --on-timeout force" : "");
 }

@@ -52,13 +52,6 @@ void migration_abort(struct migration_record *migration, const char *reason)
 
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
-    static const char rejected[] = "the destination rejected the migration: ";
-    if (strncmp(migration->reason, rejected, strlen(rejected)) == 0) {
-        message_format(text, size, "%s '%s' rejected the migration: %s",
-                       strchr(migration->target, ':') ? "cluster" : "host", migration->target,
-                       migration->reason + strlen(rejected));
-        return;
-    }
     message_format(text, size, "migration to '%s' failed: %s", migration->target,
                    migration->reason[0] ? migration->reason : "see the ferryd log on its host");
 }

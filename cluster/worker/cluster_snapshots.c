@@ -509,8 +509,8 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
         r = snapshot_op_read_config(json_object_get(op->request, "next"), &next, err);
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
-    if (!r && snapshot_op_try_restore(op, &next, restored, err) != 0)
-        r = -err->code;
+    if (!r)
+        r = snapshot_op_try_restore(op, &next, restored, err);
     // Volumes that aren't files may only be made at the start.
     for (unsigned i = next.disk_count; !r && i-- > 0;)
         if (!managed_disk_is_file(&(struct disk_config){.path = next.disks[i].path}) &&

@@ -276,7 +276,7 @@ static int rclone_describe_s3(struct program_environment *environment,
     // Only the target's own key is used, and never other credentials that this host may have.
     if (!backup_target_get(target, "AWS_SECRET_ACCESS_KEY", key, sizeof(key)))
         return error_set(err, EACCES,
-                         "missing S3 credentials for the repository. Set AWS_ACCESS_KEY_ID and "
+                         "missing S3 credentials. Set AWS_ACCESS_KEY_ID and "
                          "AWS_SECRET_ACCESS_KEY");
     snprintf(remote, PATH_MAX, ":s3:%s", end + (*end != 0));
     environment_add(environment, "RCLONE_S3_PROVIDER=%s", is_amazon ? "AWS" : "Other");
@@ -374,8 +374,7 @@ static int rclone_await_port(struct backup_route *route, struct error *err)
         // The reason is the last line, so cut off the unused part of the log, a memfd.
         (void)!ftruncate(route->rclone_log, lseek(route->rclone_log, 0, SEEK_CUR));
         program_read_reason(route->rclone_log, reason, sizeof(reason));
-        return error_set(err, EIO, "rclone failed to open the repository: \"%s\"%s", reason,
-                         rclone_advise(reason));
+        return error_set(err, EIO, "rclone failed with \"%s\"%s", reason, rclone_advise(reason));
     } while (retry_pause(&retry));
     return error_set(err, ETIMEDOUT, "timed out after %d seconds waiting for rclone to connect",
                      RCLONE_START_SECONDS);
@@ -443,13 +442,8 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
         route->rclone && cause.code == EIO
             ? programs_cut_line(programs_read_log(route->rclone_log, "", log), "ERROR : ")
             : NULL;
-    // The location replaces the first "the repository", or goes in front if there is none.
-    const char *location = route->target->location, *at = strstr(cause.message, "the repository");
-    if (at)
-        error_set(err, cause.code, "%.*srepository '%s'%s", (int)(at - cause.message),
-                  cause.message, location, at + strlen("the repository"));
-    else
-        error_set(err, cause.code, "cannot use repository '%s': %s", location, cause.message);
+    error_set(err, cause.code, "cannot use repository '%s': %s", route->target->location,
+              cause.message);
     if (line && strstr(line, DEAD_PROXY))
         return error_set(err, cause.code, "%s: " REDIRECTED, err->message);
     return line ? error_set(err, cause.code, "%s. rclone reported \"%s\"", err->message, line)
@@ -487,14 +481,12 @@ static int restic_explain_failure(const char *command, int status, int log, cons
     const char *holder = programs_cut_line(text, "is already locked ");
     char pid[11], host[65];
     if (holder && sscanf(holder, "%*[^P]PID %10s on %64s", pid, host) == 2)
-        return error_set(err, EBUSY,
-                         "the repository is locked by process %s on host '%s'. " RESTIC_LOCK_ADVICE,
+        return error_set(err, EBUSY, "it's locked by process %s on host '%s'. " RESTIC_LOCK_ADVICE,
                          pid, host);
     if (holder)
-        return error_set(err, EBUSY,
-                         "the repository is locked by another process. " RESTIC_LOCK_ADVICE);
+        return error_set(err, EBUSY, "it's locked by another process. " RESTIC_LOCK_ADVICE);
     if (strstr(text, DEAD_PROXY))
-        return error_set(err, EIO, "restic %s failed on the repository: " REDIRECTED, command);
+        return error_set(err, EIO, "restic %s failed because " REDIRECTED, command);
     if (restic_lacks_memory(log))
         return error_set(
             err, ENOMEM,
@@ -507,7 +499,7 @@ static int restic_explain_failure(const char *command, int status, int log, cons
             "restic %s was killed, possibly because the host ran out of memory. Check dmesg",
             command);
     const char *reason = programs_cut_line(text, "Fatal: ");
-    return error_set(err, EIO, "restic %s failed on the repository: \"%s\"", command,
+    return error_set(err, EIO, "restic %s failed with \"%s\"", command,
                      reason  ? reason
                      : *text ? programs_cut_line(text, "")
                              : "unknown error");

@@ -380,7 +380,7 @@ int repository_list(struct repository *repository, const char *machine, json_t *
     *list = json_array();
     json_array_foreach (json_object_get(answer, "snapshots"), i, entry)
         if (repository_insert_by_time(*list, repository_check_summary(entry)) != 0)
-            r = error_set(err, EBADMSG, "found an invalid file in the repository (snapshots/%.64s)",
+            r = error_set(err, EBADMSG, "file 'snapshots/%.64s' is invalid",
                           json_field_text(entry, "id"));
     return r ? backup_route_explain(&repository->route, err) : 0;
 }

@@ -177,8 +177,7 @@ static int sftp_explain_failure(char *log, struct error *err)
             snprintf(reason, sizeof(reason), "%s", line);
     }
     printable_make(reason, strlen(reason), false);
-    return error_set(err, EACCES, "non-interactive SSH login failed for the repository: \"%s\"",
-                     reason);
+    return error_set(err, EACCES, "non-interactive SSH login failed with \"%s\"", reason);
 }
 
 static int sftp_log_in(struct sftp_login *login, const char *destination, const char *config,

@@ -8,7 +8,7 @@
 
 #define WOULD_DESTROY(WHAT)                                                                        \
     "writing to '%s' would corrupt " WHAT " '%s', which uses it as a backing file. Attach the "    \
-                                          "file read-only with ',ro', use a copy, or "
+    "file read-only with ',ro', use a copy, or "
 
 bool inventory_needs_base(const char *path, const char *base)
 {

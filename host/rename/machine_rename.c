@@ -203,7 +203,7 @@ static int rename_perform(struct renaming *n, struct error *err)
     __attribute__((unused)) auto_close int restart = restart_lock_take(n->runtime_dir, name);
     if (n->dir && (runtime_dir_may_run(n->dir, name) ||
                    supervisor_is_restarting(n->dir, n->runtime_dir, name)))
-        return error_set(err, EBUSY, "'%s' is running. Stop it first: ferry stop %s", name, name);
+        return error_set(err, EBUSY, "the machine is running. Stop it first: ferry stop %s", name);
     int r = saved_machine_read(n->runtime_dir, name, &config, err);
     if (!r)
         r = snapshot_restore_recover(SNAPSHOTS_OF(n->runtime_dir, name), err);
@@ -233,7 +233,7 @@ int machine_rename(const struct runtime_dir *dir, const char *runtime_dir, const
             err,
             "the machine was renamed to '%s', but cleanup failed (retry with `ferry rename %s %s`)",
             to, from, to);
-    return r ? error_prefix(err, "cannot rename the machine") : 0;
+    return r ? error_prefix(err, "cannot rename '%s'", from) : 0;
 }
 
 // The processes of the previous migration may hold their locks for a moment longer.

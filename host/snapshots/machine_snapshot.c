@@ -1,7 +1,6 @@
 #include "host/snapshots/machine_snapshot.h"
 
 #include <errno.h>
-#include <string.h>
 
 #include "base/cleanup.h"
 #include "base/json_fields.h"
@@ -114,11 +113,6 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
     if (home->is_running)
         trial.predecessor = home->running ? home->running : &restore->before;
     const int r = snapshot_restore_try(restore, &trial, &why);
-    // A suggested command must stay at the end.
-    const char *advice = r && strstr(why.message, ", run") ? strstr(why.message, ". To ") : NULL;
-    if (advice)
-        return error_set(err, -r, "%.*s. Nothing was changed%s", (int)(advice - why.message),
-                         why.message, advice);
     if (r && !restore->has_memory)
         return error_set(err, -r, "cannot start the machine: %s. Nothing was changed", why.message);
     if (r)

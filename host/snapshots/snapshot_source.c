@@ -114,10 +114,6 @@ int snapshot_source_copy_file(const struct snapshot_source *source, const char *
     if (r)
         return r;
     r = snapshots_write_file(&file, to, json_field_number(entry, "changed_ns"), err);
-    // The name of a temporary copy next to the original would only confuse.
-    if ((r == -ENOSPC || r == -EIO || r == -ELOOP) && strncmp(to, path, strlen(path)) == 0)
-        return error_set_errno(err, -r, "cannot extract '%s' from snapshot '%s'", path,
-                               source->name);
     return source_explain(source, path, r, err);
 }
 

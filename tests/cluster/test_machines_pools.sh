@@ -109,7 +109,7 @@ on 1 vm set still --any-host >"$work/output" 2>&1
 on 1 cluster api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
 check "it needs --offline to migrate" refuses "isn't running.*--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
-check "which fails if a file is in the way" refuses "'still.img' .*exists.*Rename that file.*'still' remains .* on 'h2'" \
+check "which fails if a file is in the way" refuses "'still' is still .* on 'h2' because .*'still.img' .*exists.*Rename that file" \
     on 1 vm migrate still --offline --to h1 --wait
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"

@@ -145,7 +145,7 @@ moves_have_finished() {
 }
 check "the migrations end when they answer" await moves_have_finished
 wait "$waiter"
-check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|migration to .* failed\|rejected the migration" "$work/waited"
+check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|migration to .* failed" "$work/waited"
 
 on 1 cluster drain h1 --wait >"$work/drained" 2>&1
 check "a drain that can't empty its host ends with an error" test $? = 1

@@ -835,9 +835,8 @@ int helper_user_net_start(const struct helper_user_net_options *o, int *socket, 
     r = helper_start(&request, socket, err);
     if (r == 0 && o->at_once) {
         r = helper_await_connection(*socket, 2 * START_LIMIT_MS, err);
-        if (r < 0) {
+        if (r < 0)
             close(*socket);
-        }
     }
     return r;
 }

@@ -62,11 +62,11 @@ int etcd_run_txn(const struct etcd_file *file, const struct store_txn *txn, bool
 
 static int refuse_prefix(const struct etcd_file *file, struct error *err)
 {
-    return error_set(
-        err, EEXIST,
-        "etcd prefix '%s' already contains data. Choose another prefix, or join the existing "
-        "cluster. If no cluster uses the data, you can delete it: etcdctl del --prefix %s",
-        file->prefix, file->prefix);
+    return error_set(err, EEXIST,
+                     "etcd prefix '%s' already contains data. Choose another prefix, or join the "
+                     "existing cluster (run `ferry cluster token` on one of its hosts). If no "
+                     "cluster uses the data, you can delete it: etcdctl del --prefix %s",
+                     file->prefix, file->prefix);
 }
 
 static int etcd_create_write_all(const struct etcd_file *file, const struct state_machine *machine,

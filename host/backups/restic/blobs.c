@@ -115,9 +115,9 @@ static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
     return error_set(err, EBADMSG,
-                     "found a corrupt file in the repository (data/%s). Take a new backup to "
+                     "file 'data/%s' is corrupt. Take a new backup to "
                      "replace the damaged data. If the storage is append-only, first move the file "
-                     "elsewhere and run: restic rebuild-index",
+                     "out of the repository and run: restic rebuild-index",
                      restic_id_format(&pack->id, name));
 }
 
@@ -183,7 +183,7 @@ int restic_blobs_load(struct restic_blobs *blobs, struct restic_session *session
     pthread_mutex_unlock(&blobs->lock);
     if (blob.pack == RESTIC_NEW_PACK)
         return error_set(err, EBADMSG,
-                         "data block %.8s is missing from the repository. To try to recover the "
+                         "data block %.8s is missing. To try to recover the "
                          "block, run: restic rebuild-index",
                          restic_id_format(id, name));
     // Compression can make a blob a little longer.

@@ -113,7 +113,7 @@ static const struct restic_entry *index_find_pack(struct restic_index *index, st
     const struct restic_id id = scan_id(&in);
     const struct restic_entry *pack = index_search_pack(index, &id);
     if (!pack)
-        error_set(&index->damage, EBADMSG, "a file is missing from the repository (data/%s)",
+        error_set(&index->damage, EBADMSG, "file 'data/%s' is missing",
                   restic_id_format(&id, name));
     return pack;
 }
@@ -141,7 +141,7 @@ static int index_parse_pack(struct restic_index *index, struct byte_reader *in)
     }
     if (!pack || size <= pack->size)
         return 0;
-    error_set(&index->damage, EBADMSG, "found a truncated file in the repository (data/%s)",
+    error_set(&index->damage, EBADMSG, "file 'data/%s' is truncated",
               restic_id_format(&pack->id, name));
     while (index->is_for_writing && index->count > count_before)
         index_remove_last(index);

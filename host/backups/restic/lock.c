@@ -19,7 +19,7 @@ static int lock_examine(void *opaque, const struct restic_id *id, struct byte_re
     search->has_own |= restic_id_compare(id, search->own) == 0;
     if (json_is_true(json_object_get(lock, "exclusive")))
         error_set(&search->conflict, EBUSY,
-                  "the repository has been locked by process %u on host '%.64s' since %.19s, "
+                  "it has been locked by process %u on host '%.64s' since %.19s, "
                   "probably for a prune or "
                   "check. " RESTIC_LOCK_ADVICE,
                   (unsigned)json_field_number(lock, "pid"), json_field_text(lock, "hostname"),
@@ -94,7 +94,7 @@ int restic_lock_renew(struct restic_lock *lock, struct restic_session *session, 
     int r = lock->is_held ? lock_replace(lock, session, err) : 0;
     if (!lock->is_held)
         r = error_set(err, ENOLCK,
-                      "this backup's lock was removed from the repository, so the new data may "
+                      "this backup's lock was removed, so the new data may "
                       "have been pruned. Run the "
                       "backup again");
     pthread_mutex_unlock(&lock->mutex);

@@ -43,8 +43,8 @@ static int session_explain(const char *folder, const struct restic_id *id, int r
     char name[RESTIC_ID_TEXT_SIZE];
     if (result != -EBADMSG)
         return result ? error_set_errno(err, -result, "cannot read %s", folder) : 0;
-    return error_set(err, EBADMSG, "found a corrupt file in the repository (%s%s%s)", folder,
-                     id ? "/" : "", id ? restic_id_format(id, name) : "");
+    return error_set(err, EBADMSG, "file '%s%s%s' is corrupt", folder, id ? "/" : "",
+                     id ? restic_id_format(id, name) : "");
 }
 
 static int session_fetch(struct restic_session *session, const char *folder,
@@ -224,10 +224,9 @@ static int session_find_key(struct restic_session *session, const struct restic_
         else if (session_unwrap_key(file, derived, session->key))
             return 0;
     }
-    return error_set(
-        err, EKEYREJECTED,
-        "wrong password for the repository%s. Provide the correct password with --password-file",
-        all_usable ? "" : ", or a file in its keys/ directory is missing or corrupt");
+    return error_set(err, EKEYREJECTED,
+                     "wrong password%s. Provide the correct password with --password-file",
+                     all_usable ? "" : ", or a file in its keys/ directory is missing or corrupt");
 }
 
 static int session_check_version(struct restic_session *session, struct error *err)
@@ -240,9 +239,8 @@ static int session_check_version(struct restic_session *session, struct error *e
     const unsigned long long version = json_field_number(config, "version");
     if (version == REPOSITORY_VERSION)
         return 0;
-    return error_set(err, EPROTONOSUPPORT,
-                     "the repository uses unsupported format version %llu (expected %d)%s", version,
-                     REPOSITORY_VERSION,
+    return error_set(err, EPROTONOSUPPORT, "unsupported format version %llu (expected %d)%s",
+                     version, REPOSITORY_VERSION,
                      version == 1 ? ". To upgrade, run: restic migrate upgrade_repo_v2" : "");
 }
 
@@ -255,12 +253,11 @@ int restic_session_open(struct restic_session *session, const char *password,
         r = session_fetch(session, "config", NULL, RESTIC_SMALL_FILE_LIMIT, err);
     if (r == -ENOENT && keys.count)
         r = error_set(err, EBADMSG,
-                      "the 'config' file is missing from the repository. Restore the file, or use "
+                      "its 'config' file is missing. Restore the file, or use "
                       "a different repository");
     if (!r && !*password)
-        r = error_set(
-            err, ENOKEY,
-            "this host has no password saved for the repository. Provide one with --password-file");
+        r = error_set(err, ENOKEY,
+                      "this host has no password saved for it. Provide one with --password-file");
     if (!r)
         r = session_find_key(session, &keys, NULL, derived, err);
     if (r == -EKEYREJECTED)

@@ -89,7 +89,7 @@ static int directory_list(struct restic_storage *storage, const char *folder,
         snprintf(prefix, sizeof(prefix), "%02x", (uint8_t)i);
         r = directory_add_names(directory_open_parent(storage, folder, prefix, false), list);
     }
-    return r ? error_set_errno(err, -r, "cannot list %s/ in the repository", folder) : 0;
+    return r ? error_set_errno(err, -r, "cannot list %s/", folder) : 0;
 }
 
 static int directory_read(int dir, const char *name, struct restic_range range,
@@ -119,13 +119,9 @@ static int directory_load(struct restic_storage *storage, const char *folder,
            : directory_enter(storage->directory, ".", false);
     int r = dir < 0 ? dir : directory_read(dir, id ? name : folder, range, out);
     if (r == -EBADMSG)
-        return error_set(
-            err, EBADMSG,
-            "found a corrupt file in the repository: '%s%s%s' has the wrong size or file type",
-            folder, id ? "/" : "", name);
-    return r ? error_set_errno(err, -r, "cannot read %s%s%s in the repository", folder,
-                               id ? "/" : "", name)
-             : 0;
+        return error_set(err, EBADMSG, "file '%s%s%s' is corrupt (wrong size or file type)", folder,
+                         id ? "/" : "", name);
+    return r ? error_set_errno(err, -r, "cannot read %s%s%s", folder, id ? "/" : "", name) : 0;
 }
 
 static int directory_write(int dir, const char *name, const struct byte_writer *contents)
@@ -158,9 +154,9 @@ static int directory_save(struct restic_storage *storage, const char *folder,
     int r = dir < 0 ? dir : directory_write(dir, name, contents);
     if (r == -ENOSPC || r == -EDQUOT)
         return error_set(err, ENOSPC,
-                         "cannot write to the repository because its storage is full. Free up "
+                         "its storage is full. Free up "
                          "space, or remove old backups with: ferry backup prune");
-    return r ? error_set_errno(err, -r, "cannot write to %s/ in the repository", folder) : 0;
+    return r ? error_set_errno(err, -r, "cannot write to %s/", folder) : 0;
 }
 
 static int directory_discard(struct restic_storage *storage, const char *folder,

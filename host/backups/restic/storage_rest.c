@@ -124,7 +124,7 @@ static int rest_try(struct rest_call *call, struct error *err)
     const bool is_short = !call->range.is_whole && call->received < call->range.length;
     if (status == 401)
         return error_set(err, EACCES,
-                         "authentication failed for the repository. Set RESTIC_REST_USERNAME and "
+                         "authentication failed. Set RESTIC_REST_USERNAME and "
                          "RESTIC_REST_PASSWORD");
     if (status == 507)
         return error_set(err, ENOSPC, "the server's storage is full");
@@ -138,9 +138,7 @@ static int rest_try(struct rest_call *call, struct error *err)
                          call->method, call->path);
     }
     if (status == 416 || code == CURLE_WRITE_ERROR || (code == CURLE_OK && is_short))
-        return error_set(err, EBADMSG,
-                         "found a corrupt file in the repository: '%s' has the wrong size",
-                         call->path);
+        return error_set(err, EBADMSG, "file '%s' is corrupt (wrong size)", call->path);
     if (code == CURLE_PEER_FAILED_VERIFICATION)
         return error_set(
             err, EACCES,
@@ -251,7 +249,7 @@ static int rest_list(struct restic_storage *storage, const char *folder, struct 
     if (!r) {
         r = restic_rest_parse_list(&in, list);
         if (r)
-            error_set_errno(err, -r, "cannot list %s/ in the repository", folder);
+            error_set_errno(err, -r, "cannot list %s/ on the server", folder);
     }
     byte_writer_free(&answer);
     return r == -ENOENT ? 0 : r;

@@ -84,8 +84,7 @@ int restic_tree_parse(struct restic_tree *tree, struct byte_reader *in)
 static int tree_explain(int result, struct error *err)
 {
     if (result == -EBADMSG)
-        return error_set(err, EBADMSG,
-                         "the backup in the repository has an unexpected file layout");
+        return error_set(err, EBADMSG, "the backup has an unexpected file layout");
     return result ? error_set(err, ENOMEM, "out of memory") : 0;
 }
 

@@ -248,8 +248,7 @@ static void vm_complete_error(const struct vm_options *o, const char *name, stru
     while ((gap = strstr(ending, MESSAGE_GAP)))
         ending = gap + strspn(gap, MESSAGE_GAP " ");
     if (*ending && strstr(whole, ending))
-        error_set(err, err->code, "%s%s",
-                  strstr(whole, "the migration: ") ? "" : "migration failed: ", whole);
+        error_set(err, err->code, "migration failed: %s", whole);
 }
 
 // Adds where the machine is to the error of a migration that was aborted, or is still queued.
@@ -267,15 +266,9 @@ static void vm_explain_migration(const struct vm_options *o, const char *name, c
     if (cause.code == EIO && strcmp(place, to) == 0)
         return; // it has arrived without its memory
     const char *state = output_text_of(machine, "state");
-    if (cause.code == EIO && strstr(cause.message, "run: ")) // a command to copy must come last
+    if (cause.code == EIO) // a command to copy must come last
         error_set(err, ECANCELED, "'%s' is still %s on '%s' because %s", name, state, place,
                   cause.message);
-    else if (cause.code == EIO && strcmp(state, "running") == 0)
-        error_set(err, ECANCELED, "%s. Machine '%s' is still running on '%s'", cause.message, name,
-                  place);
-    else if (cause.code == EIO)
-        error_set(err, ECANCELED, "%s. Machine '%s' remains %s on '%s'", cause.message, name, state,
-                  place);
     else if (waits[0])
         error_set(err, cause.code, "it's %s on '%s' and waiting %s", state, place, waits);
 }

@@ -30,7 +30,7 @@ for block in 20 22; do
     newest_pack >>"$work/packs"
 done
 while read -r pack; do rot "$pack"; done <"$work/packs"
-says "verify finds damage" 1 "*corrupt file in repository*" ferry backup verify web
+says "verify finds damage" 1 "*is corrupt*" ferry backup verify web
 says "ferry ps shows it" 0 "*web*damaged*" ferry ps -a
 says "the older backups stay" 1 "*latest*is corrupt*" ferry backup prune web --keep 1
 says "the next backup stores the lost blocks" 0 "*blocks*are missing*completed*" back_up web

@@ -10,7 +10,7 @@ mac() { ferry inspect "$1" | jq -r '.nets[0].mac'; }
 require "an image-based machine runs" run web idle tiny --no-wait --disk-size 1M
 require "it has a snapshot with memory" ferry snapshot web first
 require "a clone" ferry clone web/first --name copy --no-start
-says "a running machine is rejected" 1 "*cannot rename*'web' is running*ferry stop web" ferry rename web shop
+says "a running machine is rejected" 1 "*cannot rename 'web'*is running*ferry stop web" ferry rename web shop
 ferry kill web >/dev/null
 require "it has a backup" ferry backup web --to "$repository"
 require "and a schedule" ferry backup schedule add web --to "$repository" --no-timer
@@ -20,7 +20,7 @@ says "a name that is taken is rejected" 1 "*machine 'copy' already exists*" ferr
 says "so is an invalid name" 1 "*'../shop': expected 1 to 40*" ferry rename web ../shop
 says "and an unknown machine" 1 "*machine 'nobody' not found*" ferry rename nobody shop
 for lock in migration snapshots description.json.partial; do
-    says "and a machine whose $lock is locked" 1 "*cannot rename *" flock "$machines/web/$lock" ferry rename web shop
+    says "and a machine whose $lock is locked" 1 "*cannot rename 'web'*" flock "$machines/web/$lock" ferry rename web shop
 done
 ferry create "$GUEST" --name reader --disk "$machines/web/seed.iso,ro" >/dev/null
 says "and one whose file another machine uses" 1 "*'reader' depends on*" ferry rename web shop

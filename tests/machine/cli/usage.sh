@@ -110,7 +110,7 @@ says "a choice that has no default" 2 "*invalid value 'boss' for --role: expecte
     ferry cluster token create --role boss
 says "options come from the table of methods" 0 "*--ttl TIME*--read-only *--tenant TENANT*--out DIR*" \
     ferry cluster client-certificate --help
-says "and so do their limits" 2 "*duration '4000d' for --ttl is too long*" ferry cluster token create --role admin --ttl 4000d
+says "and so do their limits" 2 "*--ttl: duration '4000d' is too long*" ferry cluster token create --role admin --ttl 4000d
 says "and which ones are needed" 2 "*--role * is required*" ferry cluster token create
 says "a method for users of a host has no --cluster" 2 "*unknown option --cluster*" ferry cluster release --cluster x
 says "a name that isn't UTF-8" 2 "*isn't valid UTF-8*" ferry cluster tenant show "$(printf '\377')"
@@ -148,9 +148,9 @@ says "ferryd: nothing said" 2 "ferryd: --data DIR is required*--help*" ferryd
 says "ferryd: unknown option" 2 "ferryd: unknown option --nonsense (see \`ferryd --help\`)" ferryd --nonsense
 says "ferryd: a missing value" 2 "ferryd: option --data requires a value*" ferryd --data
 says "ferryd: an argument" 2 "ferryd: unexpected argument 'x'*" ferryd x
-says "ferryd: a wrong value" 2 "ferryd: size '1' for --segment is out of range (8 MiB*" ferryd --segment 1
+says "ferryd: a wrong value" 2 "ferryd: --segment: size '1' is out of range (8 MiB*" ferryd --segment 1
 says "ferryd: wrong timeouts" 2 "ferryd: *'5' for --election: expected a range*" ferryd --election 5
-says "ferryd: a store without memory" 2 "ferryd: size '0' for --memory is out of range*" ferryd --memory 0
+says "ferryd: a store without memory" 2 "ferryd: --memory: size '0' is out of range*" ferryd --memory 0
 says "ferryd: a wrong pool" 2 "ferryd: invalid pool 'x' for --host-pool: expected NAME=*" ferryd --host-pool x
 # ferryd refuses to wait for `ferry cluster init` or `join` where neither could ever succeed.
 # ferryd_refuses NAME PATTERN DATA PEER CLIENT [OPTION]...
