@@ -67,7 +67,7 @@ const struct option_hint other_machine_options[] = {
     {"--hostname", "use --name NAME"},
     {"--init", "omit it, because the guest runs its own init"},
     {"--mount", "use --share DIR:/PATH"},
-    {"--network", "use --net NETWORK. Instead of host networking, publish ports with -p"},
+    {"--network", "use --net NETWORK to join a network, or -p instead of host networking"},
     {"--privileged", "omit it, because root already has full privileges inside the guest"},
     {"--ram", "use --memory SIZE"}, // would otherwise abbreviate --ram-margin
     {"--volume", "use --share DIR:/PATH"},
