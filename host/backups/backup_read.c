@@ -59,7 +59,7 @@ int backup_check_at(const char *at, struct error *err)
     return backup_is_id(at) || backup_parse_time(at)
                ? 0
                : error_set(err, EINVAL,
-                           "invalid backup '%s': expected a backup ID or a date such as 2026-12-20 "
+                           "invalid value '%s': expected a backup ID or a date such as 2026-12-20 "
                            "or '2026-12-20 14:30'",
                            at);
 }

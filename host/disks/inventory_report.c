@@ -137,8 +137,8 @@ static int inventory_check_needs(const struct inventory *inventory,
                 "snapshot '%s' depends on '%s'. Remove the snapshot first with `ferry snapshot rm`",
                 user, path);
         return error_set(err, EBUSY,
-                         "machine '%s' depends on '%s'. Detach the disk (ferry set %s --remove "
-                         "ID), or remove the machine (ferry rm %s)",
+                         "machine '%s' depends on '%s'. First detach the disk (ferry set %s "
+                         "--remove ID) or remove that machine (ferry rm %s)",
                          user, path, user, user);
     }
     return needs ? 0 : error_set(err, ENOMEM, "out of memory");
@@ -152,7 +152,7 @@ int inventory_check_readable(const struct inventory *inventory,
         if (machine != except && machine->has_unknown_needs)
             return error_set(err, EBUSY,
                              "cannot determine which files '%s' uses until you repair or remove "
-                             "its unreadable metadata (%s)",
+                             "its metadata: %s",
                              machine->name, machine->damage.message);
     }
     return 0;

@@ -199,7 +199,7 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
                              disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(err, "'%s' can only be attached with format=raw",
+        return error_prefix(err, "cannot attach '%s' except as raw data (format=raw)",
                             disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;

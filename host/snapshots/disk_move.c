@@ -144,11 +144,10 @@ static int disk_move_check(struct move *move, struct error *err)
         return -err->code;
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
-        return error_set(
-            err, EEXIST,
-            "'%s' already exists. Choose another path. If that file is a copy of the disk and you "
-            "want to switch to it, rename the original ('%s') and try again",
-            move->to, disk->path);
+        return error_set(err, EEXIST,
+                         "'%s' already exists. Choose another path. ferry only adopts an existing "
+                         "copy of a disk if the original ('%s') is missing",
+                         move->to, disk->path);
     if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
         return error_set(err, EINVAL,
                          "'%s' is missing or not a regular file. Move the disk manually, then "

@@ -120,11 +120,12 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
             "disk's newer data (see `ferry disk ls`). Pass --yes to accept the loss",
             name, disk->path);
     if (disk->state == DISK_STATE_CURRENT)
-        return error_set(err, EPERM,
-                         "'%s' is the most recent copy of one of your disks. Save it with `ferry "
-                         "disk export`, or pass "
-                         "--yes to delete it along with '%s'",
-                         disk->path, name);
+        return error_set(
+            err, EPERM,
+            "refusing to delete '%s' because it's the disk's most recent copy. Save it with `ferry "
+            "disk export`, or pass "
+            "--yes to delete it along with '%s'",
+            disk->path, name);
     return error_set(err, EPERM,
                      "disk '%s' (%s) may be the only copy of its data. Check it with `ferry disk "
                      "ls`, or pass --yes to delete it along with '%s'",

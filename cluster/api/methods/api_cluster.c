@@ -658,11 +658,11 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                          "resolve it, run: ferry vm migrate %s --cancel",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
-        return error_set(&call->err, EBUSY,
-                         "host '%s' may still be running '%s', which keeps running even if its "
-                         "host is unreachable. "
-                         "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
-                         host, name, name);
+        return error_set(
+            &call->err, EBUSY,
+            "host '%s' may still be running '%s', which doesn't stop when its host is unreachable. "
+            "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
+            host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
                          "'%s' is pinned to host '%s'. Delete the machine, or unpin it with: ferry "

@@ -147,8 +147,8 @@ static int run_files_check_variables(const struct command_options *options, unsi
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
         return error_set(
             err, EPERM,
-            "env file '%s' is in a shared folder, so it can't inherit values from your environment "
-            "(a guest could edit the file to read your secrets). Use -e NAME instead",
+            "env file '%s' is in a shared folder, so every variable in it needs a value. "
+            "Otherwise, a guest could edit the file to read your environment. Use -e NAME instead",
             path);
     if (!config->share_count)
         return 0;
