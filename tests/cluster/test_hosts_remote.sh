@@ -72,7 +72,7 @@ check "no file of a host as its kernel" refused "operator role can't access .* A
 check "nor the CA's key as its initrd" refused "the operator role can't [a-z ]* '/" h1 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
 check "also if the host offers a directory above it" refused "Operation not permitted" \
     h2 --kernel "$work/offered/guest" --initrd "$work/data2/tls/ca.key"
-check "nor a disk outside of it" refused "isn't writable" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
+check "nor a disk outside of it" refused "can't write to" h1 --kernel "$work/offered/guest" --disk /etc/passwd,format=raw
 ln -s "$work/data2/tls/ca.key" "$work/offered/link"
 check "a link leads nowhere" refused "symbolic link" h1 --kernel "$work/offered/guest" --initrd "$work/offered/link"
 check "nor the hosts' addresses for its guest" refused "only an administrator" h1 --kernel "$work/offered/guest" --net user,allow=host

@@ -44,7 +44,7 @@ stop web
 write all/b.img "at the snapshot"
 require "the machine has a snapshot" quiet on 1 snapshot web first
 write all/b.img "after that moment"
-check "which can't be left behind in another pool" refuses "'web'.* has snapshots in 'all:'" \
+check "which can't be left behind in another pool" refuses "has snapshots in 'all:'.* ls web" \
     on 1 vm set web --remove disk0 --remove disk1 --disk own:1M
 truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
 create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
