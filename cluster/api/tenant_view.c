@@ -127,7 +127,7 @@ void tenant_view_error(const char *tenant, const char *method, struct error *err
     if (error_is(err, "no-room"))
         text = "the machine would use the capacity that is reserved for a host failure";
     else if (strstr(err->message, PHRASE_NO_HOST))
-        text = PHRASE_NO_HOST " the machine";
+        text = PHRASE_NO_HOST " the machine's requirements";
     else if (strcmp(code, "wrong-state") == 0)
         text = "the current state of the machine or its host doesn't allow this";
     else if (strcmp(code, "not-supported") == 0)

@@ -70,9 +70,10 @@ int tuning_check_host(const struct machine_config *config, const struct machine_
                          "NUMA node %u doesn't exist or has no memory. To list nodes, run: lscpu",
                          t->numa_node);
     if (t->has_io_affinity && !tuning_keep_allowed(&cpus))
-        return error_set(err, ENODEV,
-                         "no CPU in '%s' is available for --io-affinity. To list CPUs, run: lscpu",
-                         cpu_list_format(&t->io_affinity, list, sizeof(list)));
+        return error_set(
+            err, ENODEV,
+            "none of the --io-affinity CPUs (%s) are available. To list CPUs, run: lscpu",
+            cpu_list_format(&t->io_affinity, list, sizeof(list)));
     const uint64_t freed =
         running && running->tuning.hugepages == t->hugepages ? running->memory : 0;
     if (t->hugepages)

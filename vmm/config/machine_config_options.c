@@ -110,10 +110,11 @@ static int parse_disk(struct disk_config *disk, const char *text, struct error *
     const char *at =
         text + (strncmp(text, "path=", 5) == 0 || strncmp(text, "file=", 5) == 0 ? 5 : 0);
     if (strncmp(text, "size=", 5) == 0)
-        return error_set(err, EINVAL,
-                         "missing path in disk '%s': expected FILE,%s. To set the boot disk's size "
-                         "when running an image, use --disk-size",
-                         text, text);
+        return error_set(
+            err, EINVAL,
+            "invalid value '%s': expected a path first, as in FILE,%s. To set the boot disk's size "
+            "when running an image, use --disk-size",
+            text, text);
     disk->path = config_take_text(&at);
     if (!disk->path)
         return error_set(err, ENOMEM, "out of memory");

@@ -69,7 +69,7 @@ ferry snapshot needy before >/dev/null && ferry set needy --numa-node 63 >/dev/n
 says "so does a restore" 1 "*node 63 doesn't exist*" ferry restore needy before --yes
 ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before >/dev/null
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
-    refuses "no CPU in '255'" "--io-affinity 255" "--remove io-affinity"
+    refuses "CPUs (255)" "--io-affinity 255" "--remove io-affinity"
 fi
 refuses "spare enough memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
 refuses "doesn't support CPU feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both

@@ -6,7 +6,7 @@
 says "no command" 2 "*Usage: ferry*run*doctor*" ferry
 says "unknown command" 2 "ferry: 'frobnicate' is not a command*" ferry frobnicate
 says "a disk as virt-install writes it" 1 "*open disk image '*nowhere'*" ferry run --kernel x --disk path=nowhere
-says "without a path" 2 "*missing path in disk 'size=20G'*--disk-size*" ferry run debian --disk size=20G
+says "without a path" 2 "*'size=20G'*expected a path*--disk-size*" ferry run debian --disk size=20G
 says "a number of CPUs as their model" 2 "*invalid CPU model '2'*use --cpus N*" ferry run --cpu 2
 # Each command would take twice as long with GnuTLS, and each machine 500 KiB more.
 check "GnuTLS is loaded only when it is needed" sh -c '

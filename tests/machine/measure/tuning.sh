@@ -28,7 +28,7 @@ says "so is half a huge page" 2 "*multiple of 2M*" run web idle --hugepages --me
 [ "$backing" = --hugepages ] && needed="31457280 needed" || needed="needs 60 TiB"
 says "more memory than the host has" 1 "*$backing*$needed*" run web idle "$backing" --memory 60T
 says "a node that the host lacks" 1 "*node 1000 doesn't exist*" run web idle --numa-node 1000
-says "and CPUs that ferry may not use" 1 "*no CPU in '$((cpu + 1))'*" run web idle --io-affinity $((cpu + 1))
+says "and CPUs that ferry may not use" 1 "*none of*CPUs ($((cpu + 1)))*" run web idle --io-affinity $((cpu + 1))
 require "an ordinary machine starts" run plain idle
 check "and has only the memory that it uses" not has_all_memory plain
 ferry kill plain >/dev/null
