@@ -57,12 +57,18 @@ log_of_this_boot() {
 
 # User data can reboot the guest before its errors are reported, and the reboot erases $result. So if this is the instance's
 # second boot, print the modules that failed in its first one, which is the only boot that creates sem/consume_data.
+# If the user data also disabled cloud-init, the log ends with that first boot.
 errors_before_reboot() {
-    [ -e $result ] && [ ! -e $reported ] || return 0
-    awk '/ running .init-local. / { reboots++ }
-        /Writing to .*\/sem\/consume_data / { reboots = 0; failed = "" }
+    [ ! -e $reported ] || return 0
+    logged_reboots=1 instance=''
+    if [ ! -e $result ]; then
+        logged_reboots=0
+        read -r instance </var/lib/ferry-guest/instance-id || return 0 # a copy has its original's log
+    fi
+    awk -v expected=$logged_reboots -v instance="$instance/" '/ running .init-local. / { reboots++ }
+        /Writing to .*\/sem\/consume_data / { reboots = 0; failed = ""; is_own = index($0, instance) }
         !reboots && sub(/.*\[WARNING\]: Running module /, "") { failed = failed "module " $1 " failed before the guest rebooted\n" }
-        END { if (reboots == 1) printf "%s", failed }' /var/log/cloud-init.log
+        END { if (is_own && reboots == expected) printf "%s", failed }' /var/log/cloud-init.log
 }
 
 # cloud-init drops user data that it can't parse, render or merge, and only logs a warning. That's an error in the boot that sets up the

@@ -106,26 +106,57 @@ set_host_key() {
     fi
 }
 
-find_authorized_keys() { # USER HOME: sets `keys` to the file that contains the original's login key
-    keys=$2/.ssh/authorized_keys
-    # cloud-init may have written the default file even though sshd reads another one.
-    ! grep -qs ' ferry$' "$keys" || grep -iqRs '^[[:space:]]*AuthorizedKeysFile' /etc/ssh/sshd_config* || return 0
-    for file in $(sshd_settings | sed -n "s|%h|$2|g; s|%u|$1|g; s/^authorizedkeysfile //p"); do
-        case $file in /*) ;; *) file=$2/$file ;; esac
-        ! grep -qs ' ferry$' "$file" || keys=$file
+# The original may still be using such a file, and accessing it can hang until the network is up.
+is_remote() { # PATH
+    for mount_point in $remote_mounts; do
+        case $1 in "$mount_point"/*) return ;; esac
     done
+    return 1
 }
 
-# cloud-init also installs the key for root, usually with options that must be kept.
+# Calls FUNCTION for each authorized_keys file of each account, with `user` and `keys` set. The file may not exist.
+for_each_key_file() { # FUNCTION
+    while IFS=: read -r user _ uid _ _ home _; do
+        # cloud-init may have written the default file even though sshd reads another one.
+        for keys in .ssh/authorized_keys $key_patterns; do
+            case $keys in *%*) keys=$(echo "$keys" | sed "s|%h|$home|g; s|%u|$user|g; s|%U|$uid|g") ;; esac
+            case $keys in /*) ;; *) keys=$home/$keys ;; esac
+            "$1"
+        done
+    done </etc/passwd
+}
+
+# Adds the original's login key to `old_keys`, and sets `login_keys` to the file that needs the new one.
+find_old_key() {
+    [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] && [ -f "$keys" ] || return 0
+    found=$(sed -En 's|.*ssh-ed25519 ([A-Za-z0-9+/]{68}) ferry$|\1|p' "$keys")
+    old_keys="$old_keys $found"
+    [ "$user" = "$FERRY_LOGIN_USER" ] && [ ! -L "$keys" ] || return 0
+    [ -z "$found" ] && [ -n "$login_keys" ] || login_keys=$keys
+}
+
+# The account's owner can swap the file for a link at any time, and `sed -i` would then copy the link's target into their home.
+# All Ed25519 keys have the same length, so open the file once and overwrite it in place.
+replace_old_key() {
+    ! is_remote "$keys" && [ -f "$keys" ] && [ -w "$keys" ] || return 0
+    opened=/proc/self/fd/3 new=${LOGIN_KEY#* }
+    for old in $old_keys; do
+        [ -f $opened ] && grep -qF "$old" $opened && ! is_remote "$(readlink $opened)" || continue
+        sed "s|$old|${new%% *}|" $opened 1<>$opened
+    done 3<"$keys"
+}
+
+# cloud-init also installs the key for root, usually with options that must be kept, and the user may have copied it to any account.
 set_login_key() {
     [ -n "$LOGIN_KEY" ] || return 0
-    while IFS=: read -r user _ _ _ _ home _; do
-        [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] || continue
-        find_authorized_keys "$user" "$home"
-        [ -f "$keys" ] && [ ! -L "$keys" ] || continue
-        ! grep -q ' ferry$' "$keys" || sed -i "s|ssh-ed25519 [^ ]* ferry\$|$LOGIN_KEY|" "$keys"
-        [ "$user" != "$FERRY_LOGIN_USER" ] || grep -qF "$LOGIN_KEY" "$keys" || printf '\n%s\n' "$LOGIN_KEY" >>"$keys"
-    done </etc/passwd
+    key_patterns=.ssh/authorized_keys2 old_keys='' login_keys=''
+    if grep -iqRs '^[[:space:]]*AuthorizedKeysFile' /etc/ssh/sshd_config* /usr/etc/ssh/sshd_config*; then
+        key_patterns=$(sshd_settings | sed -n 's/^authorizedkeysfile //p')
+    fi
+    remote_mounts=$(awk '$3 ~ /^(autofs|nfs|cifs|smb|ceph|9p|virtiofs|fuse\.)/ { print $2 }' /proc/mounts)
+    for_each_key_file find_old_key
+    for_each_key_file replace_old_key
+    [ -z "$login_keys" ] || grep -qF "$LOGIN_KEY" "$login_keys" || printf '\n%s\n' "$LOGIN_KEY" >>"$login_keys"
 }
 
 find_nic() { # MAC: sets `nic` to its directory

@@ -8,7 +8,7 @@ cd "$work" || exit
 pinned_key() { cut -d ' ' -f 2,3 "$FERRY_RUNTIME_DIR/.machines/$1/known_hosts"; }
 mac_of() { ferry inspect "$1" | jq -r '.nets[0].mac'; }
 has_only_own_key() {
-    [ "$(ferry exec "$1" grep -ho 'ssh-ed25519 .* ferry$' /root/.ssh/authorized_keys /home/anna/.ssh/authorized_keys | uniq | cut -d ' ' -f 2)" = \
+    [ "$(ferry exec "$1" grep -ho 'ssh-ed25519 .* ferry$' /root/.ssh/authorized_keys /home/anna/.ssh/authorized_keys /home/ops/keys | uniq | cut -d ' ' -f 2)" = \
         "$(ssh-keygen -yf "$FERRY_RUNTIME_DIR/.machines/$1/ssh_key" | cut -d ' ' -f 2)" ]
 }
 state='echo $(uname -n) runs=$(wc -l </etc/runs) boots=$(wc -l </etc/boots); ! sudo -n true 2>/dev/null'
@@ -38,10 +38,15 @@ ferry exec first sh -c 'sed -i /revoked/d ~anna/.ssh/authorized_keys; ssh-keygen
 ferry exec first sh -c 'shred /var/lib/cloud/instance/user-data.txt*; echo preserve_hostname: true >/etc/cloud/cloud.cfg.d/own.cfg'
 ferry exec first sh -c "echo $(mac_of first) >/etc/systemd/network/mac"
 ferry exec first sh -c 'echo anna:secret | chpasswd'
+foreign="$(cut -d ' ' -f 1,2 extra.pub) ferry"
+ferry exec first sh -c "useradd -m ops; cd ~ops; mkdir .ssh; cp ~anna/.ssh/authorized_keys keys; ln -s ../keys .ssh/authorized_keys
+    echo $foreign >.ssh/authorized_keys2"
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
 says "and skips per-instance scripts" 0 ran ferry exec second cat /etc/instances
 check "it only accepts its own login key" has_only_own_key second
+check "without replacing a link with a copy of its target" ferry exec second test -L /home/ops/.ssh/authorized_keys
+says "another machine's key is kept" 0 "$foreign" ferry exec second cat /home/ops/.ssh/authorized_keys2
 says "its host key has a type that sshd allows" 0 "ecdsa-*" pinned_key second
 says "its MAC address is in files that cloud-init doesn't manage" 0 "$(mac_of second)" ferry exec second cat /etc/systemd/network/mac
 check "it keeps the apt proxy" ferry exec second grep -r proxy.test /etc/apt/apt.conf.d

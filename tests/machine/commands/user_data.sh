@@ -23,6 +23,14 @@ ferry exec broken touch /etc/cloud/cloud-init.disabled
 says "a clone warns about it, even without cloud-init" 0 "*warning: *scripts?user failed or was interrupted*" boot_clone broken broken-1
 ferry rm -f broken broken-1 >/dev/null 2>&1
 
+config 'runcmd: ["touch /etc/cloud/cloud-init.disabled; exit 1"]'
+start --name disabled -d >/dev/null 2>&1
+ferry exec disabled rm /var/lib/cloud/instance/ferry-errors-reported
+ferry kill disabled >/dev/null && ferry start disabled >/dev/null 2>&1
+says "disabling cloud-init doesn't hide an unreported error" 1 "*scripts?user failed before the guest rebooted*" ferry wait --ready disabled
+says "after the report, it's only a warning" 0 "*warning: *scripts?user failed*" ferry wait --ready disabled
+ferry rm -f disabled >/dev/null 2>&1
+
 config 'bootcmd: ["echo >>/etc/boots"]' 'power_state: {mode: reboot}' 'package_update: []'
 says "a reboot comes before the command, and warnings are printed" 0 "warning: cloud-init: invalid user data: package_update: *?boot 2" \
     start --rm --timeout 5m -- sh -c 'echo "boot $(wc -l </etc/boots)"'
