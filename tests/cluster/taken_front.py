@@ -192,23 +192,23 @@ def garbage():
     assert channel.recv(1) == b""
 
 
-def has_unread_request():
-    return any(fcntl.ioctl(channel, termios.TIOCOUTQ, bytes(4)))
+def unread_bytes():
+    return struct.unpack("i", fcntl.ioctl(channel, termios.FIONREAD, bytes(4)))[0]
 
 
 def lingers():
     """Descriptors that wait unread in a channel stay open after the end of their process."""
     os.kill(pid, signal.SIGSTOP)  # or the process would end when it reads an answer that it hasn't asked for
     request = bytes([EVENTS_READ]) + blob(blob("") + blob(""))
-    channel.sendall(request)
-    # With the answers unread, ferryd's thread soon waits for room, and reads no further request.
+    # The responses pile up until ferryd's thread blocks. Wait for each one, because ferryd closes the channel
+    # if a single read returns two requests.
     for _ in range(5000):
-        end = time.monotonic() + 0.5
-        while has_unread_request() and time.monotonic() < end:
-            time.sleep(0.001)
-        if has_unread_request():
-            break
+        before, end = unread_bytes(), time.monotonic() + 0.5
         channel.sendall(request)
+        while unread_bytes() == before and time.monotonic() < end:
+            time.sleep(0.001)
+        if unread_bytes() == before:
+            break
     kept = [channel, *sockets(socket.AF_INET)]
     socket.send_fds(channel, [b"x"], [one.fileno() for one in kept])
     os.kill(pid, signal.SIGKILL)
