@@ -82,3 +82,15 @@ int error_prefix(struct error *err, const char *format, ...)
     va_end(args);
     return -err->code;
 }
+
+int error_append(struct error *err, const char *format, ...)
+{
+    if (!err)
+        return -EIO;
+    char sentence[sizeof(err->message)];
+    va_list args;
+    va_start(args, format);
+    message_vformat(sentence, sizeof(sentence), format, args);
+    va_end(args);
+    return error_refuse(err, err->answer, err->code, "%s. %s", err->message, sentence);
+}

@@ -33,5 +33,7 @@ int error_refuse(struct error *err, const char *answer, int code, const char *fo
 // Whether a machine or ferryd has answered with this code. Programs compare it, and never the
 // message.
 bool error_is(const struct error *err, const char *answer);
+// Adds ". " and another sentence to the message, and keeps both codes. Returns -err->code.
+int error_append(struct error *err, const char *format, ...) __attribute__((format(printf, 2, 3)));
 // Inserts "what: " before the message. Returns -err->code.
 int error_prefix(struct error *err, const char *format, ...) __attribute__((format(printf, 2, 3)));

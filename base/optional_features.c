@@ -23,6 +23,6 @@ int optional_feature_refuse(const char *name, const char *purpose, const char *p
 {
     return error_set(err, ENOSYS,
                      "ferry was built without %s support, which is required for %s. Install the "
-                     "headers (Debian: apt-get install %s) and rebuild ferry",
+                     "development package (%s on Debian) and rebuild ferry",
                      name, purpose, package);
 }

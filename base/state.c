@@ -99,8 +99,8 @@ static int load_field(const struct state_section *section, void *object, struct 
     if (!f) {
         if (!(flags & FLAG_OPTIONAL))
             return error_set(err, ENOTSUP,
-                             "the version of ferry on this host doesn't support field '%s' in the "
-                             "machine's '%s' state",
+                             "this host's version of ferry is too old to load the machine's state "
+                             "(unknown field '%s' in section '%s')",
                              name, section->name);
         byte_reader_view(reader, (size_t)count * widths[type]);
         return reader->failed ? error_set(err, EPROTO, "section '%s': field '%s' is truncated",

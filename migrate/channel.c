@@ -281,8 +281,8 @@ int channel_check_peer(const struct channel *channel, const char *wanted, struct
         tls_subject_is(&subject, wanted))
         return 0;
     return error_set(err, EACCES,
-                     "the peer's TLS certificate, issued to '%s', isn't the expected one (%s). "
-                     "Check whether that host was removed from the cluster",
+                     "received an unexpected TLS certificate from '%s' (expected %s). Check "
+                     "whether that host was removed from the cluster",
                      subject.name, wanted);
 }
 

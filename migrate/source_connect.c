@@ -13,6 +13,7 @@
 #include "base/files/file_range.h"
 #include "base/log.h"
 #include "base/text/message.h"
+#include "base/text/phrases.h"
 #include "base/text/printable.h"
 #include "migrate/description.h"
 #include "migrate/source_internal.h"
@@ -121,7 +122,7 @@ int source_expect(struct migration_source *s, uint32_t wanted, struct byte_write
     char reason[MIGRATE_TEXT_LIMIT];
     if (type == MIGRATE_REFUSE || type == MIGRATE_ABORT || type == MIGRATE_NOT_STARTED) {
         source_read_reason(frame, reason, sizeof(reason));
-        return error_set(err, ECONNREFUSED, "the destination rejected the migration: %s", reason);
+        return error_set(err, ECONNREFUSED, PHRASE_REJECTED "%s", reason);
     }
     return error_set(err, EPROTO, "the destination sent %s (expected %s)", migrate_frame_name(type),
                      migrate_frame_name(wanted));

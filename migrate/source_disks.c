@@ -116,12 +116,12 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
         rc = error_set(err, EPROTO, "invalid disk comparison response from the destination");
     for (unsigned i = 0; rc == 0 && i < call->count; i++)
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
-            rc = error_set(err, EXDEV, "disk '%s' has different contents on the destination. %s",
-                           machine_config(s->machine)->disks[call->index].path,
-                           s->arbiter.present
-                               ? "Copy it there or detach it with `ferry set --remove`. If you "
-                                 "replaced the file on the source, restart the machine first"
-                               : "Sync the two copies or pass --disks copy");
+            rc =
+                error_set(err, EXDEV, "disk '%s' is different on the destination. %s",
+                          machine_config(s->machine)->disks[call->index].path,
+                          s->arbiter.present ? "Update that copy or detach the disk. If you "
+                                               "replaced the source file, restart the machine first"
+                                             : "Sync the two copies or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
 }
@@ -166,7 +166,7 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
                      "mount option such as nolock or local_lock. %s",
                      disk->path,
                      s->arbiter.present
-                         ? "To have ferry copy it, put it in a local pool"
+                         ? "To have the disk copied instead, move it to a local pool"
                          : "Use shared storage, or allow copying with `ferry receive --new-disks`");
 }
 

@@ -337,8 +337,8 @@ static int grants_apply_format(const struct grants *grants, const struct disk_co
 {
     if (granted && granted->is_qcow2 != is_qcow2)
         return error_set(err, EINVAL,
-                         "disk%u is %s, but you specified a different format for '%s'. If that "
-                         "file is the same disk, add ,format=%s to its --disk option",
+                         "disk%u is %s, but you specified a different format for its file '%s'. If "
+                         "that file contains the same disk, add ',format=%s' to its --disk option",
                          disk->number, is_qcow2 ? "qcow2" : "raw", granted->path,
                          is_qcow2 ? "qcow2" : "raw");
     if (!is_qcow2)

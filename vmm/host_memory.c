@@ -32,7 +32,7 @@ int host_memory_parse_margin(const char *text, int64_t *margin, struct error *er
     else if (units_parse_memory(text, &bytes) == 0 && bytes <= INT64_MAX / 2)
         *margin = (int64_t)bytes;
     else
-        return error_set(err, EINVAL, "invalid margin '%s': expected a size such as 512M, or off",
+        return error_set(err, EINVAL, "invalid value '%s': expected 'off' or a size such as 512M",
                          text);
     return 0;
 }
@@ -204,8 +204,8 @@ static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
     char available[32], size[32], margin[32];
     return error_set(
         err, ENOMEM,
-        "%s can't spare enough memory (%s of %s is available, and %s must stay free). "
-        "Free up memory, or reduce the reserve with --ram-margin or " HOST_MEMORY_MARGIN,
+        "%s doesn't have enough free memory (%s of %s available, with a safety margin of %s). Free "
+        "up memory, or lower the margin with --ram-margin or " HOST_MEMORY_MARGIN,
         pool->name, units_format_size((uint64_t)pool->available, available, sizeof(available)),
         units_format_size((uint64_t)pool->size, size, sizeof(size)),
         units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));

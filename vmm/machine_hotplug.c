@@ -360,8 +360,8 @@ int machine_check_disk_growth(const struct disk_config *disk, bool is_file, uint
             "disk '%s' is %s. Grow it outside ferry, then use size=auto if the machine is running",
             disk->path, disk->read_only ? "read-only" : "not a regular file");
     if (size < current)
-        return error_set(err, EINVAL, "'%s' can't be shrunk below its current size (%s)",
-                         disk->path, units_format_size(current, text, sizeof(text)));
+        return error_set(err, EINVAL, "cannot shrink '%s' (current size: %s)", disk->path,
+                         units_format_size(current, text, sizeof(text)));
     if (size != current && size % sector)
         return error_set(err, EINVAL, "the disk size must be a multiple of %u bytes", sector);
     return 0;

@@ -764,8 +764,8 @@ static bool runtime_dir_find_death(const struct runtime_dir *dir, const char *na
         snprintf(out, RUNTIME_DEATH_SIZE, "died: %.*s", (int)strcspn(word, "\n"), word);
     else
         snprintf(out, RUNTIME_DEATH_SIZE,
-                 "died unexpectedly: either it was killed or the host went down. To check for an "
-                 "OOM kill, run: dmesg");
+                 "died unexpectedly. It may have been killed, or the host may have crashed. To "
+                 "check for an OOM kill, run: dmesg");
     return log_fd >= 0;
 }
 

@@ -185,8 +185,8 @@ static int control_client_refuse_outdated(const struct control_client *client, s
                          "the daemon is older than " OLDEST_SERVER
                          ". Upgrade its host to that version first, then restart ferryd");
     return error_set(err, EPROTONOSUPPORT,
-                     "the machine was started with a version older than " OLDEST_SERVER
-                     ". Restart it with `ferry restart` first");
+                     "the machine was started by an unsupported version (" OLDEST_SERVER
+                     " or later is required). Restart it with `ferry restart` first");
 }
 
 // Receives the hello and checks its major protocol version.

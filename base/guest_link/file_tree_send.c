@@ -82,7 +82,7 @@ int file_tree_send(struct guest_channel *channel, const char *path, bool follows
 {
     struct error skipped = {0};
     int r = tree_send_entry(channel, AT_FDCWD, path, 0, follows, &skipped, err);
-    return r || !skipped.code ? r
-                              : error_set(err, FILE_TREE_SKIPPED,
-                                          "cannot copy some of the files: %s", skipped.message);
+    return r || !skipped.code
+               ? r
+               : error_set(err, FILE_TREE_SKIPPED, "the copy is incomplete: %s", skipped.message);
 }

@@ -139,8 +139,8 @@ static int check_status(const char *program, int status, int errors, struct erro
     if (WIFSIGNALED(status))
         return error_set(err, EIO, "%s was killed by signal %d", program, WTERMSIG(status));
     program_read_reason(errors, line, sizeof(line));
-    return *line ? error_set(err, EIO, "%s failed with \"%s\"", program, line)
-                 : error_set(err, EIO, "%s failed without an error message", program);
+    return *line ? error_set(err, EIO, "`%s` failed with \"%s\"", program, line)
+                 : error_set(err, EIO, "`%s` failed without an error message", program);
 }
 
 int program_wait(pid_t child, int *status)

@@ -17,13 +17,16 @@
 #define PHRASE_DELETING          "it is being deleted"
 #define PHRASE_PROTECTED         "protected against the loss of its host"
 
+// Starts a migration error that came from the other side. A cluster substitutes the host's name.
+#define PHRASE_REJECTED "the destination rejected the migration: "
+
 // Parts of messages that tenants only see a summary of.
 #define PHRASE_NEEDS_BACKUP       "Restore a backup, or recreate it"
 #define PHRASE_NO_FAILOVER        "it can no longer fail over"
 #define PHRASE_DISK_TOO_SMALL     "--disk-size is smaller than the image"
 #define PHRASE_UEFI_MEMORY        "UEFI firmware needs at least 128 MiB of memory"
 #define PHRASE_MISSING_POOL       "missing a pool"
-#define PHRASE_NO_HOST            "no host fits"
+#define PHRASE_NO_HOST            "no eligible host"
 #define PHRASE_GIVEN_UP           "it failed and won't restart automatically"
 #define PHRASE_SUPERSEDED         "a later request replaced this one"
 #define PHRASE_FREEZE             "freeze the file systems"

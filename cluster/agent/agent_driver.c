@@ -235,8 +235,8 @@ static void agent_receive(struct agent_driver *driver, struct agent_slot *slot,
     network_driver_check_machine(&driver->networks, entry, &start.obstacle);
     if (slot->dependent[0])
         error_set(&start.obstacle, EBUSY,
-                  "copying the disk would overwrite the backing file of '%s'. Migrate that machine "
-                  "off the destination first",
+                  "copying the disk would overwrite the backing file of '%s'. Migrate the "
+                  "dependent machine off the destination first",
                   entry->machine.tenant[0] ? "another machine" : slot->dependent);
     if (local_receive(&driver->local, &start, owner->migration.id,
                       certificate_of(driver, owner->host), &err))

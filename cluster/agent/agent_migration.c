@@ -45,7 +45,7 @@ static const char *reason_to_cancel(const struct step *s)
     if (strcmp(s->entry->machine.cancel_migration, migration->id) == 0)
         return "canceled on request";
     if (!agent_should_run(s->entry))
-        return "the machine was asked to stop";
+        return "it was canceled by a request to stop the machine";
     if (!agent_guest_may_go_on(s->entry))
         return "the machine is being restarted";
     // Copying disks can take hours, and the guest has to shut down before its host does.

@@ -118,8 +118,9 @@ void agent_slot_explain_silence(struct agent_slot *slot)
     slot->hangs = slot->silent_since && now - slot->silent_since > patience_ns;
     if (slot->hangs && !slot->report.reason[0])
         snprintf(slot->report.reason, sizeof(slot->report.reason),
-                 "its process isn't responding. Check the host's storage and load, or stop it with "
-                 "`ferry kill`");
+                 "its process isn't responding. Check the host's storage and load, or force the "
+                 "machine off "
+                 "with `ferry kill`");
 }
 
 void agent_slot_explain_storage(struct agent_slot *slot, const json_t *missing_file)

@@ -292,8 +292,8 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.keeps_deleted_disk = json_is_true(json_object_get(query, "guest_has_ended"));
     if (report->view.keeps_deleted_disk)
         snprintf(report->reason, sizeof(report->reason),
-                 "its process still holds the only copy of a deleted disk. Save the data with "
-                 "`ferry backup`, then stop the process with `ferry kill`");
+                 "its previous process is still running and holds the only copy of a deleted disk. "
+                 "Save the data with `ferry backup`, then stop the process with `ferry kill`");
     report->is_blocked = report->reason[0];
     report->view.epoch = (uint64_t)json_integer_value(epoch);
     report->view.ran = strcmp(state, "running") == 0 || strcmp(state, "paused") == 0;

@@ -343,7 +343,7 @@ int api_check_format(struct api_call *call, uint32_t format, const char *feature
         if (host->host.facts && host->host.format < format && !host->status.declared_dead)
             return error_set(&call->err, EBUSY,
                              "host '%s' is running ferry %s, which doesn't support %s. Upgrade "
-                             "that host without skipping versions",
+                             "that host first (one release at a time)",
                              host->name, host->host.version, feature);
     }
     return 0;

@@ -52,8 +52,8 @@ static int api_check_rights(const struct api_caller *caller, const struct api_me
         log_info("%s at %s: %s: permission denied", caller->name, caller->peer_address,
                  method->name);
         return error_refuse(err, "not-allowed", EPERM,
-                            "%s is not allowed to perform this operation (%s). Use credentials "
-                            "that permit it, or run the command on a cluster host",
+                            "%s is not allowed to call %s. Use credentials with the required "
+                            "permissions, or run the command on a cluster host",
                             caller->name, method->name);
     }
     if (caller->tenant[0] && !method->for_tenants)
@@ -85,9 +85,9 @@ static bool api_explain_certificate(struct api_call *call)
         return false;
     utc_format((uint64_t)own.ends, "%F", date, sizeof(date));
     error_set(&call->err, why.code,
-              "%s. Other hosts reject this host's certificate, which expired on %s. If the system "
-              "clock is correct, remove the "
-              "host from the cluster and rejoin it (see \"Renewal\" in docs/reference/cluster.md)",
+              "%s. Other hosts are rejecting this host's certificate, which expired on %s. If the "
+              "system clock is correct, remove the host from the cluster and add it again (see "
+              "\"Renewal\" in docs/reference/cluster.md)",
               why.message, date);
     return true;
 }

@@ -55,7 +55,7 @@ static int named_file_find(struct file_search *search, const struct resource *fi
         if (state == FILE_UNKNOWN)
             return error_set(
                 err, EBUSY,
-                "the file may be on host '%s', which couldn't be checked (%s). " CHOOSE_HOST,
+                "the file may be on host '%s', but the search there failed (%s). " CHOOSE_HOST,
                 host->name, search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,
@@ -112,8 +112,8 @@ static int named_file_check(struct file_search *search, const struct resource *f
             state = named_file_probe(search, view->hosts[i].name, file);
     if (state == FILE_MISSING && !is_created)
         return error_set(err, EINVAL,
-                         "file not found on host '%s'. Copy the file to that host, or select a "
-                         "different one with --host",
+                         "file not found on host '%s'. Copy the file to that host, or select "
+                         "another host with --host",
                          host);
     if (disk && state != FILE_MISSING)
         search->found |= UINT32_C(1) << file->disk;

@@ -120,7 +120,8 @@ static int check_string(const struct api_field *field, const json_t *value, stru
     if (field->values && !has_value(field->values, json_string_value(value)))
         return error_set(err, EINVAL, "\"%s\" must be one of %s", field->name, field->values);
     if (field->max && (length < field->min || length > field->max))
-        return error_set(err, EINVAL, "\"%s\" must be %" PRId64 " to %" PRId64 " characters long",
+        return error_set(err, EINVAL,
+                         "parameter \"%s\" must be %" PRId64 " to %" PRId64 " characters long",
                          field->name, field->min, field->max);
     return 0;
 }

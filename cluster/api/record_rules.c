@@ -109,7 +109,8 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
             r = error_set(&call->err, EBUSY,
                           "attaching '%s' read-write would corrupt a disk used by '%s'%s. Use a "
                           "copy, or add ',ro' to attach the file read-only",
-                          path, other->machine.name, ran ? ", which is based on that file" : "");
+                          path, other->machine.name,
+                          ran ? " (that disk is based on this file)" : "");
     }
     api_all_end(call, &own);
     return r;

@@ -6,7 +6,7 @@
 #include "base/text/text_list.h"
 #include "cluster/records/verdict.h"
 
-#define ASK_OPERATOR "ask the cluster's operator for details"
+#define ASK_OPERATOR "ask a cluster operator for details"
 #define CHECK_POOL   PHRASE_NO_HOST ": check the pool's name, or " ASK_OPERATOR
 
 // Returns a fixed text for a cause that tenants need to know about, or NULL. Nothing is copied from
@@ -23,7 +23,7 @@ static const char *tenant_view_summarize(const char *text)
         {PHRASE_UEFI_MEMORY, NULL, PHRASE_UEFI_MEMORY},
         {PHRASE_MISSING_POOL, "lack a pool", CHECK_POOL},
         {PHRASE_MISSING_POOL, "lacks a pool", CHECK_POOL},
-        {PHRASE_NO_HOST, NULL, PHRASE_NO_HOST ": " ASK_OPERATOR},
+        {PHRASE_NO_HOST, "no host fits", PHRASE_NO_HOST ": " ASK_OPERATOR},
         {PHRASE_GIVEN_UP, "and isn't started again", PHRASE_GIVEN_UP ": " ASK_OPERATOR},
         {PHRASE_SUPERSEDED, "after another request", PHRASE_SUPERSEDED},
         {PHRASE_FREEZE, "freezing the file systems",
@@ -127,7 +127,7 @@ void tenant_view_error(const char *tenant, const char *method, struct error *err
     if (error_is(err, "no-room"))
         text = "the machine would use the capacity that is reserved for a host failure";
     else if (strstr(err->message, PHRASE_NO_HOST))
-        text = PHRASE_NO_HOST " the machine's requirements";
+        text = "no host meets the machine's requirements";
     else if (strcmp(code, "wrong-state") == 0)
         text = "the current state of the machine or its host doesn't allow this";
     else if (strcmp(code, "not-supported") == 0)

@@ -15,8 +15,8 @@ static int check_machine(const struct record_view *view, const struct owner_reco
         return error_set(err, EBUSY, "cannot declare '%s' dead: it isn't assigned to a host", name);
     if (!record_view_owner_is_over(view, owner) && !owner->unseen)
         return error_set(err, EBUSY,
-                         "cannot declare '%s' dead: its host '%s' is alive or only recently "
-                         "stopped responding (see `ferry cluster hosts`)",
+                         "cannot declare '%s' dead: host '%s' responded recently and may still be "
+                         "running it (see `ferry cluster hosts`)",
                          name, owner->host);
     if (!owner->unbounded)
         return error_set(err, EBUSY,
@@ -95,8 +95,8 @@ int declare_host_dead(const struct record_view *view, const struct declaration *
     }
     if (!old->fenced && !declare_is_needed(view, host))
         return error_set(err, EBUSY,
-                         "cannot declare host '%s' dead: it was seen alive too recently. Power it "
-                         "off, wait, and try again",
+                         "cannot declare host '%s' dead: it responded recently and may still be "
+                         "running. Power it off, wait, and try again",
                          seen->host);
     if (old->incarnation != seen->incarnation)
         return error_refuse(

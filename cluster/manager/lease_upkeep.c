@@ -80,10 +80,11 @@ int lease_upkeep_revoke(const struct host_entry *host, struct change *change, st
     if (host->status.fenced || host->status.revoked)
         return 1;
     if (host_health_of(host).takes_machines)
-        return error_set(err, EBUSY,
-                         "host '%s' is responding, and revoking its lease would stop its machines. "
-                         "To migrate them instead, run: ferry cluster drain %s",
-                         host->name, host->name);
+        return error_set(
+            err, EBUSY,
+            "refusing to revoke the lease because host '%s' is still responding, and its machines "
+            "would be stopped. To migrate them instead, run: ferry cluster drain %s",
+            host->name, host->name);
     change_compare(change, RECORD_HOST_STATUS, host->name, host->status.mod);
     struct host_status_record *status =
         &change_put(change, RECORD_HOST_STATUS, host->name)->host_status;

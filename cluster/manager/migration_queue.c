@@ -94,8 +94,8 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
 {
     const char *hosts[] = {from, to};
     if (queue->under_way >= MIGRATIONS_PER_CLUSTER) {
-        snprintf(reason, RECORD_TEXT_SIZE, "reached the limit on concurrent migrations (%u)",
-                 queue->under_way);
+        snprintf(reason, RECORD_TEXT_SIZE,
+                 "the cluster is at its limit for concurrent migrations (%u)", queue->under_way);
         return false;
     }
     for (int i = 0; i < 2; i++) {
@@ -103,7 +103,7 @@ bool migration_may_begin(const struct migration_queue *queue, const struct recor
         if (!count || *count < MIGRATIONS_PER_HOST)
             continue;
         snprintf(reason, RECORD_TEXT_SIZE,
-                 "reached the limit on concurrent migrations (%u) for host '%s'", *count, hosts[i]);
+                 "host '%s' is at its limit for concurrent migrations (%u)", hosts[i], *count);
         return false;
     }
     return true;

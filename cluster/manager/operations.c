@@ -116,7 +116,7 @@ static struct operation_status operations_check_power(const struct record_view *
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     if (!is_killed && machine_record_ends_guest(machine) && has_state(view, entry, "hung"))
         return operations_say(OPERATION_FAILED,
-                              "%s. Your request is queued in case the process recovers",
+                              "%s. If the process recovers, your request will still be carried out",
                               entry->state.reason);
     struct operation_status status = machine->desired == DESIRED_RUNNING
                                          ? operations_check_start(view, entry)

@@ -266,7 +266,8 @@ static int ask_to_join(struct member *member, const char *secret, const char *ad
                       "%s at %s: the cluster's version of ferry may not support client hosts",
                       store_status_text(status), address);
     else if (!r && status != STORE_OK && status != STORE_NO_LEADER)
-        r = error_set(err, EAGAIN, "%s (reported by %s)", store_status_text(status), address);
+        r = error_set(err, EAGAIN, "%s rejected the request: %s", address,
+                      store_status_text(status));
     else if (!r && status != STORE_OK)
         r = err->code ? -err->code
                       : error_set(err, EAGAIN, "%s at %s", store_status_text(status), address);

@@ -304,8 +304,8 @@ void capacity_tally_loss(void *opaque, const struct capacity_loss *loss)
             continue;
         if (!tally->unplaced || (stranded->lacks_capacity && !tally->lacks_capacity))
             snprintf(tally->example, sizeof(tally->example),
-                     "if host '%s' failed, '%s' would stay down (%s)", loss->host, stranded->name,
-                     stranded->reason);
+                     "losing host '%s' would leave '%s' with nowhere to run (%s)", loss->host,
+                     stranded->name, stranded->reason);
         tally->unplaced++;
         tally->lacks_capacity |= stranded->lacks_capacity;
     }

@@ -505,11 +505,13 @@ const char *placement_reason_name(enum placement_reason reason)
 char *placement_summary(const struct placement_decision *d, char *out, size_t size)
 {
     char why[PLACEMENT_REASON_SIZE] = "";
-    for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS; i++)
+    for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS; i++) {
+        const bool is_one = d->rejected[i] == 1;
+        const char *noun = is_one ? "host " : "hosts ";
         if (d->rejected[i])
-            text_list_add(why, sizeof(why), ", ", "%u %s", d->rejected[i],
-                          d->rejected[i] == 1 && reasons[i].of_one ? reasons[i].of_one
-                                                                   : reasons[i].of_many);
+            text_list_add(why, sizeof(why), ", ", "%u %s%s", d->rejected[i], why[0] ? "" : noun,
+                          is_one && reasons[i].of_one ? reasons[i].of_one : reasons[i].of_many);
+    }
     if (d->host)
         snprintf(out, size, "best host: %s", d->host);
     else

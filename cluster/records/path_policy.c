@@ -360,11 +360,10 @@ static int path_policy_refuse(enum use use, enum trust_level trust, const char *
                               struct error *err)
 {
     if (use == USE_REACH)
-        return error_set(
-            err, EPERM,
-            "only an administrator can add '%.60s' to \"allow\" because it would give the guest "
-            "access to cluster hosts, link-local addresses or metadata services",
-            name);
+        return error_set(err, EPERM,
+                         "only an administrator can set allow=%.60s, which gives the guest access "
+                         "to cluster hosts, link-local addresses or metadata services",
+                         name);
     const char *slash = strrchr(name, '/');
     if (use == USE_TAP || use == USE_SOCKET || *name != '/')
         return error_set(err, EPERM,

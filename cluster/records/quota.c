@@ -229,14 +229,13 @@ static int quota_compare(const struct comparison *c, struct error *err)
             return -err->code;
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
-        return error_refuse(
-            err, "quota", EDQUOT,
-            "tenant '%s' would exceed its %s quota of %s (%s used by other machines, %s "
-            "requested). For details, run: ferry cluster tenant show %s",
-            c->tenant, strcmp(key, "cpus") == 0 ? "vCPU" : key,
-            format(key, most, texts[0], sizeof(texts[0])),
-            format(key, others, texts[1], sizeof(texts[1])),
-            format(key, sum - others, texts[2], sizeof(texts[2])), c->tenant);
+        return error_refuse(err, "quota", EDQUOT,
+                            "tenant '%s' would exceed its %s quota of %s (%s for other machines "
+                            "plus %s for this one). For details, run: ferry cluster tenant show %s",
+                            c->tenant, strcmp(key, "cpus") == 0 ? "vCPU" : key,
+                            format(key, most, texts[0], sizeof(texts[0])),
+                            format(key, others, texts[1], sizeof(texts[1])),
+                            format(key, sum - others, texts[2], sizeof(texts[2])), c->tenant);
     }
     return 0;
 }

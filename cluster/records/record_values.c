@@ -2,6 +2,7 @@
 // format. They stay as they are, so that different versions can share a store.
 #include "base/text/message.h"
 #include "base/text/name_list.h"
+#include "base/text/phrases.h"
 #include "cluster/records/records.h"
 
 #include <jansson.h>
@@ -52,8 +53,12 @@ void migration_abort(struct migration_record *migration, const char *reason)
 
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
-    message_format(text, size, "migration to '%s' failed: %s", migration->target,
-                   migration->reason[0] ? migration->reason : "see the ferryd log on its host");
+    if (strncmp(migration->reason, PHRASE_REJECTED, strlen(PHRASE_REJECTED)) == 0)
+        message_format(text, size, "'%s' rejected the migration: %s", migration->target,
+                       migration->reason + strlen(PHRASE_REJECTED));
+    else
+        message_format(text, size, "migration to '%s' failed: %s", migration->target,
+                       migration->reason[0] ? migration->reason : "see the ferryd log on its host");
 }
 
 const char *desired_state_name(enum desired_state state)

@@ -35,7 +35,7 @@ int settings_check(const struct settings_record *s, uint64_t election_max_ns, st
     if (stopped >= fenced)
         return error_set(err, EINVAL,
                          "the lease (%lu ms) must be longer than the deadline (%lu ms) plus the "
-                         "stop time (%lu ms), allowing for clock drift (%u ppm). Otherwise, "
+                         "stop time (%lu ms) plus a margin for clock drift (%u ppm). Otherwise, "
                          "machines could keep running on a host that was declared dead",
                          s->lease_ns / million, s->deadline_ns / million, s->stop_ns / million,
                          s->drift_ppm);

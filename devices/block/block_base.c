@@ -175,7 +175,7 @@ static int base_refuse(const char *base, const char *path, const char *how, stru
 {
     return error_set(err, ESTALE,
                      "backing file '%s' has %s since disk '%s' was created. To avoid corrupting "
-                     "the disk, restore the original backing file",
+                     "the disk, restore the original backing file and its timestamp",
                      base, how, path);
 }
 
@@ -196,7 +196,7 @@ int block_base_check(int base_fd, const char *base, const char *path,
     // A map without a digest has only the time, of which tar keeps the seconds.
     if (!known->is_known && now.base_changed_ns != then &&
         now.base_changed_ns != then - then % NSEC_PER_SEC)
-        return base_refuse(base, path, "been modified (according to its timestamp)", err);
+        return base_refuse(base, path, "been modified", err);
     r = S_ISREG(st.st_mode) ? base_find_digest(base_fd, base, &st, false, &found, err) : 0;
     if (!r && known->is_known && memcmp(known->sha256, found.sha256, sizeof(found.sha256)) != 0)
         r = base_refuse(base, path, "changed", err);

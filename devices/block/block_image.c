@@ -188,7 +188,7 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
                      read_only ? "locked for writing" : "in use",
                      holder[0] ? holder : "another process (possibly on another host)",
                      read_only ? ""
-                               : ", or open the image read-only everywhere (add ',ro' to --disk)");
+                               : ", or have both open the image read-only (add ',ro' to --disk)");
 }
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)

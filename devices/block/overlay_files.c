@@ -116,8 +116,8 @@ int block_overlay_refuse_alone(const char *path, struct error *err)
     if (!block_overlay_has_map(path))
         return error_set(
             err, EINVAL,
-            "disk image '%s' is a copy of an overlay and can't be used because it holds only part "
-            "of the disk. To create a full copy, run `ferry disk export` on the original",
+            "disk image '%s' is incomplete because it was copied from an overlay, which holds only "
+            "part of a disk. To create a full copy, run `ferry disk export` on the original",
             path);
     return error_set(err, EINVAL,
                      "disk image '%s' is an overlay. Specify its backing file with ',base=IMAGE'",

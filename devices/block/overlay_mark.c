@@ -130,8 +130,8 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     if (found == -ENODATA)
         return error_set(err, ENODATA,
                          "overlay '%s' was truncated or replaced by another program. If you "
-                         "overwrote it with a standalone image, delete the .map file next to it. "
-                         "Otherwise, keep that file and restore a snapshot or backup. To salvage "
+                         "deliberately replaced it with a standalone image, delete its .map file. "
+                         "If not, keep the .map file and restore a snapshot or backup. To salvage "
                          "what's left, run: ferry disk export --salvage %s recovered.img",
                          path, path);
     if (found < 0)

@@ -220,10 +220,10 @@ int net_tap_open(const char *interface, unsigned queues, int *fds, struct error 
                          interface, IFNAMSIZ - 1);
     // It would be created, but not connected to anything.
     if (if_nametoindex(interface) == 0)
-        return error_set(
-            err, ENODEV,
-            "tap '%s' not found. To create it, run as root: ip tuntap add %s mode tap user $USER%s",
-            interface, interface, queues > 1 ? " multi_queue" : "");
+        return error_set(err, ENODEV,
+                         "tap device '%s' not found. To create it, run this as root: ip tuntap add "
+                         "%s mode tap user $USER%s",
+                         interface, interface, queues > 1 ? " multi_queue" : "");
     strcpy(name, interface);
     return net_tap_make(name, queues, fds, err);
 }

@@ -90,7 +90,7 @@ int backup_line_continue(const struct backup_head *head, const struct machine_co
     const bool has_successor = backup_shows_successor(head->summary, &copy->lineage);
     const struct disk_config *stale = backup_find_stale_disk(head->config_json, copy);
     const char *host = json_field_text(head->summary, "host");
-    char reason[80] = "that has replaced it";
+    char reason[80] = "that has since taken over";
     *line = backup_line_of(head->summary);
     if (!head->summary || line->copy != copy->lineage.restored_ms)
         *line = (struct backup_line){copy->lineage, copy->lineage.restored_ms};

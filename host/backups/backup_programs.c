@@ -442,12 +442,11 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
         route->rclone && cause.code == EIO
             ? programs_cut_line(programs_read_log(route->rclone_log, "", log), "ERROR : ")
             : NULL;
-    error_set(err, cause.code, "cannot use repository '%s': %s", route->target->location,
+    error_set(err, cause.code, "cannot access repository '%s': %s", route->target->location,
               cause.message);
     if (line && strstr(line, DEAD_PROXY))
         return error_set(err, cause.code, "%s: " REDIRECTED, err->message);
-    return line ? error_set(err, cause.code, "%s. rclone reported \"%s\"", err->message, line)
-                : -cause.code;
+    return line ? error_append(err, "rclone reported \"%s\"", line) : -cause.code;
 }
 
 // ---- restic ----

@@ -89,7 +89,7 @@ static int backup_refuse_choice(const struct backup_choice *choice, const char *
     const char *joint = backup_is_id(choice->at) ? " with ID " : " taken on or before ";
     return error_refuse(
         err, "invalid-params", ENOENT,
-        "no backup of '%s'%s%s was found%s%s (see `ferry backup ls`). If the machine was "
+        "cannot find a backup of '%s'%s%s%s%s (see `ferry backup ls`). If the machine was "
         "renamed, try its previous name",
         choice->machine, choice->at ? joint : "", choice->at ? choice->at : "",
         *location ? " in " : "", location);

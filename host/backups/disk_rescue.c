@@ -143,11 +143,11 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
         r = disk_rescue_save_as(machine, runtime_dir, name, id, stem, file, err);
     }
     if (r)
-        return error_set(
-            err, err->code,
-            "stopping '%s' would lose %s because its file was deleted and ferry couldn't save a "
-            "copy (%s). Save it with `ferry disk export %s/%s FILE`, then run: ferry kill %s",
-            name, id, err->message, name, id, name);
+        return error_set(err, err->code,
+                         "refusing to stop '%s' because the file for %s was deleted and automatic "
+                         "recovery failed (%s). Save the disk with `ferry disk export %s/%s FILE`, "
+                         "then run: ferry kill %s",
+                         name, id, err->message, name, id, name);
     json_auto_t *note = json_sprintf(
         "a file used by %s was deleted or replaced, so the disk was saved as '%s'", id, file);
     json_array_append(notes, note);

@@ -74,8 +74,8 @@ static void why_check_deleted_disks(struct why *why)
             snprintf(action, sizeof(action), "ferry disk export %s/%s FILE, or ferry stop %s",
                      why->name, id, why->name);
         why_add(why, "deleted-disk", 1, action,
-                "A file used by %s ('%.250s') was deleted or replaced, so the running machine "
-                "holds the only copy.",
+                "A file used by %s ('%.250s') was deleted or replaced, so its data will be lost "
+                "when the machine's process exits.",
                 id, json_field_text(disk, "path"));
     }
 }

@@ -38,7 +38,7 @@ static int inventory_check_file(const struct inventory_machine *machine,
     return error_set(err, EBUSY,
                      "'%s' %s an old copy left behind when machine '%s' migrated to another host. "
                      "To get the current data, migrate the machine back. To use this copy anyway, "
-                     "unregister it (the file is kept): ferry disk rm %s",
+                     "make ferry stop tracking it (this doesn't delete the file): ferry disk rm %s",
                      wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
                      machine->name, inventory_name_disk(machine, disk, name));
 }

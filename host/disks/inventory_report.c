@@ -151,8 +151,8 @@ int inventory_check_readable(const struct inventory *inventory,
         const struct inventory_machine *machine = &inventory->machines[m];
         if (machine != except && machine->has_unknown_needs)
             return error_set(err, EBUSY,
-                             "cannot determine which files '%s' uses until you repair or remove "
-                             "its metadata: %s",
+                             "machine '%s' has unreadable metadata, so ferry can't tell which "
+                             "files are in use. Repair or remove the metadata first. Details: %s",
                              machine->name, machine->damage.message);
     }
     return 0;

@@ -146,8 +146,8 @@ int storage_marker_check(const char *file, const json_t *expected, struct error 
         return error_set_errno(err, -fd, "cannot read '%s/" STORAGE_MARKER_NAME "'", path);
     if (path[0] && (fd < 0 || strcmp(found.id, json_field_text(expected, "marker")) != 0))
         return error_set(err, ESTALE,
-                         "'%.60s' isn't recognized as cluster storage. Mount it. If you replaced "
-                         "it, run: ferry cluster adopt-storage HOST POOL",
+                         "'%.60s' isn't recognized as cluster storage. Check that it's mounted. If "
+                         "the storage was replaced, run: ferry cluster adopt-storage HOST POOL",
                          path);
     if (storage_marker_is_copy(found.stamp, json_field_text(expected, "accepted")))
         return error_set(err, ESTALE, "'%.60s' " STORAGE_IS_COPY, path);

@@ -644,8 +644,8 @@ static int convert_check_content(const struct image_work *work, bool was_raw, ui
         return 0;
     if (was_raw)
         return error_set(err, EINVAL,
-                         "the file is truncated. Get a fresh copy. If only free space was cut off, "
-                         "you can instead pad the file with `truncate -s %llu`",
+                         "the file is truncated. Get a fresh copy. If the missing part was just "
+                         "free space, you can pad the file instead with `truncate -s %llu`",
                          needed);
     image_report_note(c->report,
                       "the disk may be truncated: a partition or file system requires %llu bytes "

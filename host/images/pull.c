@@ -405,11 +405,12 @@ int image_store_find_version(const struct image_store *store, const char *refere
         return r;
     image_release(&image);
     if (*image.machine && image_store_has_parts(store, image.name))
-        return error_set(err, ENOTSUP,
-                         "imported machine '%s' includes extra disks, a kernel or UEFI variables, "
-                         "but cluster images must be a single disk. Run it outside the cluster "
-                         "with `ferry run %s`, or use image %.12s (boot disk only)",
-                         image.name, image.name, image.digest);
+        return error_set(
+            err, ENOTSUP,
+            "a cluster image can only contain one disk, but imported machine '%s' also has other "
+            "files (extra disks, a kernel or UEFI variables). Run it outside the cluster with "
+            "`ferry run %s`, or use image %.12s (boot disk only)",
+            image.name, image.name, image.digest);
     if (*image.machine)
         image_report_note(&(struct image_report){.options = options},
                           "clusters use only the disk from imported machine '%s'. Configure its "

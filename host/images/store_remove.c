@@ -52,8 +52,10 @@ static int refuse_used(const struct image_store *store, const struct image *imag
         return error_set(err, EBUSY, "image '%s' is in use by disk '%s'. Delete that file first",
                          *image->name ? image->name : image->digest, user);
     return error_set(
-        err, EBUSY, "image '%s' is in use by %u machine%s. Stop and remove '%s' first: ferry rm %s",
-        *image->name ? image->name : image->digest, users, users == 1 ? "" : "s", user, user);
+        err, EBUSY,
+        "image '%s' is in use by %u machine%s '%s'. Stop that machine, then run: ferry rm %s",
+        *image->name ? image->name : image->digest, users, users == 1 ? "," : "s, including", user,
+        user);
 }
 
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err)

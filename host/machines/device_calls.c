@@ -252,8 +252,8 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
         if (r == -ETIMEDOUT)
             return error_set(err, ETIMEDOUT,
-                             "the guest is still holding '%s' and may be paused, busy or missing "
-                             "PCI hotplug support (use --force to unplug the device now)",
+                             "the guest hasn't released '%s'. It may be paused or busy, or may not "
+                             "support PCI hotplug. Use --force to unplug the device now",
                              id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");
@@ -270,7 +270,7 @@ int device_call_remove(struct control_client *client, const char *id, bool force
 {
     json_auto_t *result = NULL;
     if (!force && running_disks_check_not_deleted(client, id, err) != 0)
-        return error_set(err, err->code, "%s. To discard it, pass --force", err->message);
+        return error_append(err, "To discard it, pass --force");
     int r = control_client_call(client, "events.subscribe", NULL, NULL, 0, ACCESS_TIMEOUT_MS, NULL,
                                 err);
     if (r == 0)

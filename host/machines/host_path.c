@@ -256,8 +256,8 @@ static bool host_path_is_shared(const char *path, const struct machine_config *c
 static int host_path_refuse_socket(const char *path, struct error *err)
 {
     return error_set(err, EPERM,
-                     "socket '%s' can't be in a shared folder, where a guest could replace it with "
-                     "a symlink. Use a different directory",
+                     "socket '%s' must not be inside a shared folder, because a guest could "
+                     "replace it with a symlink. Put the socket somewhere else",
                      path);
 }
 
@@ -330,10 +330,9 @@ static int host_path_check_neighbour(const char *machine, void *opaque)
     if (strcmp(machine, check->config->name) == 0 ||
         saved_machine_read(check->runtime_dir, machine, &other, NULL) != 0)
         return 0;
-    if (host_path_check_sockets_from(check->config, &other, check->err) != 0)
-        return error_prefix(check->err, "cannot use a folder shared with '%s'", machine);
-    if (host_path_check_sockets_from(&other, check->config, check->err) != 0)
-        return error_prefix(check->err, "cannot share a folder that '%s' uses", machine);
+    if (host_path_check_sockets_from(check->config, &other, check->err) != 0 ||
+        host_path_check_sockets_from(&other, check->config, check->err) != 0)
+        return error_prefix(check->err, "conflict with machine '%s'", machine);
     return 0;
 }
 
@@ -406,8 +405,8 @@ int host_path_check_config(const char *path, const struct machine_config *config
         return 0;
     return error_set(
         err, EPERM,
-        "refusing to load '%s' because a guest could have edited it through a shared folder to "
-        "gain access to any host file. Review the file, then move it elsewhere",
+        "refusing to load '%s' because it's in a shared folder, where a guest could edit it to "
+        "gain access to the host. Review the file, then move it out of the shared folder",
         path);
 }
 
@@ -561,7 +560,9 @@ int host_path_check_unshared(const char *path, const char *pattern,
         meets |= !config->shares[i].read_only &&
                  host_path_contains(path, pattern, config->shares[i].path);
     return meets ? error_set(err, EPERM,
-                             "cannot safely use '%s' because it overlaps a shared folder", path)
+                             "'%s' overlaps a shared folder, where the guest could plant symlinks. "
+                             "Use a path outside that folder",
+                             path)
                  : 0;
 }
 

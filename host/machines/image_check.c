@@ -148,10 +148,11 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          struct error *err)
 {
     if (disk->base)
-        return error_set(err, EINVAL,
-                         "backing file '%s' must be raw, not %s. Convert it with `qemu-img convert "
-                         "-O raw`. If it really is raw, add ',format=raw' to the --disk value",
-                         disk->base, image_format_name(format));
+        return error_set(
+            err, EINVAL,
+            "backing file '%s' must be raw, but it appears to be %s. Convert it with `qemu-img "
+            "convert -O raw`. If the format was misdetected, add ',format=raw' to the --disk value",
+            disk->base, image_format_name(format));
     if (format == IMAGE_FORMAT_ARCHIVE || format == IMAGE_FORMAT_XML ||
         format == IMAGE_FORMAT_TORRENT)
         return error_set(err, EINVAL,

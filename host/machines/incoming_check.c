@@ -235,8 +235,8 @@ int incoming_check_return(const char *name, int migration, struct error *err)
             name);
     return error_set(
         err, EEXIST,
-        "a copy of the machine already exists on the destination as '%s' and may be newer or have "
-        "diverged. If you don't need that copy's data, remove the copy and try again",
+        "the machine already exists on this host as '%s', and that copy may contain newer "
+        "or different data. If you don't need the copy, remove it and try again",
         name);
 }
 

@@ -382,7 +382,7 @@ static int incoming_files_check_space(const struct incoming_files *incoming,
                 units_format_size(needed, sizes[0], sizeof(sizes[0])), directory,
                 units_format_size(free_bytes, sizes[1], sizeof(sizes[1])),
                 incoming->disks.ways[i] == INCOMING_STAGED
-                    ? "delete the disks it previously left on this host (see `ferry disk ls`)"
+                    ? "delete the machine's old disks from this host (see `ferry disk ls`)"
                     : "free up space");
     }
     return 0;

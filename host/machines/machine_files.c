@@ -113,8 +113,8 @@ static int settle_base(struct disk_config *disk, struct error *err)
         return 0; // open() reports the missing file later
     if (kind == BLOCK_OVERLAY_NONE)
         return error_set(err, EINVAL,
-                         "'base=' requires an overlay, but the existing file '%s' isn't an overlay "
-                         "('%s.map' is missing). Choose a new path, or omit 'base='",
+                         "cannot use 'base=' because '%s' already exists and isn't an overlay "
+                         "('%s.map' is missing). Choose a new path for the disk, or omit 'base='",
                          disk->path, disk->path);
     if (kind != BLOCK_OVERLAY_COPY)
         return kind < 0 ? kind : 0;

@@ -130,19 +130,19 @@ int machine_location_admit(const struct machine_location *location, const char *
     if (state == LOCATION_IN_DOUBT)
         return error_set(
             err, EBUSY,
-            "'%s' may be running on %s after an interrupted migration. Check `ferry ps -a` on the "
-            "destination. If the machine is running, paused or stopped on another host, run `ferry "
-            "rm -f %s` "
-            "here. "
-            "If you're sure it exists nowhere else, run: ferry %s --force %s",
+            "the migration of '%s' to %s was interrupted, so the machine may be running there. "
+            "Check with `ferry ps -a` on the destination. If another host has the machine "
+            "(running, paused or stopped), remove the local copy with `ferry rm -f %s`. If you're "
+            "sure that no other host has it, run: ferry %s --force %s",
             name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
-        return error_set(
-            err, EBUSY,
-            "'%s' was migrated to %s. Start it there. If you're sure that the machine no longer "
-            "exists on any other host, start the outdated local copy: ferry start --force %s",
-            name, host, name);
-    return error_set(err, EBUSY, "'%s' was migrated to %s", name, host);
+        return error_set(err, EBUSY,
+                         "'%s' was migrated to %s, so start it on that host. If you're sure that "
+                         "no other host has the machine, you can start the outdated local copy "
+                         "instead: ferry start --force %s",
+                         name, host, name);
+    return error_set(err, EBUSY, "'%s' is no longer on this host: it was migrated to %s", name,
+                     host);
 }
 
 int machine_location_require(const char *runtime_dir, const char *name, enum machine_need need,

@@ -198,11 +198,11 @@ int machine_scope_check_restart(const struct runtime_dir *dir, const char *name,
         service.runs_command)
         return 0;
     const char *user = service.is_of_user ? "--user " : "";
-    return error_set(err, EBUSY,
-                     "cannot restart '%s': it is managed by a systemd service whose ExecStop= "
-                     "would stop the machine again right after the restart. Stop the service "
-                     "first, or run: systemctl %srestart %s",
-                     name, user, service.unit);
+    return error_set(
+        err, EBUSY,
+        "cannot restart '%s': the machine is managed by a systemd service, which would stop it "
+        "again right away (ExecStop=). Stop the service first, or run: systemctl %srestart %s",
+        name, user, service.unit);
 }
 
 // systemd doesn't run ExecStop= after a start that has failed.

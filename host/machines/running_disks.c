@@ -281,8 +281,8 @@ int running_disks_check_not_deleted(struct control_client *machine, const char *
     if (!disk)
         return 0;
     return error_set(err, ESTALE,
-                     "the data on %s would be lost because its file was deleted or replaced while "
-                     "in use. To save the data, run `ferry stop` or `ferry disk export`",
+                     "this operation would lose the data on %s, whose file was deleted or replaced "
+                     "while in use. To save the data, run `ferry stop` or `ferry disk export`",
                      json_field_text(disk, "id"));
 }
 
@@ -337,10 +337,11 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
         const struct disk_config *disk = &running->disks[i];
         if (!disk->read_only && running_disks_is_unlocked(disk) &&
             !running_disks_is_remounted(&files, disk->path))
-            return error_set(err, ESTALE,
-                             "'%s' was moved or replaced while in use. Put the original file back. "
-                             "If it was deleted, stop the machine so that ferry can recover it",
-                             disk->path);
+            return error_set(
+                err, ESTALE,
+                "'%s' was moved, replaced or deleted while in use. Put the original file back if "
+                "you still have it. Otherwise, stop the machine, and ferry will recover the file",
+                disk->path);
     }
     return 0;
 }

@@ -130,9 +130,8 @@ static void running_machine_note_unknown(struct error *unknown, const char *name
     if (unknown->code)
         return;
     error_set(unknown, EPERM,
-              "the saved configuration of '%s' doesn't match its attached %s%u. Remove the device "
-              "and add it "
-              "again with `ferry set`",
+              "machine '%s' is running with a %s%u that doesn't match its saved configuration. "
+              "Remove the device and add it again with `ferry set`",
               name, kind, number);
 }
 

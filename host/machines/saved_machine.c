@@ -126,12 +126,12 @@ int saved_machine_refuse_name(const char *runtime_dir, const char *name, struct 
 {
     if (saved_migration_read(runtime_dir, name) == SAVED_MIGRATED)
         return error_set(err, EEXIST,
-                         "the name '%s' is in use by the old copy of a machine that moved to "
-                         "another host. Choose another --name, or remove the copy: ferry rm %s",
+                         "machine '%s' was migrated to another host, but its old copy still exists "
+                         "here. Choose another --name, or remove the copy: ferry rm %s",
                          name, name);
     return error_set(err, EEXIST,
-                     "machine '%s' already exists. Use a different --name, start it with `ferry "
-                     "start %s`, or remove it with `ferry rm %s`",
+                     "machine '%s' already exists. Start it with `ferry start %s`, remove it with "
+                     "`ferry rm %s`, or choose a different --name",
                      name, name, name);
 }
 
@@ -469,8 +469,8 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     if (why.code)
         return error_set(err, EBUSY, "%s", why.message);
     return error_set(err, EBUSY,
-                     "'%s' is locked by another ferry process. Try again later, or check whether "
-                     "the machine is running under a different --runtime-dir",
+                     "another ferry process has locked '%s'. Try again later, or check whether the "
+                     "machine is running under a different --runtime-dir",
                      name);
 }
 

@@ -66,9 +66,10 @@ int tuning_check_host(const struct machine_config *config, const struct machine_
     char node[64], list[1024];
     snprintf(node, sizeof(node), NODE_DIRECTORY, t->numa_node);
     if (t->has_numa_node && !tuning_read_number(node, "meminfo", "MemTotal:"))
-        return error_set(err, ENODEV,
-                         "NUMA node %u doesn't exist or has no memory. To list nodes, run: lscpu",
-                         t->numa_node);
+        return error_set(
+            err, ENODEV,
+            "NUMA node %u doesn't exist or has no memory. Use `lscpu` to list the nodes",
+            t->numa_node);
     if (t->has_io_affinity && !tuning_keep_allowed(&cpus))
         return error_set(
             err, ENODEV,

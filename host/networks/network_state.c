@@ -403,7 +403,7 @@ int network_apply(const struct network *network, const char *directory, unsigned
     if (!r && network_dns_is_out_of_reach(directory))
         r = error_set(
             err, EXDEV,
-            "the network is up in the host's network namespace, but this command is running in a "
+            "the network belongs to the host's network namespace, but this command is running in a "
             "different one. Run the command without PrivateNetwork= or `ip netns exec`");
     if (!r)
         r = network_watcher_start(err);

@@ -182,8 +182,8 @@ int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
         if (!only_claimed ||
             (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
             return error_set(err, EBUSY,
-                             "'%s' is the backing file for '%s' and must remain unchanged. Delete "
-                             "'%s' first if you no longer need it",
+                             "'%s' can't be modified or deleted because it's the backing file for "
+                             "'%s'. If you no longer need '%s', delete it first",
                              basename(path), basename(overlay), basename(overlay));
     }
     return 0;

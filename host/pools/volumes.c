@@ -46,10 +46,10 @@ int volumes_choose_names(struct machine_config *config, const char *name, struct
         if (!pool || units_parse_size(disk->path + pool + 1, &size) != 0 || !size)
             continue;
         if (disk->size || disk->base)
-            return error_set(
-                err, EINVAL,
-                "disk '%s' creates a new volume and can't be combined with a separate size or base",
-                disk->path);
+            return error_set(err, EINVAL,
+                             "disk '%s' creates a new volume and can't be combined with the size= "
+                             "or base= option",
+                             disk->path);
         disk->size = size;
         r = volumes_name_disk(disk, disk->path, name, err);
     }

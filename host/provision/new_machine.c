@@ -103,7 +103,9 @@ static int check_catalogue(const char *what, struct error *err)
     if (r)
         return r;
     r = catalogue_find(&catalogue, what, &image, err);
-    return r == -ENOENT ? error_set(err, ENOENT, "no such file, and %s", err->message) : r;
+    return r == -ENOENT
+               ? error_set(err, ENOENT, "'%s' isn't a file, and there's %s", what, err->message)
+               : r;
 }
 
 // Checks the configuration before the image is known, with placeholders for what the image

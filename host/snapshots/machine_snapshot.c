@@ -55,10 +55,11 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
                          "machine '%s' not found (see `ferry ps -a` and `ferry snapshot --help`)",
                          machine);
     if (!is_saved)
-        return error_set(err, ENOENT,
-                         "named snapshots aren't available for '%s' because it's unnamed or you "
-                         "referred to it by UUID. Save to a file instead: ferry snapshot %s ./%s",
-                         machine, machine, request->name);
+        return error_set(
+            err, ENOENT,
+            "cannot take a named snapshot of '%s': the machine must be created with --name and "
+            "specified by that name. Save to a file instead: ferry snapshot %s ./%s",
+            machine, machine, request->name);
     int r = machine_client_connect(request->dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     // After the host's boot, the runtime directory doesn't know the machine. The lock of the record
     // proves that it is stopped, and keeps it stopped.
@@ -118,7 +119,7 @@ static int machine_snapshot_try(const struct machine_snapshot *request,
     if (r)
         return error_set(
             err, -r,
-            "%s. Nothing was changed. To restore without resuming the guest, use --disks-only",
+            "%s. Nothing was restored. To restore without resuming the guest, use --disks-only",
             why.message);
     if (*trial.untried)
         json_array_append_new(notes,
@@ -150,8 +151,8 @@ static int machine_snapshot_fail(const struct machine_snapshot *request, struct 
     const char *name = request->machine;
     if (runtime_dir_may_run(request->dir, name))
         return -err->code;
-    return error_set(err, err->code, "%s. '%s' is now stopped. To start it, run: ferry start %s",
-                     err->message, name, name);
+    return error_append(err, "Machine '%s' is now stopped. To start it, run: ferry start %s", name,
+                        name);
 }
 
 // The user gives up the current data of the disks that a restore replaces, but not that of others.
@@ -163,9 +164,9 @@ static int machine_snapshot_check_deleted(const struct machine_snapshot *request
         const char *path = json_field_text(json_array_get(deleted, i), "path");
         if (snapshot_find_file(restore->record, path, NULL) < 0)
             return error_set(err, ESTALE,
-                             "restoring would lose disk '%s', which was deleted while in use and "
-                             "isn't in the snapshot. Stop the machine first so that ferry can "
-                             "recover the disk: ferry stop %s",
+                             "disk '%s' was deleted while in use and isn't in the snapshot, so "
+                             "restoring now would make it unrecoverable. To recover the disk, stop "
+                             "the machine first: ferry stop %s",
                              path, request->machine);
     }
     return 0;

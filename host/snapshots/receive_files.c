@@ -187,8 +187,8 @@ static int receive_explain(const struct arriving_file *file, int result)
     struct error *err = &file->files->link->err;
     if (result == -EDQUOT)
         return error_set(err, EDQUOT,
-                         "it exceeds a storage limit. Check the destination's disk "
-                         "quotas, its --new-disks limit and the tenant's --disk limit");
+                         "storage limit exceeded. Check the destination's disk quotas, its "
+                         "--new-disks limit and the tenant's --disk limit");
     return result ? error_set_errno(err, -result, "cannot write its files") : 0;
 }
 

@@ -498,7 +498,7 @@ int snapshot_describe_restored(struct restore_plan *plan, const struct snapshot_
     if (refused)
         return error_set(
             err, why.code,
-            "%s. Nothing was changed. To restore without resuming the guest, use --disks-only",
+            "%s. Nothing was restored. To restore without resuming the guest, use --disks-only",
             why.message);
     if (!memory && source->home.with_hardware &&
         describe_former_hardware(&plan->config, source, err))

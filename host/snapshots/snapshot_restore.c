@@ -347,8 +347,8 @@ static int restore_plan_in_cluster(struct restore_plan *plan, const struct snaps
         if (snapshots_is_on_shared_storage(&source->home, now->path) && stat(now->path, &st) == 0 &&
             st.st_nlink > 1 && !restore_is_made_by_ferry(&source->home, now->path))
             return error_set(err, EMLINK,
-                             "cannot restore disk%u: '%s' has other hard links, which a restore in "
-                             "a shared pool would break. Remove them first",
+                             "cannot restore disk%u: restoring '%s' in a shared pool would break "
+                             "its hard links. Remove the extra links first",
                              now->number, now->path);
         plan->from[now - source->present.disks] = then;
         any = true;
@@ -512,8 +512,7 @@ static int restore_stage_qcow2(struct snapshot_restore *restore,
     block_reader_close(&contents);
     if (!r)
         return restore_copy_access(&restore->home, disk->path, copy, err);
-    const struct error why = *err;
-    return error_set(err, -r, "%s. Nothing was changed", why.message);
+    return error_append(err, "Nothing was restored");
 }
 
 static int restore_stage(struct snapshot_restore *restore, const struct snapshot_source *source,
@@ -830,9 +829,7 @@ static int restore_give_up(struct snapshot_restore *restore, const struct restor
                             "rollback failed (%s), so the machine now has the snapshot's disks. "
                             "The guest couldn't be resumed",
                             why.message);
-    return error_set(err, err->code,
-                     "%s. The restore was undone because the guest couldn't be resumed",
-                     err->message);
+    return error_append(err, "The guest couldn't be resumed, so the restore was rolled back");
 }
 
 int snapshot_restore_commit_and_launch(struct snapshot_restore *restore,

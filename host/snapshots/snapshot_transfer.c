@@ -49,8 +49,7 @@ int transfer_expect(struct transfer_link *link, enum snapshot_message kind)
 void transfer_report(struct transfer_link *link)
 {
     char text[sizeof(link->err.message)];
-    message_format(text, sizeof(text),
-                   "%s. To skip all snapshots, use `ferry migrate --no-snapshots`",
+    message_format(text, sizeof(text), "%s. To skip all snapshots, pass --no-snapshots",
                    link->err.message);
     transfer_send(link, SNAPSHOT_HELPER_ERROR, text, strlen(text));
 }

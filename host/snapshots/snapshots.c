@@ -265,7 +265,7 @@ int snapshot_copy_begin(struct snapshot_copy *copy, const struct snapshot_home *
     if (snapshot_is_saved(home, name))
         return error_set(err, EEXIST,
                          "'%s' already has a snapshot named '%s'. Choose another name, or remove "
-                         "it first: ferry snapshot rm %s %s",
+                         "the existing snapshot: ferry snapshot rm %s %s",
                          home->machine, name, home->machine, name);
     int r = snapshot_file_path(home, name, "", copy->directory, err);
     if (!r)

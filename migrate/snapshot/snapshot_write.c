@@ -385,12 +385,9 @@ static int write_most(struct snapshot_writer *s, struct error *err)
 
 void snapshot_explain_lack_of_space(struct error *err)
 {
-    const struct error why = *err;
-    if (why.code == ENOSPC || why.code == EDQUOT)
-        error_set(err, why.code,
-                  "%s. Existing data and snapshots are unaffected. Free up space (see `ferry "
-                  "snapshot rm`), then try again",
-                  why.message);
+    if (err->code == ENOSPC || err->code == EDQUOT)
+        error_append(err, "Existing data and snapshots are unaffected. Free up space (see `ferry "
+                          "snapshot rm`), then try again");
 }
 
 static int write_rest(struct snapshot_writer *s, struct error *err)

@@ -56,7 +56,7 @@ def refuse_compared_storage(plan):
              for combination in plan["combinations"]]
     for position in range(max(map(len, kinds))):
         if len({each[position] for each in kinds if position < len(each)}) > 1:
-            raise UsageError("cannot compare the storage or format of writable disks, because every run uses a raw copy in "
+            raise UsageError("cannot compare storage locations or formats for a writable disk, because every run uses a raw copy in "
                              "ferry's data directory. To compare reads, append ',ro' to the --disk value. To compare writes, run one "
                              "benchmark per storage location by setting FERRY_DATA_DIR, then use `ferry bench compare`")
 

@@ -84,7 +84,7 @@ def explain_undecided(row, limit, alpha, worse_alpha):
     runs = runs_to_tell(row, limit, alpha, worse_alpha)
     interval = loss_interval(row, alpha)
     found = f"may be worse by up to {percent(interval[1])}" if interval else "has too few runs for a confidence interval"
-    advice = (f"About {runs} runs per benchmark would be needed to decide" if runs <= RUNS_LIMIT else
+    advice = (f"A clear result needs about {runs} runs per benchmark" if runs <= RUNS_LIMIT else
               f"Even {RUNS_LIMIT} runs wouldn't be enough, because the change is too close to the limit at this noise level")
     return f"metric '{row['metric']}' for {row['label']} {found}. {advice}"
 

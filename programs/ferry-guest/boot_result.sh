@@ -59,7 +59,7 @@ log_of_this_boot() {
 # second boot, print the modules that failed in its first one, which is the only boot that creates sem/consume_data.
 # If the user data also disabled cloud-init, the log ends with that first boot.
 errors_before_reboot() {
-    [ ! -e $reported ] || return 0
+    [ -d /var/lib/cloud/instance ] && [ ! -e $reported ] || return 0
     logged_reboots=1 instance=''
     if [ ! -e $result ]; then
         logged_reboots=0

@@ -114,6 +114,9 @@ is_remote() { # PATH
     return 1
 }
 
+# Rules out huge files and links to /proc/kmsg, with which any account could stall this script.
+may_contain_keys() { [ -f "$1" ] && [ -s "$1" ] && [ "$(stat -Lc %s "$1")" -lt 10000000 ]; }
+
 # Calls FUNCTION for each authorized_keys file of each account, with `user` and `keys` set. The file may not exist.
 for_each_key_file() { # FUNCTION
     while IFS=: read -r user _ uid _ _ home _; do
@@ -127,9 +130,10 @@ for_each_key_file() { # FUNCTION
 }
 
 # Adds the original's login key to `old_keys`, and sets `login_keys` to the file that needs the new one.
+# That file may be remote, in which case it ends up with both keys.
 find_old_key() {
     [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] && [ -f "$keys" ] || return 0
-    found=$(sed -En 's|.*ssh-ed25519 ([A-Za-z0-9+/]{68}) ferry$|\1|p' "$keys")
+    found=$(! may_contain_keys "$keys" || sed -En 's|.*ssh-ed25519 ([A-Za-z0-9+/]{68}) ferry$|\1|p' "$keys")
     old_keys="$old_keys $found"
     [ "$user" = "$FERRY_LOGIN_USER" ] && [ ! -L "$keys" ] || return 0
     [ -z "$found" ] && [ -n "$login_keys" ] || login_keys=$keys
@@ -138,12 +142,12 @@ find_old_key() {
 # The account's owner can swap the file for a link at any time, and `sed -i` would then copy the link's target into their home.
 # All Ed25519 keys have the same length, so open the file once and overwrite it in place.
 replace_old_key() {
-    ! is_remote "$keys" && [ -f "$keys" ] && [ -w "$keys" ] || return 0
+    ! is_remote "$keys" && may_contain_keys "$keys" && [ -w "$keys" ] || return 0
     opened=/proc/self/fd/3 new=${LOGIN_KEY#* }
     for old in $old_keys; do
-        [ -f $opened ] && grep -qF "$old" $opened && ! is_remote "$(readlink $opened)" || continue
-        sed "s|$old|${new%% *}|" $opened 1<>$opened
-    done 3<"$keys"
+        ! is_remote "$(readlink $opened)" && grep -qs "ssh-ed25519 $old ferry\$" $opened || continue
+        sed "s|$old ferry\$|${new%% *} ferry|" $opened 1<>$opened || exit
+    done 3<"$keys" || : # sshd can't use a file that root can't open
 }
 
 # cloud-init also installs the key for root, usually with options that must be kept, and the user may have copied it to any account.
@@ -153,7 +157,7 @@ set_login_key() {
     if grep -iqRs '^[[:space:]]*AuthorizedKeysFile' /etc/ssh/sshd_config* /usr/etc/ssh/sshd_config*; then
         key_patterns=$(sshd_settings | sed -n 's/^authorizedkeysfile //p')
     fi
-    remote_mounts=$(awk '$3 ~ /^(autofs|nfs|cifs|smb|ceph|9p|virtiofs|fuse\.)/ { print $2 }' /proc/mounts)
+    remote_mounts=$(sed -En 's/^[^ ]* ([^ ]*) (autofs|nfs|cifs|smb|ceph|9p|virtiofs|fuse\.).*/\1/p' /proc/mounts)
     for_each_key_file find_old_key
     for_each_key_file replace_old_key
     [ -z "$login_keys" ] || grep -qF "$LOGIN_KEY" "$login_keys" || printf '\n%s\n' "$LOGIN_KEY" >>"$login_keys"

@@ -56,9 +56,9 @@ int user_find(char *text, struct user *user, struct error *err)
     char *name = *text ? text : getenv("FERRY_LOGIN_USER");
     *user = (struct user){.has_group = group != NULL};
     if (!user_find_account(user, name))
-        return error_set(err, ENOENT, "user '%s' not found in the /etc/passwd file", name);
+        return error_set(err, ENOENT, "local user '%s' doesn't exist", name);
     if (group && !user_find_group(user, group))
-        return error_set(err, ENOENT, "group '%s' not found in the /etc/group file", group);
+        return error_set(err, ENOENT, "local group '%s' doesn't exist", group);
     return 0;
 }
 

@@ -193,7 +193,7 @@ static int clone_end_job(struct clone_batch *b, struct error *err)
     }
     close(job->pipe);
     program_wait(job->process, NULL);
-    return outcome->err.code ? error_set(err, outcome->err.code, "%s (clone '%s')",
+    return outcome->err.code ? error_set(err, outcome->err.code, "%s (while creating '%s')",
                                          outcome->err.message, job->name)
                              : 0;
 }

@@ -84,7 +84,8 @@ static int port_print(const struct common_options *common, const json_t *machine
     if (common->arguments[1] && !json_array_size(found))
         return error_set(
             err, ENXIO,
-            "guest port '%s' isn't published by '%s'. To list published ports, run: ferry port %s",
+            "guest port '%s' isn't published for machine '%s'. To list published ports, "
+            "run: ferry port %s",
             common->arguments[1], name, name);
     if (common->format == OUTPUT_JSON)
         output_json(found);

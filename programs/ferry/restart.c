@@ -39,11 +39,11 @@ static int restart_try(const struct runtime_dir *dir, const char *runtime_dir, c
         return restart_refuse(name, err);
     json_auto_t *deleted = running_disks_list_deleted_of(dir, name);
     if (deleted)
-        return error_set(
-            err, ESTALE,
-            "restarting '%s' would lose data because one of its disk files was deleted. The "
-            "machine was left running. To recover the file, run `ferry stop` first",
-            name);
+        return error_set(err, ESTALE,
+                         "refusing to restart '%s' because one of its disk files was deleted, so "
+                         "data would be lost. Use `ferry stop` instead, which recovers the file, "
+                         "and then start the machine again",
+                         name);
     if (machine_trial_run(&trial, err) != 0)
         return restart_refuse(name, err);
     if (*trial.untried)

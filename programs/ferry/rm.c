@@ -127,8 +127,8 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
             "--yes to delete it along with '%s'",
             disk->path, name);
     return error_set(err, EPERM,
-                     "disk '%s' (%s) may be the only copy of its data. Check it with `ferry disk "
-                     "ls`, or pass --yes to delete it along with '%s'",
+                     "disk '%s' (state: %s) may contain data that isn't stored anywhere else. "
+                     "Check it with `ferry disk ls`, or pass --yes to delete it along with '%s'",
                      disk->path, disk_state_names[disk->state], name);
 }
 
@@ -345,7 +345,7 @@ static int rm_confirm_in_cluster(const struct rm_options *o, const char *name,
         json_is_true(json_object_get(machine, "has_run"))) {
         if (!o->yes)
             return error_set(err, ENODEV,
-                             "%s. To remove '%s' without deleting its disks, pass --yes",
+                             "%s. To remove machine '%s' without deleting its disks, pass --yes",
                              why.message, name);
         message_print("warning: %s: not deleting disks on unavailable storage: %s\n", name,
                       why.message);

@@ -322,18 +322,19 @@ static int run_check_command(struct run_options *o, struct error *err)
     if (run_wants_shell(o) && o->new_machine.from_image)
         o->command.arguments = (char **)shell;
     else if (run_wants_shell(o))
-        return error_set(err, EINVAL,
-                         "-i and -t only apply to image-based machines (the console is attached by "
-                         "default). Did you mean --initrd?");
+        return error_set(
+            err, EINVAL,
+            "-i and -t only apply to machines that run an image. Other machines attach to the "
+            "console by default. If you meant to load an initrd, use --initrd");
     if (!o->command.arguments)
         return 0;
     if (!o->new_machine.from_image)
         return error_set(err, EINVAL,
-                         "cannot run command '%s' without a cloud-init image. To import a "
-                         "disk as an image, use `ferry image import`%s",
+                         "cannot run '%s' in the guest: commands require a cloud-init image. You "
+                         "can create one from a disk with `ferry image import`%s",
                          o->command.arguments[0],
                          o->command.options.interactive
-                             ? ". To load an initrd, use --initrd instead of -i"
+                             ? ". If you meant to load an initrd, use --initrd instead of -i"
                              : "");
     if (!o->config.guest_program)
         return error_set(err, EINVAL,

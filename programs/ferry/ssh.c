@@ -282,11 +282,8 @@ static int cp_by_program(const struct ssh_options *o, const char *name, const ch
         r = guest_access_confine(&o->common, 0, err);
     if (!r)
         r = copy_helper_copy(&helper, access.client, &copy, err);
-    if (r && !o->user && err->code == EREMOTEIO && strstr(err->message, strerror(EACCES))) {
-        const struct error why = *err;
-        error_set(err, why.code, "%s. To copy as root, use 'root@%s:' with an absolute path",
-                  why.message, name);
-    }
+    if (r && !o->user && err->code == EREMOTEIO && strstr(err->message, strerror(EACCES)))
+        error_append(err, "To copy as root, use 'root@%s:' with an absolute path", name);
     copy_helper_close(&helper);
     guest_access_close(&access);
     return r == -EINTR ? stop_signals_status() : r;
@@ -305,10 +302,7 @@ static int cp_check_for_scp(const struct ssh_options *o, const char *name, const
     if (r || (host_path_check_unshared(path, pattern, &config, &why) == 0 &&
               host_path_check_tree(path, pattern, o->common.runtime_dir, &why) == 0))
         return r;
-    return error_set(err, why.code,
-                     "%s. Use a path outside the shared folder, since this copy requires scp, "
-                     "which could follow the guest's symlinks",
-                     why.message);
+    return error_set(err, why.code, "cannot safely use scp here: %s", why.message);
 }
 
 // Copies the first argument to the second, and may replace or confine this process.

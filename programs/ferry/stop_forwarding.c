@@ -37,8 +37,8 @@ static int stop_forwarding_in(const char *directory, char **names, int format, s
             nic = json_list_find(nics, "cluster_name", *argument);
         if (!nic)
             return error_set(err, ENOENT,
-                             "nothing to stop: this host isn't forwarding traffic to '%s'. Check "
-                             "`ferry ps` on the host it migrated from",
+                             "this host isn't forwarding any traffic to '%s'. Check `ferry ps` on "
+                             "the machine's previous host",
                              *argument);
         stop_forwarding_choose(chosen, nic);
     }

@@ -83,7 +83,7 @@ deleted_by() {
         begun_ms: (now * 1000 | floor), deleted_epoch: 9, deleted_tenant: $tenant, deleted_ms: 1, restores: 0, restored_ms: 0}')"
 }
 quiet deleted_by other
-check "nor the UUID of another tenant's backups" refuses "a deleted machine's backups" offer '"debug_exit":true' $taken
+check "nor the UUID of another tenant's backups" refuses "backups of a deleted machine" offer '"debug_exit":true' $taken
 quiet deleted_by berlin
 check "which its own tenant may use again" refuses "debug-exit" offer '"debug_exit":true' $taken
 check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'
@@ -106,7 +106,7 @@ paths_are_own() {
 }
 check "paris chooses all paths itself" paths_are_own
 check "a decision needs the ticket" refuses "no matching incoming migration" in_berlin cluster api arrival.commit name=evil ticket=guess
-check "berlin's certificate changes nothing else" refuses "is not allowed to perform" in_berlin vm delete evil
+check "berlin's certificate changes nothing else" refuses "is not allowed to call" in_berlin vm delete evil
 check "berlin withdraws its offer" quiet in_berlin cluster api arrival.withdraw name=evil migration=00000000-0000-4000-8000-000000000002
 check "which leaves nothing" await is_empty 2
 agree 2 berlin far

@@ -23,7 +23,7 @@ for _ in 1 2 3; do
     ferryd_start "$lost"
     check "the status says why no host is fenced" await status_warns "fencing is on hold for .*(20: .*majority.*declare-dead" "$lost"
 done
-check "a host that renews its lease can't be declared dead" refuses "seen alive" on 1 cluster declare-dead h2 --yes
+check "a host that renews its lease can't be declared dead" refuses "responded recently" on 1 cluster declare-dead h2 --yes
 silent=$(on 1 cluster hosts --format json | jq -r 'map(select(.role == "client"))[0].name')
 check "a silent one can" quiet on 1 cluster declare-dead "$silent" --yes
 hosts_dead() { [ "$(on 1 cluster hosts --format json | jq 'map(select(.state == "dead")) | length')" = "$1" ]; }

@@ -61,7 +61,7 @@ is_copied() { result 1 | jq -e '.phase == "rounds"'; }
 await is_copied
 kill -INT $waiting
 wait $waiting
-check "Ctrl-C cancels its migration" grep -q "'slow' is still running on 'h1' because .*canceled" "$work/said"
+check "Ctrl-C cancels its migration" grep -qz "'slow' is still running on 'h1'.*canceled" "$work/said"
 cluster_end slow >/dev/null
 
 for case in "$@"; do

@@ -34,7 +34,7 @@ false_name() {
     ip netns exec "$net-5" timeout 30 "$ferryd" --data "$work/false" --name h1 --runtime-dir "$work/false-run" \
         --listen-client 10.77.0.5:7002 --join "$token@$(member_address 1)"
 }
-check "no client host can have the name of another host" refuses "name is in use by another host" false_name
+check "no client host can have the name of another host" refuses "host with the same name" false_name
 # By the address of a client host, which says where the store is.
 check "it joins as a client" quiet on 5 cluster join "$token@$(member_address 4)" --role client
 check "and is there" await hosts_alive 5
@@ -173,7 +173,7 @@ drained() {
 }
 check "then its machine leaves" await drained
 quiet on 4 cluster undrain h4
-check "it can't be made a voter, and the error says how it could be" refuses "joined as a client.*drain it" on 1 cluster voter add h4
+check "it can't be made a voter, and the error says how it could be" refuses "joined as a client.*drain" on 1 cluster voter add h4
 lines() { # what its certificate allows at a member's port for clients
     cp "$work/data4/tls/host.pem" "$work/data4/tls/cert.pem"
     cp "$work/data4/tls/host.key" "$work/data4/tls/key.pem"

@@ -21,7 +21,7 @@ require "a machine has five volumes" create old --host h1 --wait --disk all:1M -
 quiet on 1 kill old
 written=$(volume old 0) linked=$(volume old 1) base=$(volume old 2) lent=$(volume old 3) unused=$(volume old 4)
 create new --stopped --disk "all:$written"
-check "it isn't deleted with a disk that another machine has got" refuses "'new' uses one of its disks" on 1 vm delete old
+check "it isn't deleted with a disk that another machine has got" refuses "shares a disk.*'new'" on 1 vm delete old
 quiet on 1 vm delete new --wait
 ln -s "all/$linked" "$work/link"
 require "other machines name its volumes by other paths" create new --host h1 --stopped --disk "$work/all/$written"
@@ -117,10 +117,10 @@ in_host2() { nsenter --target "$(cat "$work/init2")" --mount "$@"; }
 quiet on 1 kill small
 require "an empty directory takes the place of a pool" in_host2 mount -t tmpfs -o size=1m empty "$work/own2"
 echo secret >"$work/password"
-check "a snapshot says that the storage is missing" refuses "cluster storage. Mount it" on 1 snapshot small first
-check "and so does a backup" refuses "cluster storage. Mount it" on 1 backup small --to "$work/backups" --password-file "$work/password"
+check "a snapshot says that the storage is missing" refuses "cluster storage.*mounted" on 1 snapshot small first
+check "and so does a backup" refuses "cluster storage.*mounted" on 1 backup small --to "$work/backups" --password-file "$work/password"
 check "neither leaves anything in the mount point" test -z "$(in_host2 ls -A "$work/own2")"
-check "rm refuses to leave the disk behind" refuses "cluster storage. Mount it.*--yes" on 1 rm small </dev/null
+check "rm refuses to leave the disk behind" refuses "cluster storage.*mounted.*--yes" on 1 rm small </dev/null
 says "unless the user says --yes" 0 "warning: small: not deleting disks on unavailable storage*" on 1 rm small --yes
 find "$work/own2" -mindepth 1 -delete
 in_host2 umount "$work/own2"

@@ -142,7 +142,7 @@ check "it doesn't get in at the port for members, whose log says why" await told
 
 on 1 cluster client-certificate bob --out "$work/bob" --read-only >/dev/null
 check "a certificate may be for looking only" quiet far "$work/bob" vm ls
-check "then nothing is changed by it" refuses "is not allowed to perform" far "$work/bob" cluster drain h2
+check "then nothing is changed by it" refuses "is not allowed to call" far "$work/bob" cluster drain h2
 
 # Unknown certificates.
 mkdir "$work/other"

@@ -51,7 +51,7 @@ is_dead() {
     [ "$(on "$ask" cluster hosts --format json | jq -r ".[] | select(.name == \"h$free\") | .state")" = dead ]
 }
 check "a host is lost" await is_dead
-check "one that is down can't take a place" refuses "role change for .* is continuing in the background" \
+check "one that is down can't take a place" refuses "role change for .*background" \
     on "$ask" cluster voter replace "h$old" "h$free" --timeout 2s
 check "and whose place it is to take stays" sh -c \
     "'$ferry' cluster status --runtime-dir '$work/run$ask' | grep -q 'store     3 voters (.*h$old'"

@@ -66,7 +66,7 @@ check "one of the hosts leaves" await quiet on 1 cluster leave
 has_exited() { ! ferryd_runs 1; }
 check "and ends" await has_exited
 check "a witness says how it is removed" refuses "ferry cluster remove h3" on 3 cluster leave
-check "the other one can't leave the witness alone" refuses "last live host.*add another host" on 2 cluster leave
+check "the other one can't leave the witness alone" refuses "last live host.*add another" on 2 cluster leave
 check "the witness is removed in that way" await quiet on 2 cluster remove h3
 
 finish

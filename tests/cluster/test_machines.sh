@@ -56,10 +56,10 @@ name=$(on "$other" vm ls --format json | jq -r ".[] | select(.host == \"h$lost\"
 create unwanted --host "h$lost" --wait >/dev/null
 create bound --host "h$lost" --wait >/dev/null
 says_set() { refuses "$1" on "$other" vm set bound "$2" "$3"; }
-check "a machine that runs isn't changed into one that no host can start" says_set "1 has too little memory" --memory 500G
-check "nor by its rules" says_set "1 is missing a label" --host-label nowhere
-check "nor by a rule against its own host" says_set "1 is excluded by a rule" --away "host:h$lost"
-check "nor against a machine there" says_set "1 is excluded by a rule" --away machine:unwanted
+check "a machine that runs isn't changed into one that no host can start" says_set "1 [host ]*has too little memory" --memory 500G
+check "nor by its rules" says_set "1 [host ]*is missing a label" --host-label nowhere
+check "nor by a rule against its own host" says_set "1 [host ]*is excluded by a rule" --away "host:h$lost"
+check "nor against a machine there" says_set "1 [host ]*is excluded by a rule" --away machine:unwanted
 await machine_runs_with bound ".deadline == false"
 began=$(date +%s%N)
 power_off "$lost"

@@ -60,7 +60,7 @@ sizes() {
     on "$1" vm show web --format json | jq -r '"\(.memory / 1048576) \((.next.memory // 0) / 1048576)"'
 }
 check "and not before" test "$(sizes "$there")" = "64 96"
-check "a client that may only read changes nothing" refuses "not allowed to perform" far bob vm set web --memory 32M
+check "a client that may only read changes nothing" refuses "not allowed to call" far bob vm set web --memory 32M
 check "impossible sizes are refused" refuses "16 MiB" on "$there" vm set web --memory 1M
 check "its devices are listed" answers "virtio" on "$there" info web
 
@@ -87,9 +87,9 @@ check "another machine doesn't get it" refuses "hot.img" on "$there" vm set othe
 check "nor in its record" test "$(machine_field other next)" = null
 check "nor does a program of that host" refuses "managed by a cluster" \
     on "$there" set "$other" --disk "$shared/third.img,size=1M"
-check "a client that may only read adds nothing" refuses "not allowed to perform" far bob vm set web --disk "$shared/third.img,size=1M"
+check "a client that may only read adds nothing" refuses "not allowed to call" far bob vm set web --disk "$shared/third.img,size=1M"
 check "a method of the API is called by its name" answers "^target_bytes *33554432" on "$here" cluster api vm.balloon name=other size=33554432
-check "with the rights of the caller" refuses "not allowed to perform" far bob cluster api vm.balloon name=other size=1
+check "with the rights of the caller" refuses "not allowed to call" far bob cluster api vm.balloon name=other size=1
 check "who may see the size all the same" answers "^other: .*target: 32 MiB" far bob balloon other
 check "but not change it" refuses "read-only certificate" far bob balloon other 64M
 on 1 vm delete --no-wait other >/dev/null

@@ -85,7 +85,7 @@ uefi=$(ls /usr/share/OVMF/OVMF_CODE_4M.fd 2>/dev/null)
 check "an offline migration comes up to its switch" migrate_until arbiter-before-done 2 3 --offline
 [ -z "$uefi" ] || check "the target has the UEFI variables by then" cmp "$work/near2/web.vars" "$work/near3/web.vars"
 check "the machine counts as stopped meanwhile" machine_is web stopped
-check "and can't be resumed" refuses "isn't running (it's stopped)" on 1 vm resume web
+check "and can't be resumed" refuses "isn't running.*stopped" on 1 vm resume web
 power_off 2
 host_boot 2
 check "when the source fails, the next try replaces the target's copy" await quiet on 1 vm migrate web --offline --to h3 --wait

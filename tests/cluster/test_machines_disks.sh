@@ -44,7 +44,7 @@ stop web
 write all/b.img "at the snapshot"
 require "the machine has a snapshot" quiet on 1 snapshot web first
 write all/b.img "after that moment"
-check "which can't be left behind in another pool" refuses "has snapshots in 'all:'.* ls web" \
+check "which can't be left behind in another pool" refuses "snapshots.*'all:'.* ls web" \
     on 1 vm set web --remove disk0 --remove disk1 --disk own:1M
 truncate -s 1M "$work/all/mine.img" && ln "$work/all/mine.img" "$work/mine"
 create linked --disk all:mine.img && quiet on 1 snapshot linked first --disks-only
@@ -73,7 +73,7 @@ says "which keep their mode" 0 640 stat -c %a "$work/own1/archive.img"
 says "a snapshot that was removed meanwhile is gone" 0 kept ls "$work"/own1/db-*.ferry-*/snapshots
 rm -r "$work"/own?/db-*.ferry-*
 write own2/archive.img "an edit"
-check "an old copy that was edited isn't replaced" refuses "only copy of some changes" migrate db h2
+check "an old copy that was edited isn't replaced" refuses "changes.*anywhere else" migrate db h2
 check "and stays" has own2/archive.img "an edit"
 check "as does the old copy of the other disk" test -e "$work"/own2/db-????????
 says "disk check reports the edited copy" 1 "db/disk1 on h2: *" on 1 disk check --cluster
@@ -102,7 +102,7 @@ says "and deletes it" 0 "*own:db-???????? on h1*Freed*" on 2 prune disks --yes -
 check "disk rm deletes the detached disk" quiet on 2 disk rm own:archive.img --host h1
 says "and nothing is left of both" 0 "" ls -A -I .ferry-storage "$work/own1"
 quiet on 1 vm create reader --stopped --kernel "$guest" --memory 32M --disk "own:$(basename "$work"/own2/db-????????),ro"
-check "a machine isn't deleted with a disk that another one reads" refuses "'reader' uses one of its disks" on 1 vm delete db
+check "a machine isn't deleted with a disk that another one reads" refuses "shares a disk.*'reader'" on 1 vm delete db
 
 # ---- bases ----
 truncate -s 1M "$work/all/base.img"
@@ -125,7 +125,7 @@ interrupt_migration() { # COMMAND...
     await is_switching && "$@"
     wait $!
 }
-check "a stop cancels the migration" refuses "asked to stop\|machine stopped" interrupt_migration quiet on 1 vm stop slow --wait
+check "a stop cancels the migration" refuses "request to stop\|machine stopped" interrupt_migration quiet on 1 vm stop slow --wait
 start slow
 process=$(pgrep -of "ferry-machine $(machine_field slow uuid) .*$work/run1")
 check "and a crash ends the wait" refuses "machine stopped" interrupt_migration kill -KILL "$process"
@@ -178,10 +178,10 @@ says "as is the file that was being overwritten" 0 incomplete state_of app/disk1
 touch -r "$target" "$work/time" && write own1/plain.img "an edit" && touch -r "$work/time" "$target"
 # The source stops before it updates the machine's state, which must not be where the client finds the reason.
 echo agent-after-aborted:stop >"$work/point2"
-check "an edit that keeps the file's mtime is noticed" refuses "may still hold current data" migrate app h1
+check "an edit that keeps the file's mtime is noticed" refuses "data that you still need" migrate app h1
 await grep -q '^State:.T' "/proc/$(cat "$work/nsenter2")/status"
 ferryd_continue 2
-check "the machine's state has that reason, too" await why app "may still hold current data"
+check "the machine's state has that reason, too" await why app "data that you still need"
 check "the user gives the edit up" await quiet on 2 disk outdate app/disk2 --host h1
 check "then the machine returns" quiet on 1 vm migrate app --to h1 --no-snapshots --wait
 check "to the file with the hard link" has link news
@@ -201,7 +201,7 @@ tap() { ip -n "$net-1" tuntap "$1" spare mode tap; }
 tap add
 check "another machine can have the detached disk" create heir --disk "own:$last" --net tap=spare
 stop heir && quiet on 1 snapshot heir first && write "own1/$last" "later" && tap del
-check "a restore needs the machine's tap" refuses "tap '.*' not found" on 1 restore heir first --yes
+check "a restore needs the machine's tap" refuses "tap .*' not found" on 1 restore heir first --yes
 check "and changes nothing without it" has "own1/$last" later
 
 # ---- an old copy is a base image ----

@@ -138,5 +138,5 @@ kill "$console_pid" 2>/dev/null
 on 1 vm create last --kernel "$guest" --append test=idle --memory 64M --host h1 --no-ha --wait >/dev/null
 ferryd_kill 1
 check "without ferryd, the machine's name on this host helps" \
-    refuses "'last' because its cluster.*UUID instead: [0-9a-f-]*$" on 1 kill last
+    refuses "'last'.*cluster isn't responding.*UUID instead: [0-9a-f-]*$" on 1 kill last
 finish

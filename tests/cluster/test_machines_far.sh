@@ -24,7 +24,7 @@ far_log() { # CLIENT
 }
 check "also to a client that is no host" far_log alice
 check "and to one that may only read" far_log bob
-check "which gets no console" refuses "not allowed to perform.*vm.console.connect" far bob vm console web
+check "which gets no console" refuses "not allowed to call.*vm.console.connect" far bob vm console web
 check "the host says what slows it down" sh -c "'$ferry' why web --interval 100ms --runtime-dir '$work/run1' | grep -q ."
 far_why() {
     far bob why web --interval 100ms --format json | jq -e '.findings | length > 0' >/dev/null

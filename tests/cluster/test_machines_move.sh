@@ -64,7 +64,7 @@ check "a migration to an unknown host is refused" sh -c \
 
 wait "$hopeless"
 check "a migration that can't end fails, and says why" \
-    grep -q "'writer' is still running on .*faster than --bandwidth allows.*--downtime" "$work/writer"
+    grep -qz "'writer' is still running on .*faster than --bandwidth allows.*--downtime" "$work/writer"
 throttle() { on "$there" migrate writer --status --format json | jq .throttle; }
 check "--throttle 0 has kept the guest's speed" test "$(throttle)" = 0
 move_writer --bandwidth 3M --downtime 1ms &
@@ -94,7 +94,7 @@ called_off() { [ "$(machine_field idle migration.stage "$ask")" = aborted ] && m
 check "and is" await called_off
 wait "$waiter"
 check "who waits for it gets an error" test $? = 1
-check "with the reason" grep -q "'idle' is still running on .*migration to 'h$target' failed: .*canceled" "$work/waited"
+check "with the reason" grep -qz "'idle' is still running on .*migration to 'h$target' failed: .*canceled" "$work/waited"
 passing || sed 's/^/# /' "$work/waited"
 daemons_continue "$target"
 await hosts_alive_at "$ask" 3

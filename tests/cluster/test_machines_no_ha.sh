@@ -40,8 +40,8 @@ uuid=$(on 1 vm create n --no-ha --wait --kernel "$guest" --append "test=idle" --
 on 1 vm create a --wait --kernel "$guest" --append "test=idle" --memory 64M --restart always >/dev/null
 find_home 1
 check "a machine without a deadline runs" test "$(machine_field n ha) $(machine_field a ha)" = "false true"
-check "one whose host is alive can't be declared dead" refuses "is alive" on "$ask" vm declare-dead n --yes
-check "nor can the host" refuses "seen alive" on "$ask" cluster declare-dead "h$home" --yes
+check "one whose host is alive can't be declared dead" refuses "responded recently" on "$ask" vm declare-dead n --yes
+check "nor can the host" refuses "responded recently" on "$ask" cluster declare-dead "h$home" --yes
 check "one that isn't there can't either" refuses "machine 'nobody' not found" on "$ask" vm declare-dead nobody --yes
 check "nor a host that isn't" refuses "host 'nobody' not found" on "$ask" cluster declare-dead nobody --yes
 

@@ -75,7 +75,7 @@ await on 1 vm declare-dead roams --yes
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: its disks are only on host 'h2'" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
-check "nor is that host removed, although the machine is stopped" refuses "disks.*only on host.*'roams'" on 1 cluster remove h2
+check "nor is that host removed, although the machine is stopped" refuses "host 'h2'.*local disks.*'roams'" on 1 cluster remove h2
 check "nor does its drain succeed" refuses "roams: its files can't be moved off 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
 on 1 vm start --no-wait roams >"$work/output" 2>&1
@@ -109,7 +109,7 @@ on 1 vm set still --any-host >"$work/output" 2>&1
 on 1 cluster api vm.set name=still "revision=$(machine_field still revision)" 'next={"append": "test=blk mode=check size=1M"}' >"$work/output" 2>&1
 check "it needs --offline to migrate" refuses "isn't running.*--offline" on 1 vm migrate still --to h1
 touch "$(disk_of h1)"
-check "which fails if a file is in the way" refuses "'still' is still .* on 'h2' because .*'still.img' .*exists.*Rename that file" \
+says "which fails if a file is in the way" 1 "*'still' is still * on 'h2'*'still.img' *exists*Rename*" \
     on 1 vm migrate still --offline --to h1 --wait
 rm "$(disk_of h1)"
 cp "$work/near2/base" "$work/near1/base"

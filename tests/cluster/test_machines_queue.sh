@@ -117,9 +117,9 @@ waiter=$!
 ask b
 check "a migration begins" await has_begun a
 check "a second one as well" await has_begun b
-check "a client that gives up waiting gets the reason" refuses "'c' hasn't reached 'h2' yet: it's running on 'h1' and waiting" \
+check "a client that gives up waiting gets the reason" refuses "'c' hasn't reached 'h2' yet: it's running on 'h1'.*waiting" \
     on 1 vm migrate c --to h2 --wait --timeout 1s
-check "the third waits for its turn" await waits c "concurrent migrations (2) for host 'h.'"
+check "the third waits for its turn" await waits c "host 'h.'.*concurrent migrations (2)"
 on 1 vm migrate --no-wait d --to h3 >/dev/null
 check "the fourth is behind it" await waits d "to migrate to 'h3' (2 of 2 in the queue): .*concurrent migrations (2)"
 on 1 vm migrate --no-wait c --to h2 >/dev/null # once more: it keeps its place
@@ -145,7 +145,7 @@ moves_have_finished() {
 }
 check "the migrations end when they answer" await moves_have_finished
 wait "$waiter"
-check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|migration to .* failed" "$work/waited"
+check "a client that waited at the stopped ferryd gets the outcome" grep -q "^a$\|migration to .* failed\|rejected the migration" "$work/waited"
 
 on 1 cluster drain h1 --wait >"$work/drained" 2>&1
 check "a drain that can't empty its host ends with an error" test $? = 1

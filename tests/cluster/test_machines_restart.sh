@@ -45,7 +45,7 @@ check "it gets another one" quiet on 1 set plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
 lacks_disk1() { ! on 1 info plugged | grep ^disk1; }
 quiet on 1 pause plugged
-check "a paused guest doesn't release a disk" refuses "will be removed once .* releases it" on 1 set plugged --remove disk1 --timeout 100ms
+check "a paused guest doesn't release a disk" refuses "disk1 is pending.*releases" on 1 set plugged --remove disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
 check "that doesn't prevent a restart" test "$(on 1 cluster api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'
@@ -91,8 +91,8 @@ delete based
 head -c 1M /dev/urandom >"$work/pool/only.img"
 require "a machine has a disk" create only --disk data:only.img,format=raw
 rm "$work/pool/only.img"
-says "after its deletion, a stop is refused" 1 "*losing data from 'only'*disk0*only copy*ferry backup only*" on 2 stop only
-says "and so is a restart" 1 "*losing data from 'only'*disk0*only copy*" on 1 restart only
+says "after its deletion, a stop is refused" 1 "*'only'*lose data*disk0*will be lost*ferry backup only*" on 2 stop only
+says "and so is a restart" 1 "*'only'*lose data*disk0*will be lost*" on 1 restart only
 require "the API accepts a stop" quiet on 1 cluster api vm.stop name=only
 keeps_its_disk() { on 1 vm show "$1" | grep -q "only copy of a deleted disk"; }
 check "but the machine keeps the disk, and says so" await keeps_its_disk only
@@ -121,5 +121,5 @@ fi
 # ---- the host has just died ----
 require "a machine runs on the second host" quiet on 1 vm create last --wait --kernel "$guest" --append test=idle --memory 32M --host h2
 power_off 2
-says "a restart doesn't say that it runs" 1 "*cannot restart 'last': *trial start on host 'h2'*" on 1 restart last
+says "a restart doesn't say that it runs" 1 "*cannot restart 'last': *would start on host 'h2'*" on 1 restart last
 finish

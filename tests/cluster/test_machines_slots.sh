@@ -43,7 +43,7 @@ require "a guest that releases disks runs" quiet on 1 vm create slow --kernel "$
     --disk "$work/e.img,size=1M" --disk "$work/f.img,size=1M"
 await grep -qs "disks ready" "$work/run1/$(machine_field slow uuid)/console.log"
 quiet on 1 pause slow
-check "but not while it is paused" refuses "still holding" on 1 vm set slow --remove disk1 --timeout 100ms
+check "but not while it is paused" refuses "hasn't released" on 1 vm set slow --remove disk1 --timeout 100ms
 add_next_disk slow "path: \"$work/g.img\", size: 1048576"
 quiet on 1 resume slow
 check "a late release is recorded, although the next start has another disk1" \

@@ -160,10 +160,10 @@ quiet on 1 snapshot varies old --disks-only # with memory, pending changes would
 epoch=$(machine_field varies epoch)
 own=$(find "$work/pool" -maxdepth 1 -name "varies-????????" -size 1024k)
 mv "$own" "$work/away" && cp "$work/away" "$own"
-check "a restart doesn't drop a disk whose path another file has taken" refuses "moved or replaced while in use" on 1 restart varies --timeout 1s
-check "nor does a restore overwrite that file" refuses "moved or replaced while in use" on 1 restore varies old --yes
+check "a restart doesn't drop a disk whose path another file has taken" refuses "moved.*while in use" on 1 restart varies --timeout 1s
+check "nor does a restore overwrite that file" refuses "moved.*while in use" on 1 restore varies old --yes
 quiet on 1 vm set varies --host h1
-check "nor a restart on another host" refuses "moved or replaced while in use" on 1 restart varies --timeout 1s
+check "nor a restart on another host" refuses "moved.*while in use" on 1 restart varies --timeout 1s
 quiet on 1 vm set varies --host h2
 mv "$work/away" "$own"
 truncate -s 1M "$work/pool/typo.img" && add_next_disk varies 'path: "data:typo.img"' && rm "$work/pool/typo.img"

@@ -19,7 +19,7 @@ check "and doesn't repeat that result" [ "${says_output#*migrated to}" = "$says_
 long=$(printf %0150d 0).img
 quiet on 1 vm create wordy --wait --kernel "$guest" --append test=idle --memory 32M --host h1 --disk "near:$long,size=1M"
 quiet on 1 vm set wordy --any-host && touch "$work/near2/$long"
-says "a long error is complete" 1 "*'wordy' is still running on 'h1' because *'$long' already exists on the destination, and *. Rename that file and try again*" on 1 migrate wordy h2
+says "a long error is complete" 1 "*'wordy' is still running on 'h1'*'$long' already exists on the destination, and *. Rename it and try again*" on 1 migrate wordy h2
 
 if [ "$1" = long ]; then
     quiet on 1 kill web

@@ -97,7 +97,7 @@ await console_says 2 "$db" "power ready"
 power_off 1
 is_paused() { [ "$(process_field "$web" 2 state)" = lease-lost ]; }
 await is_paused
-says "without the store, a shutdown says what is left" 1 "*bypassing the cluster*1 of the guests*Paused*" on 2 cluster shutdown
+says "without the store, a shutdown says what is left" 1 "*bypassing the cluster*guests*(1 remaining)*Paused*" on 2 cluster shutdown
 check "it has shut the running guest down" console_says 2 "$db" "presses=1"
 invariant "a guest that is paused at its deadline stays paused" is_paused
 

@@ -13,7 +13,7 @@ require "a cluster" hosts_start 1
 create() { on 1 net create --cluster --no-encryption "$@"; }
 stopped() { on 1 vm create --kernel /dev/null --stopped "$@"; }
 if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
-    says "without WireGuard, a network is refused" 1 "*needs WireGuard*--no-encryption*" on 1 net create shop --cluster
+    says "without WireGuard, a network is refused" 1 "*--no-encryption*can't use WireGuard*" on 1 net create shop --cluster
 fi
 require "a network" create shop --nat --subnet 10.5.0.0/24
 says "exists once" 1 "*already exists*" create shop
@@ -101,9 +101,9 @@ says "keeps its tenant" 1 "*still has networks*" on 1 cluster tenant remove acme
 says "takes no other machines" 1 "*reserved for tenant*" stopped spy --net acme
 check "the tenant sees only its own" test "$(tenant net ls --format json | jq -r '.[].name')" = acme
 says "and can't use another" 1 "*network 'shop' not found*" tenant vm create spy --image own --stopped --net shop
-says "or make a router" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net acme,router
-says "or publish a port" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net acme -p 8080:80
-says "or use the LAN" 1 "*a tenant isn't allowed to set*" tenant vm create spy --image own --stopped --net macvtap=eth0
+says "or make a router" 1 "*a tenant can't set*" tenant vm create spy --image own --stopped --net acme,router
+says "or publish a port" 1 "*a tenant can't set*" tenant vm create spy --image own --stopped --net acme -p 8080:80
+says "or use the LAN" 1 "*a tenant can't set*" tenant vm create spy --image own --stopped --net macvtap=eth0
 check "it creates a machine in its network" tenant vm create own --image own --stopped --net acme,open=none
 check "and opens a port" tenant set own --net net0,open=tcp:22
 require "a tenant's guest" net_guest app acme "ip=dhcp mode=echo" --tenant acme --host h1

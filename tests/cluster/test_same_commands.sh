@@ -45,13 +45,13 @@ rows() {
 0|*|running|set M --restart unless-stopped
 1|*missing.img*|off|kill M; set M --disk D/missing.img
 0|*State:*running*disk0*|running|info M
-1|*guest port '80' isn't published*|running|port M 80
+1|*port '80' isn't published*|running|port M 80
 0|*|running|set M --disk D/more.img,size=1M
 0|*|running|set M --disk disk0,size=2M
 0|*2 MiB*|off|kill M; set M --disk-size +1M
-1|*can't be shrunk*|off|kill M; set M --disk-size 512K
-1|*can't be shrunk*|running|set M --disk-size 512K
-1|ferry set: '*' can't be shrunk*|running|set M --cpus 2 --disk-size 512K
+1|*cannot shrink*|off|kill M; set M --disk-size 512K
+1|*cannot shrink*|running|set M --disk-size 512K
+1|ferry set: cannot shrink '*'*|running|set M --cpus 2 --disk-size 512K
 0|s|running|snapshot M s
 0|*SNAPSHOT*|running|snapshot M s; snapshot ls M
 0|*|running|snapshot M s; snapshot rm M s
@@ -118,7 +118,7 @@ says "so does restore --name" 1 "*cluster*ferry clone web s --name copy*" on 1 r
 says "and commit" 1 "*cluster*ferry disk export*" on 1 commit web image
 says "and disk move" 1 "*cluster*ferry migrate*" on 1 disk move web/disk0 "$work/moved.img"
 quiet on 1 clone web --name later --no-start 2>/dev/null
-says "a clone that hasn't started keeps its original" 1 "*'later' depends on disks from 'web'*" on 1 rm --force --yes web
+says "a clone that hasn't started keeps its original" 1 "*'later'*needs*disks from 'web'*" on 1 rm --force --yes web
 says "ferry vm is another spelling" 0 "web: killed" on 1 vm stop web --timeout 100ms
 says "ps only speaks for this host" 0 "*web *stopped here*" on 1 ps --all
 says "vm ls -q prints only names" 0 "later?web" eval 'on 1 vm ls -q | sort'

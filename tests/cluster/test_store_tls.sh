@@ -71,7 +71,7 @@ weak_out() {
     ! client_in 2>/dev/null
 }
 check "a key that is too short isn't" weak_out
-check "one of another CA isn't, and gets that error" refuses "the peer rejected the TLS" as unknown get key
+check "one of another CA isn't, and gets that error" refuses "remote host rejected the TLS" as unknown get key
 check "nor is plain text, which gets the reason" refuses "requires TLS.*--tls-cert" \
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s
 check "also if its length looks like a header of SSL 2" refuses "requires TLS.*--tls-cert" \
@@ -84,7 +84,7 @@ while client.recv(4096): pass' 2>/dev/null &
 check "an answer of another program is reported with its address" refuses "10.77.0.254:7001 .*belongs to a store member" \
     hub "$ferry" cluster store get key --store 10.77.0.254:7001 --timeout 30s
 make_certificate expired ca "$key" expired
-check "nor one that has expired" refuses "the peer rejected the TLS" as expired get key
+check "nor one that has expired" refuses "remote host rejected the TLS" as expired get key
 with_ca() { # CA file that the client trusts
     hub "$ferry" cluster store get key --store "$(member_address 1)" --timeout 2s --tls-cert \
         "$work/member.pem" --tls-key "$work/member.key" --tls-ca "$work/$1.pem"

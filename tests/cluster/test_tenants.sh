@@ -68,7 +68,7 @@ check "it gets another card" quiet on 1 vm set apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
 too_large() {
-    refuses "no host fits the machine's requirements (ask .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+    refuses "no host meets the machine's requirements (ask .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
 }
 check "a tenant doesn't learn what hosts lack for its machine" too_large
 check "its change of a built-in device may store the cards' slots" \
@@ -91,7 +91,7 @@ mkdir "$work/no where" && touch "$work/no where/secret"
 quiet on 1 vm create broken --tenant apart --kernel "$work/no where/secret" --restart never --memory 32M --stopped
 rm "$work/no where/secret"
 says "an operator reads which file a start lacks" 1 "*no where/secret*" on 1 vm start apart/broken --wait
-check "the tenant sees a fixed text" answers "ask the cluster's operator" tess vm show broken
+check "the tenant sees a fixed text" answers "ask a cluster operator" tess vm show broken
 tess_reads_reasons() {
     tess vm ls && tess vm ls --format json && tess vm explain broken && tess cluster api event.list since_ms=1 &&
         tess cluster api vm.show name=broken --format json | jq 'del(.description)'
@@ -132,7 +132,7 @@ check "and have to fit" refuses "tenant 'acme' would exceed its disk quota of 3 
 require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
 check "it can't grow beyond the limit" refuses "tenant 'acme' would exceed its disk quota of 3 GiB" on 1 set acme/d --disk-size +3G
 check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
-check "which counts" refuses "(2 GiB used by other machines" stopped e --tenant acme --disk /elsewhere,size=2G
+check "which counts" refuses "(2 GiB for other machines" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
 # Many compete for the last vCPUs, from both hosts.
@@ -205,9 +205,9 @@ check "but not to hosts" answers "of tenant 'acme' is not allowed.*403$" web "$o
 check "of which a tenant sees only the names" test "$(web "$operator" GET /v1/hosts | sed 's/...$//' | jq -c '.hosts[0] | keys')" = '["name","pools","state"]'
 check "files of hosts aren't for tenants" answers 'only create machines from an .*403$' \
     web "$operator" POST /v1/machines '{"name": "x", "description": {"cpus": 1, "memory": 67108864, "kernel": "/etc/shadow"}}'
-check "nor later" answers "a tenant isn't allowed to set .*403$" \
+check "nor later" answers "a tenant can't set .*403$" \
     web "$operator" PATCH /v1/machines/web '{"revision": 1, "next": {"disks": [{"path": "/etc/shadow"}]}}'
-check "nor in a machine from an image" answers "a tenant isn't allowed to set .*403$" \
+check "nor in a machine from an image" answers "a tenant can't set .*403$" \
     web "$operator" POST /v1/machines '{"name": "x", "image": "debian:12", "description": {"nets": [{"kind": "tap", "interface": "eth0"}]}}'
 check "its share of CPU time isn't its own choice" answers "403$" \
     web "$operator" POST /v1/machines/web/cpu '{"cpu_time": {"weight": 1000}}'
@@ -282,9 +282,9 @@ check "a certificate can be a tenant's, too" test "$(far vm ls --format json | j
 check "it creates machines from images" quiet far vm create mine --image own --disk-size 1G --memory 64M --stopped
 check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json | jq -r '"\(.tenant) \(.memory)"')" = "acme 67108864"
 check "and from nothing else" refuses "image is required" far vm create other --kernel /etc/shadow
-check "without files of the hosts" refuses "a tenant isn't allowed to set .*\"kernel\"" far vm create other --image own --kernel /etc/shadow
+check "without files of the hosts" refuses "a tenant can't set .*\"kernel\"" far vm create other --image own --kernel /etc/shadow
 check "it deletes them" quiet far vm delete --no-wait mine
-check "and not more" refuses "not allowed to perform" far cluster drain h1
+check "and not more" refuses "not allowed to call" far cluster drain h1
 check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 
 # ---- the audit ----

@@ -28,10 +28,10 @@ in_group receive b
 at a ferry migrate one "$place" >"$work/one" 2>&1 &
 first=$!
 in_group receive b
-says "they arrive together, and are refused" 1 "*cgroup can't spare enough memory * of 128 MiB is available*" \
+says "they arrive together, and are refused" 1 "*cgroup*enough free memory * of 128 MiB available*" \
     at a ferry migrate two "$place"
 wait $first
-check "both" grep "spare enough memory" "$work/one"
+check "both" grep "enough free memory" "$work/one"
 invariant "the kernel has killed nothing" grep -x "oom_kill 0" "$group/memory.events"
 for machine in "b db" "a one" "a two"; do
     # shellcheck disable=SC2086 # two words

@@ -303,7 +303,7 @@ END_TEST
 
 START_TEST(test_only_problems_refer_tenants_to_the_operator)
 {
-    static const char ask[] = "ask the cluster's operator for details";
+    static const char ask[] = "ask a cluster operator for details";
     static const struct {
         const char *event, *state, *verdict, *key, *expected;
     } cases[] = {

@@ -518,7 +518,7 @@ START_TEST(check_numbers)
     expect_refusal("vCPU count 65");
     config.cpus = 64;
     config.memory = (16 << 20) - 4096;
-    expect_refusal("16 MiB to 64 TiB");
+    expect_refusal("16 MiB and 64 TiB");
     config.memory = (16 << 20) + 1;
     expect_refusal("multiple of 4096");
     config.memory = (UINT64_C(1) << 46) + 4096;

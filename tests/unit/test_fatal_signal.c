@@ -64,7 +64,7 @@ static const struct way ways[] = {
     {give_up, SIGABRT, true, "SIGABRT raised in thread 'ends', code at "},
     {run_out_of_time, SIGXCPU, false, "SIGXCPU raised in thread 'ends'"},
     {real_time, 0, false, "real-time signal 3 raised in thread 'ends'"},
-    {by_force, SIGKILL, false, "died unexpectedly: either it was killed"},
+    {by_force, SIGKILL, false, "died unexpectedly. It may have been killed"},
 };
 
 static void *thread_main(void *opaque)

@@ -136,9 +136,9 @@ START_TEST(test_filters)
     placement_decide(p, "m", &d);
     ck_assert_ptr_null(d.host);
     placement_summary(&d, text, sizeof(text));
-    ck_assert_ptr_nonnull(strstr(text, "no host fits: "));
+    ck_assert_ptr_nonnull(strstr(text, "no eligible host: "));
     ck_assert_ptr_nonnull(strstr(text, "1 is missing a label"));
-    ck_assert_ptr_nonnull(strstr(text, "1 is draining"));
+    ck_assert_ptr_nonnull(strstr(text, "1 host is draining"));
 }
 END_TEST
 
@@ -350,7 +350,8 @@ START_TEST(test_evacuation_says_why_it_stops)
     char text[300];
     ck_assert_int_eq(placement_decide(p, "z", &d), 0);
     ck_assert_ptr_null(d.host);
-    ck_assert_ptr_nonnull(strstr(placement_summary(&d, text, sizeof(text)), "1 has too few CPUs"));
+    ck_assert_ptr_nonnull(
+        strstr(placement_summary(&d, text, sizeof(text)), "1 host has too few CPUs"));
 }
 END_TEST
 
@@ -371,7 +372,7 @@ START_TEST(test_what_cannot_be)
     char text[100];
     placement_decide(p, "m", &d);
     ck_assert_str_eq(placement_summary(&d, text, sizeof(text)),
-                     "no host fits: the cluster has no hosts");
+                     "no eligible host: the cluster has no hosts");
     // A summary that doesn't fit is cut, no more.
     char small[20];
     h = host("a");

@@ -786,7 +786,7 @@ START_TEST(tap_errors_say_what_to_do)
     ck_assert_int_lt(net_tap_open("x", 0, fds, &err), 0);
     // A wrong name makes none.
     ck_assert_int_eq(net_tap_open("ferrytypo", 1, fds, &err), -ENODEV);
-    ck_assert_ptr_nonnull(strstr(err.message, "tap 'ferrytypo' not found"));
+    ck_assert_ptr_nonnull(strstr(err.message, "tap device 'ferrytypo' not found"));
     ck_assert_uint_eq(if_nametoindex("ferrytypo"), 0);
     fds[0] = open("/dev/null", O_RDWR);
     ck_assert_int_lt(net_tap_create(&backend, fds, 1, 0, &err), 0);

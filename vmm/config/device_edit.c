@@ -28,7 +28,7 @@ static int device_edit_parse_size(struct device_edit *edit, const char *text, st
                          "invalid size '%s': use a whole number and a unit, such as 40G or +500M",
                          text);
     if (edit->size < 4096 && !text[strspn(text, "+0123456789")])
-        return error_set(err, EINVAL, "size '%s' is missing a unit (for example, %sG)", text, text);
+        return error_set(err, EINVAL, "invalid size '%s': expected a unit, as in %sG", text, text);
     return 0;
 }
 
@@ -40,7 +40,8 @@ static int device_edit_parse_option(struct device_edit *edit, const char *option
     char key[32];
     snprintf(key, sizeof(key), "%.*s", (int)length, option);
     if (!text_list_has(keys, ' ', key))
-        return error_set(err, EINVAL, "cannot change '%s' on %s. Supported options: %s", key,
+        return error_set(err, EINVAL,
+                         "cannot change '%s' on %s. The options that can be changed are: %s", key,
                          edit->id, keys);
     if (strcmp(key, "size") == 0)
         return device_edit_parse_size(edit, value, err);

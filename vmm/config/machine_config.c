@@ -320,9 +320,10 @@ int machine_config_check(const struct machine_config *config, struct error *err)
                          MACHINE_CPUS_LIMIT);
     char size[32];
     if (config->memory < LAYOUT_RAM_MINIMUM || config->memory > MEMORY_LIMIT)
-        return error_set(err, EINVAL,
-                         "invalid memory size %s: expected 16 MiB to 64 TiB, such as 512M or 4G",
-                         units_format_size(config->memory, size, sizeof(size)));
+        return error_set(
+            err, EINVAL,
+            "invalid memory size %s: must be between 16 MiB and 64 TiB (for example, 512M or 4G)",
+            units_format_size(config->memory, size, sizeof(size)));
     if (config->memory % 4096)
         return error_set(err, EINVAL,
                          "invalid memory size %" PRIu64 ": must be a multiple of 4096 bytes",

@@ -45,11 +45,11 @@ int machine_config_refuse_equal_serials(const struct machine_config *config, uns
         for (unsigned k = 0; k < i; k++)
             if (strcmp(disk_config_seen_serial(&config->disks[i], one),
                        disk_config_seen_serial(&config->disks[k], other)) == 0)
-                return error_set(err, EINVAL,
-                                 "duplicate serial number '%s' on disks '%s' and '%s'. The guest "
-                                 "sees only the first %d characters, so those must differ",
-                                 one, config->disks[k].path, config->disks[i].path,
-                                 DISK_SEEN_SERIAL_LENGTH);
+                return error_set(
+                    err, EINVAL,
+                    "duplicate serial number '%s' on disks '%s' and '%s'. Serial numbers must "
+                    "differ within the first %d characters, which is all that the guest sees",
+                    one, config->disks[k].path, config->disks[i].path, DISK_SEEN_SERIAL_LENGTH);
     return 0;
 }
 

@@ -553,7 +553,7 @@ const char *config_origin_name(enum config_origin origin)
 
 int config_origin_refuse(enum config_origin origin, const char *key, struct error *err)
 {
-    return error_set(err, EPERM, "%s isn't allowed to set the host-level option \"%.60s\"%s",
+    return error_set(err, EPERM, "%s can't set the host-level option \"%.60s\"%s",
                      config_origin_name(origin), key,
                      origin == ORIGIN_TENANT ? ". Contact a cluster operator" : "");
 }

@@ -90,7 +90,7 @@ int disk_config_check_format(const struct disk_config *disk, struct error *err)
     if (disk->is_qcow2 && (disk->size || disk->base))
         return error_set(err, EINVAL,
                          "size= and base= only apply to raw disks, but '%s' is qcow2. Use a raw "
-                         "file such as NAME.img, or create or resize this one with qemu-img",
+                         "file such as NAME.img, or manage the qcow2 file with qemu-img",
                          disk->path);
     return 0;
 }

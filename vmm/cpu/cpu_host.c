@@ -73,8 +73,8 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
             "%s. Start the machine with the model reported by `ferry cpu-model OTHER-HOST`",
             why.message);
     return error_set(err, why.code,
-                     "%s. Restart the machine with `--cpu %s` or the model from `ferry "
-                     "cpu-model OTHER-HOST`",
+                     "%s. Restart the machine with `--cpu %s`, or find a compatible CPU model with "
+                     "`ferry cpu-model OTHER-HOST`",
                      why.message, text);
 }
 

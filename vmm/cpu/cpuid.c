@@ -296,8 +296,9 @@ static int cpuid_check_model(const struct cpuid_table *supported,
     cpuid_vendor(supported, host.vendor);
     switch (cpu_profile_compare(&guest, &host)) {
     case CPU_OTHER_VENDOR:
-        return error_set(err, ENOTSUP, "CPU vendor mismatch (model: %s, host: %s)", guest.vendor,
-                         host.vendor);
+        return error_set(err, ENOTSUP,
+                         "the machine's CPU vendor (%s) doesn't match the host's (%s)",
+                         guest.vendor, host.vendor);
     case CPU_LACKS_FEATURE:
         return error_set(
             err, ENOTSUP,
@@ -579,11 +580,11 @@ static int cpuid_report_conflict(const struct cpu_feature_set *conflicts, struct
     }
     for (size_t i = 0; i < FEATURE_WORDS; i++)
         if (conflicts->words[i])
-            return error_set(
-                err, ENOTSUP,
-                "the machine uses bit %d of CPUID 0x%x.%u e%cx, which this host doesn't support",
-                __builtin_ctzll(conflicts->words[i]), feature_words[i].leaf,
-                feature_words[i].subleaf, 'a' + feature_words[i].reg);
+            return error_set(err, ENOTSUP,
+                             "the machine uses a CPU feature that this host doesn't support (bit "
+                             "%d of CPUID 0x%x.%u e%cx)",
+                             __builtin_ctzll(conflicts->words[i]), feature_words[i].leaf,
+                             feature_words[i].subleaf, 'a' + feature_words[i].reg);
     if (conflicts->words[CPU_ARCH_CAPABILITIES])
         return error_set(
             err, ENOTSUP,

@@ -426,7 +426,10 @@ static int claim_file(int fd, const char *path, const struct uuid *uuid, uint64_
     if (r < 0)
         return error_set_errno(err, -r, "cannot read '%s.epoch'", path);
     if (r == 0 && !create)
-        return error_set(err, EPERM, "cannot tell who owns the disk: '%s.epoch' is empty", path);
+        return error_set(
+            err, EPERM,
+            "cannot determine the disk's owner because its ownership file '%s.epoch' is empty",
+            path);
     if (r > 0 && record.epoch > most)
         return error_set(
             err, ESTALE,

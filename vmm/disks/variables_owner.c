@@ -94,9 +94,9 @@ static const char *variables_owner_find_refusal(const char *path, const struct u
     if (variables_are_locked(path))
         return NULL;
     if (!has_owner)
-        return "may belong to another machine. Rename that copy";
+        return "may belong to another machine. Rename the file and try again";
     return owner.stamp.size && disk_stamp_compare(&owner.stamp, path) != DISK_UNCHANGED
-               ? "was modified after the machine migrated away. Rename that copy"
+               ? "was modified after the machine migrated away. Rename the file and try again"
                : NULL;
 }
 
@@ -109,7 +109,7 @@ int variables_owner_admit(const char *path, const struct uuid *machine, struct e
         return 0;
     }
     const char *refusal = variables_owner_find_refusal(path, machine);
-    return refusal ? error_set(err, EEXIST, "'%s' already exists on this host and %s",
+    return refusal ? error_set(err, EEXIST, "'%s' already exists on the destination and %s",
                                basename(path), refusal)
                    : 0;
 }

@@ -4,7 +4,7 @@
 
 static int helper_rbd_refuse(struct error *err)
 {
-    return optional_feature_refuse("ceph", "rbd: disks", "librbd-dev", err);
+    return optional_feature_refuse("ceph", "RBD disks", "librbd-dev", err);
 }
 
 int helper_rbd_start(const char *path, bool read_only, bool lock, int *socket, struct error *err)

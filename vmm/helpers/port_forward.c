@@ -49,7 +49,7 @@ int port_forward_parse(const char *text, struct port_forward *forward, struct er
         return error_set(
             err, EINVAL,
             "invalid port mapping '%s': expected [ADDRESS/]HOSTPORT[:GUESTPORT]. Ports must be "
-            "from 1 to 65535, and port ranges must be ascending and of equal length",
+            "between 1 and 65535. Host and guest ranges (LOW-HIGH) must be the same size",
             text);
     if (!excludes) {
         forward->first = first;
@@ -160,8 +160,8 @@ int port_forwards_open(const char *forwards, port_forward_taker *take, void *opa
         if (r)
             return r;
         if (!forward.first)
-            return error_set(err, EINVAL, "cannot publish '%s': specify a port number or range",
-                             entry);
+            return error_set(err, EINVAL,
+                             "invalid port mapping '%s': expected a port number or range", entry);
         r = port_forward_open(&forward, *entry == 't', take, opaque, err);
         if (r)
             return r;

@@ -92,10 +92,10 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
     if (!is_refilled && !backing_is_rebased(layers, i))
         return error_set(
             err, ESTALE,
-            "using disk '%s' could corrupt it because its backing file '%s' changed. Restore the "
-            "original backing file. Accepting the change is safe only if the file was simply "
-            "recompressed, or if the disk has been committed, rebased or recreated, or will be "
-            "overwritten. To accept it, run: ferry disk accept-backing %s",
+            "disk '%s' isn't safe to use because its backing file '%s' has changed. Restore the "
+            "original backing file. The change is harmless only in these cases: the file was just "
+            "recompressed; the disk was committed, rebased or recreated; or you plan to overwrite "
+            "the disk. If one applies, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(

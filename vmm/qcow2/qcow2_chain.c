@@ -133,8 +133,8 @@ static const char *qcow2_chain_find_allowed(const struct disk_config *disk, cons
             return disk->backing[i];
     error_set(err, EPERM,
               "disk image '%s' needs access to its backing file. To let the guest read that file, "
-              "append ',backing=%s' to the --disk value (<backingStore> in libvirt). For an "
-              "attached disk, use `ferry set NAME --disk ID,backing=...`",
+              "append ',backing=%s' to the --disk value (<backingStore> in libvirt). If the disk "
+              "already belongs to a machine, use `ferry set NAME --disk ID,backing=...`",
               path, backing);
     return NULL;
 }

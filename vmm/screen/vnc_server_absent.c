@@ -4,5 +4,5 @@
 
 int vnc_server_start(int stream, const char *name, struct error *err)
 {
-    return optional_feature_refuse("vnc", "screen viewers", "libvncserver-dev", err);
+    return optional_feature_refuse("vnc", "viewing the screen", "libvncserver-dev", err);
 }

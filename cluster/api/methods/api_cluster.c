@@ -694,9 +694,9 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
     }
     return names[0]
                ? error_set(&call->err, EBUSY,
-                           "disks, files or NICs that exist only on host '%s' are still needed by "
-                           "these machines: %s. Delete the machines, or drain the host while it's "
-                           "up. If it's permanently lost, run: ferry cluster declare-dead %s",
+                           "cannot remove host '%s' because it has local disks, files or NICs used "
+                           "by %s. Delete the affected machines, or drain the host while it's up. "
+                           "If the host is permanently lost, run: ferry cluster declare-dead %s",
                            host->name, names, host->name)
                : 0;
 }

@@ -268,8 +268,7 @@ int api_vm_device_remove(struct api_call *call)
     if (r || !change.running || waited)
         return r;
     if (device_unplug(call, change.id))
-        return error_refuse(&call->err, call->err.answer, call->err.code, DEVICE_REMOVAL_PENDING,
-                            call->err.message, change.id, name);
+        return error_append(&call->err, DEVICE_REMOVAL_PENDING, change.id, name);
     return device_follow(call, &change, device_edit_unplugged);
 }
 

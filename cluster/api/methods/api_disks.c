@@ -142,13 +142,13 @@ int api_disks_check_deletion(struct api_call *call, const struct machine_entry *
             continue;
         if (api_disks_is_unstarted_clone(other, directory))
             r = api_refuse(call, EBUSY,
-                           "clone '%s' depends on disks from '%s' until its first start. Start or "
-                           "delete the clone first",
+                           "clone '%s' hasn't been started yet, so it still needs the disks from "
+                           "'%s'. Start or delete the clone first",
                            other->machine.name, entry->machine.name);
         else if (deletes_disks && tombstone_deletes_disk_of(entry, &other->machine))
             r = error_set(&call->err, EBUSY,
-                          "cannot delete '%s': '%s' uses one of its disks. Detach the disk from "
-                          "either machine, or pass --keep-disks",
+                          "cannot delete machine '%s' because it shares a disk with machine '%s'. "
+                          "Detach the disk from either machine, or pass --keep-disks",
                           entry->machine.name, other->machine.name);
     }
     api_all_end(call, &own);

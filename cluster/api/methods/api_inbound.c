@@ -235,8 +235,8 @@ static int inbound_check_deleted(struct api_call *call, const char *uuid, struct
     change_compare(change, RECORD_BACKUP, uuid, backup->mod);
     if (backup->deleted_epoch && strcmp(backup->deleted_tenant, call->caller->tenant) != 0)
         r = error_refuse(&call->err, "exists", EEXIST,
-                         "the machine's UUID conflicts with a deleted machine's backups in the "
-                         "destination cluster. Migrate a clone instead");
+                         "the destination cluster still has backups of a deleted machine with the "
+                         "same UUID. Migrate a clone instead");
     record_free(RECORD_BACKUP, &record.value);
     return r;
 }

@@ -22,8 +22,8 @@ static int api_leave_require_other_host(struct api_call *call, struct change *ch
     }
     return error_set(&call->err, EBUSY,
                      "cannot leave because this is the last live host that can manage the cluster. "
-                     "First start or add another host (not a witness or client host). To destroy "
-                     "the cluster instead, stop ferryd and empty '%s'",
+                     "Start or add another member first (witnesses and clients don't count). To "
+                     "destroy the cluster instead, stop ferryd and empty '%s'",
                      call->api->lease->data);
 }
 

@@ -41,9 +41,9 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
         return error_set(&call->err, EBUSY,
                          "'%s' can't vote because it joined as a client. To make it a member, "
-                         "first drain it and stop its ferryd. Once it's reported as dead, run "
-                         "`ferry cluster remove %s` on another host. Finally, empty the removed "
-                         "host's data directory and rejoin with --role member",
+                         "drain the host and stop ferryd on it. When the cluster reports the host "
+                         "as dead, run `ferry cluster remove %s` from another host. Then empty the "
+                         "removed host's data directory and join again with --role member",
                          name, name);
     }
     return 0;
@@ -136,7 +136,7 @@ int api_cluster_voter(struct api_call *call)
     if (alive <= voters / 2)
         return error_set(
             &call->err, EBUSY,
-            "cannot change the voters because the store would lose quorum (%u of %u reachable). "
+            "this change would leave the cluster without a quorum (%u of %u voters reachable). "
             "Start the unreachable voters first (see `ferry cluster status`)",
             alive, voters);
     r = write_roles(call, roles, count);

@@ -59,11 +59,11 @@ int api_outbound_take_back(struct api_call *call, const struct machine_entry *en
             "'%s' belongs to '%s'. To remove this cluster's copy, use `ferry vm delete`", name,
             other);
     if (!json_is_true(json_object_get(call->params, "force")))
-        return error_set(
-            &call->err, EBUSY,
-            "cannot cancel: cluster '%s' hasn't responded and may already be running '%s'. You "
-            "must delete the machine there before retrying with --cancel --force",
-            other, name);
+        return error_set(&call->err, EBUSY,
+                         "cannot cancel the migration because cluster '%s' isn't responding and "
+                         "may already be running '%s'. Make sure the machine is deleted from that "
+                         "cluster, then retry with --cancel --force",
+                         other, name);
     log_warning("reclaiming machine '%s' from '%s' at an operator's request", name, other);
     outbound_settle(entry, DECISION_TO_SOURCE, "an operator reclaimed the machine", change);
     return 0;

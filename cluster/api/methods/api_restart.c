@@ -147,8 +147,8 @@ static void restart_ask_host(struct api_call *call, const struct machine_entry *
         error_set(&trial->obstacle, EBUSY, "%s", json_field_text(answer, "obstacle"));
     else if (r && trial->needs_answer)
         error_set(&trial->obstacle, EBUSY,
-                  "the trial start on host '%s' couldn't be run (%s). Retry from that host, or "
-                  "pass --no-trial to skip this check",
+                  "failed to check whether it would start on host '%s' (%s). Retry from that host, "
+                  "or pass --no-trial to skip this check",
                   trial->host, call->err.message);
     else if (r)
         message_format(trial->untried, sizeof(trial->untried),

@@ -62,10 +62,10 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     else if (is_stopped && !own_disks_may_have_data(entry))
         return call->api->host; // there is nothing to read yet
     else
-        error_set(&call->err, EBUSY, "host '%s' holds the latest files for '%s' but %s%s%s",
+        error_set(&call->err, EBUSY, "host '%s' has the current disks for '%s' but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
                   where.lacks_pool ? "no longer has their pool configured" : "is unreachable",
-                  tie ? ". No other host can be used because " : "",
+                  tie ? ". Another host can't be used instead because " : "",
                   tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }
@@ -164,10 +164,11 @@ int api_snapshots_check_change(struct api_call *call, const struct machine_entry
     call->err = (struct error){0};
     if (!json_array_size(json_object_get(list, "snapshots")) && !json_field_text(list, "busy")[0])
         return 0;
-    return error_set(&call->err, EBUSY,
-                     "the machine's first writable disk can't be moved or removed because it has "
-                     "snapshots in '%.100s'. Remove them first (see `ferry snapshot ls %s`)",
-                     directory, entry->machine.name);
+    return error_set(
+        &call->err, EBUSY,
+        "cannot move or remove the first writable disk because the machine's snapshots are stored "
+        "next to it (in '%.100s'). Remove the snapshots first (see `ferry snapshot ls %s`)",
+        directory, entry->machine.name);
 }
 
 int api_snapshots_check_state(const struct machine_entry *entry, struct error *err)

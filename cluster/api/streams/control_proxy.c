@@ -216,7 +216,8 @@ static const struct api_method_entry *control_proxy_find_method(const struct con
         return NULL;
     }
     if (proxy->caller.read_only && makes_change(found, params)) {
-        error_set(err, EACCES, "you can't do this with a tenant or read-only certificate");
+        error_set(err, EACCES,
+                  "this operation isn't allowed with tenant or read-only certificates");
         return NULL;
     }
     // Only ferryd's methods count a tenant's changes for its budget.

@@ -40,10 +40,10 @@ const char *store_status_text(enum store_status status)
         [STORE_NO_LEADER] = "no leader has been elected",
         [STORE_NO_CA] = "this cluster uses an external CA and doesn't issue certificates",
         [STORE_MEMBERS_ENOUGH] = "the store has reached its maximum number of members",
-        [STORE_NAME_TAKEN] = "that name is in use by another host. Choose a different --name, or "
-                             "remove that host with `ferry cluster remove`",
-        [STORE_NO_VOTERS] = "this cluster can't use a witness because its data is in etcd, which "
-                            "has its own quorum",
+        [STORE_NAME_TAKEN] = "the cluster already has a host with the same name. Choose a "
+                             "different --name, or remove that host with `ferry cluster remove`",
+        [STORE_NO_VOTERS] = "this cluster can't use a witness because etcd stores the cluster's "
+                            "data and handles quorum itself",
         [STORE_LAST_VOTER] = "no voters would remain. First add another member, or promote a "
                              "learner with `ferry cluster voter replace`",
         [STORE_TOO_FEW_VOTERS] =

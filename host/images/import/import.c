@@ -98,8 +98,8 @@ static int import_best_member(struct import_files *files, unsigned depth,
         return error_set(err, EINVAL, "no disk image or OVF descriptor found");
     if (rival)
         return error_set(err, EINVAL,
-                         "it contains multiple possible images ('%s' and '%s'). Extract it and "
-                         "import one of them",
+                         "it contains more than one image ('%s' and '%s'). Extract the files, then "
+                         "import the one you want",
                          chosen, rival);
     return best == RANK_DESCRIPTION ? import_description(files, chosen, target, err)
                                     : import_any(files, chosen, depth + 1, target, err);

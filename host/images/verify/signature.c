@@ -48,8 +48,9 @@ static int refuse_without_key(const struct published_image *image, const char *w
     char missing[300] = "";
     for (int i = 0; i < KEYS_LIMIT && image->keys[i]; i++)
         text_list_add(missing, sizeof(missing), " or ", "'%s'", image->keys[i]);
-    return error_set(err, ENOKEY, "cannot verify the %s of '%s': signing key %s not found%s%s",
-                     what, image->name, missing, image->key_help ? ". Hint: " : "",
+    return error_set(err, ENOKEY,
+                     "cannot verify the %s of image '%s': signing key %s not found%s%s", what,
+                     image->name, missing, image->key_help ? ". Hint: " : "",
                      image->key_help ? image->key_help : "");
 }
 
@@ -89,8 +90,8 @@ static int signature_judge(const struct published_image *image, const struct sig
     if (strstr(status, "[GNUPG:] BADSIG "))
         return data->is_missing ? 0
                                 : error_set(err, EBADMSG,
-                                            "the %s of '%s' don't match their signature and may "
-                                            "have been tampered with",
+                                            "signature verification failed, so the %s of image "
+                                            "'%s' may have been tampered with",
                                             what, image->name);
     if (strstr(status, good))
         return 0;
@@ -102,10 +103,10 @@ static int signature_judge(const struct published_image *image, const struct sig
     if (key)
         return error_set(
             err, ENOKEY,
-            "cannot verify the %s of '%s': signing key %.16s isn't in keyring '%s'%s%s", what,
+            "cannot verify the %s of image '%s': signing key %.16s isn't in keyring '%s'%s%s", what,
             image->name, key + strlen(unknown), image->keys[0], image->key_help ? ". Hint: " : "",
             image->key_help ? image->key_help : "");
-    return error_set(err, EBADMSG, "no valid signature found for the %s of '%s'", what,
+    return error_set(err, EBADMSG, "the %s of image '%s' have no valid signature", what,
                      image->name);
 }
 

@@ -45,8 +45,8 @@ static int explain_without_cluster(const struct common_options *common, const ch
     runtime_dir_list(&search.dir, machine_access_compare_name, &search, &ignored);
     runtime_dir_close(&search.dir);
     return search.local[0] ? error_set(err, ENOENT,
-                                       "cannot look up '%s' because its cluster isn't responding. "
-                                       "Use its UUID instead: %s",
+                                       "cannot look up machine '%s' by name because the cluster "
+                                       "isn't responding. Use the machine's UUID instead: %s",
                                        name, search.local)
                            : 0;
 }

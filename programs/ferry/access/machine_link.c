@@ -54,7 +54,7 @@ static int open_once(struct machine_link *link, const struct common_options *com
     link->of_tenant = output_text_of(machine, "tenant")[0] ? common : NULL;
     link->epoch = output_number_of(machine, "epoch");
     if (!output_text_of(machine, "host")[0])
-        r = error_set(err, ESRCH, "'%s' isn't running (it's %s)", link->name,
+        r = error_set(err, ESRCH, "'%s' isn't running (current state: %s)", link->name,
                       output_text_of(machine, "state"));
     else
         r = open_proxy(link, common, machine, err);

@@ -157,8 +157,10 @@ static int cluster_disks_call(const struct common_options *common, const struct 
     if (!disk)
         return -err->code;
     if (json_array_size(found) > 1)
-        return error_set(err, EINVAL, "'%s' matches %zu files: specify --host and the path",
-                         reference, json_array_size(found));
+        return error_set(
+            err, EINVAL,
+            "'%s' matches %zu files. Specify the full path, and select a host with --host",
+            reference, json_array_size(found));
     return daemon_call_for(common, CALL_MS, method,
                            json_pack("{s:s, s:s}", "host", json_field_text(disk, "host"), "path",
                                      json_field_text(disk, "path")),

@@ -118,7 +118,7 @@ static int job_wait_check(void *opaque, const json_t *result, struct error *err)
         cluster_image_print_fault(image, one);
         failed += has_failed;
     }
-    return failed ? error_set(err, EIO, "cannot %s %zu host%s",
+    return failed ? error_set(err, EIO, "failed to %s %zu host%s",
                               wait->is_removal ? "remove the image from" : "copy the image to",
                               failed, failed == 1 ? "" : "s")
                   : 0;

@@ -83,8 +83,8 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
         return 0;
     return error_set(
         err, ESTALE,
-        "shutting down would lose data because the following machines are still using deleted "
-        "disks: %s. Back up each one with `ferry backup`, then stop it with `ferry kill`",
+        "refusing to shut down because data on deleted disks would be lost (affected machines: "
+        "%s). Back up each machine with `ferry backup`, then stop it with `ferry kill`",
         names);
 }
 
@@ -224,9 +224,10 @@ static int cluster_shutdown_without_store(const struct common_options *common,
     }
     if (r || (!round.running && !round.others))
         return r;
-    return error_set(err, EBUSY, "%u of the guests didn't shut down%s (see `ferry ps`)",
-                     round.running + round.others,
-                     round.others ? ". Paused guests must be resumed first" : " in time");
+    return error_set(
+        err, EBUSY,
+        "not all guests shut down (%u remaining)%s. To see which ones remain, run: ferry ps",
+        round.running + round.others, round.others ? ". Paused guests must be resumed first" : "");
 }
 
 static int cluster_shutdown_shut_down(const struct subcommand *command, void *values,

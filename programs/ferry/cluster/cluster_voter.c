@@ -43,9 +43,9 @@ static int check_voters(void *opaque, const json_t *status, struct error *err)
             (!json_list_has(awaited->remove, name) || (!now && !leaving)))
             continue;
         error_set(err, EAGAIN,
-                  "the role change for host '%s' is continuing in the background but can't finish "
-                  "until all new voters "
-                  "are online and in sync. To check progress, run: ferry cluster status",
+                  "the role change for host '%s' hasn't finished yet. It will complete in the "
+                  "background once all new voters are online and in sync. To check progress, run: "
+                  "ferry cluster status",
                   name);
         return DAEMON_POLL; // the roles are in Raft's configuration
     }

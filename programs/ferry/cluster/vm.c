@@ -248,29 +248,29 @@ static void vm_complete_error(const struct vm_options *o, const char *name, stru
     while ((gap = strstr(ending, MESSAGE_GAP)))
         ending = gap + strspn(gap, MESSAGE_GAP " ");
     if (*ending && strstr(whole, ending))
-        error_set(err, err->code, "migration failed: %s", whole);
+        error_set(err, err->code, "%s", whole);
 }
 
-// Adds where the machine is to the error of a migration that was aborted, or is still queued.
+// Reports where the machine is if its migration was aborted or is still queued.
 static void vm_explain_migration(const struct vm_options *o, const char *name, const char *to,
                                  struct error *err)
 {
     enum { EXPLAIN_MS = 5000 };
-    const struct error cause = *err;
     json_auto_t *machine = NULL;
     if (daemon_call_for(&o->common, EXPLAIN_MS, "vm.show", json_pack("{s:s}", "name", name),
                         &machine, &(struct error){0}))
         return;
     const char *host = output_text_of(machine, "host"), *waits = output_text_of(machine, "waits");
     const char *place = host[0] ? host : output_text_of(machine, "last_host");
-    if (cause.code == EIO && strcmp(place, to) == 0)
+    if (err->code == EIO && strcmp(place, to) == 0)
         return; // it has arrived without its memory
     const char *state = output_text_of(machine, "state");
-    if (cause.code == EIO) // a command to copy must come last
-        error_set(err, ECANCELED, "'%s' is still %s on '%s' because %s", name, state, place,
-                  cause.message);
-    else if (waits[0])
-        error_set(err, cause.code, "it's %s on '%s' and waiting %s", state, place, waits);
+    if (err->code == EIO) {
+        fprintf(stderr, "note: '%s' is still %s on '%s'\n", name, state, place);
+        err->code = ECANCELED;
+    } else if (waits[0]) {
+        error_set(err, err->code, "it's %s on '%s', waiting %s", state, place, waits);
+    }
 }
 
 // A stopped machine reports no progress, so its record has to tell.

@@ -183,8 +183,8 @@ static const struct option_spec create_options[] = {
 };
 // Features of `ferry run` that a cluster doesn't support.
 #define NO_SHARES                                                                                  \
-    "clusters don't support shared folders, which exist on only one host. Mount a network file "   \
-    "system such as NFS in the guest instead"
+    "clusters don't support shared folders because a folder is tied to one host. Mount a network " \
+    "file system such as NFS in the guest instead"
 static const struct option_hint hints[] = {
     {"--share", NO_SHARES},
     {"--volume", NO_SHARES},

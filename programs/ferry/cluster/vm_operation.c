@@ -306,7 +306,7 @@ int vm_refuse_deleted_disks(const struct common_options *common, const char *nam
     if (!texts)
         return 0;
     return error_set(err, ESTALE,
-                     "cannot continue without losing data from '%s'. %s Save the data with `ferry "
-                     "backup %s`, then run: ferry kill %s",
+                     "refusing to continue because machine '%s' would lose data. %s Save the data "
+                     "with `ferry backup %s`, then run: ferry kill %s",
                      name, json_string_value(json_array_get(texts, 0)) ?: "", name, name);
 }

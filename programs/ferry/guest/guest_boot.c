@@ -145,8 +145,8 @@ int guest_boot_await(struct guest_client *client, const struct runtime_dir *dir,
     if (status == SCRIPT_NOT_MOUNTED)
         return error_set(
             err, EREMOTEIO,
-            "cannot mount a shared folder in '%s'. Check that the guest kernel supports virtiofs "
-            "and that the mount point is a directory or can be created",
+            "cannot mount a shared folder in machine '%s'. Check that the guest kernel supports "
+            "virtiofs and that the mount point is a directory or can be created",
             name);
     if (status == SCRIPT_FAILED)
         return error_set(err, EREMOTEIO,

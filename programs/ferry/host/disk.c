@@ -260,10 +260,9 @@ static int disk_move_run(const struct subcommand *command, void *values, struct 
         return error_set(
             err, ENOTSUP,
             "cannot move a cluster machine's disks. To change hosts, use `ferry migrate NAME HOST "
-            "--offline`. To change pools, stop and back up the machine, remove it with `ferry rm "
-            "NAME --keep-disks` (which deletes its snapshots), then run `ferry vm backup restore "
-            "NAME --pool "
-            "POOL --accept-settings`");
+            "--offline`. To change pools, stop the machine and back it up. Then remove it with "
+            "`ferry rm NAME --keep-disks`, which deletes its snapshots, and run: ferry vm backup "
+            "restore NAME --pool POOL --accept-settings");
     if (!r)
         output_name(path, "moved", common->format);
     return r;

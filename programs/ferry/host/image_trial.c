@@ -296,7 +296,7 @@ static int trial_main(const struct subcommand *command, int argc, char **argv)
     if (status != OPTIONS_GO)
         return status;
     if (*o.run_options && !o.boot)
-        return options_usage_error(command, "options after -- require --boot");
+        return options_usage_error(command, "arguments after '--' can only be used with --boot");
     if (argc - own > WORDS_LIMIT - 10)
         return options_usage_error(command, "too many options after --");
     return trial_run(&o, names, &err);

@@ -154,9 +154,9 @@ static int restore_file(const struct subcommand *command, struct restore_options
     struct common_options *common = &o->granted.common;
     struct error err = {0};
     if (o->disks_only)
-        return options_usage_error(command,
-                                   "cannot use --disks-only with a snapshot file, which contains "
-                                   "no disks. Specify a snapshot name instead of a path");
+        return options_usage_error(
+            command, "cannot use --disks-only with a snapshot file because snapshot files don't "
+                     "include disks. Specify a snapshot name instead of a path");
     if (command->cluster_only || cluster_access_is_chosen(common) || o->no_wait || o->timeout ||
         o->use_spare_capacity)
         return options_usage_error(

@@ -94,9 +94,9 @@ static int cli_snapshot(const struct subcommand *command, int argc, char **argv)
         return snapshots_take(command, &o.common, arguments[0], arguments[1], o.disks_only,
                               o.freeze);
     if (r == 0 && o.disks_only)
-        return options_usage_error(command,
-                                   "cannot use --disks-only with a snapshot file, which contains "
-                                   "no disks. Specify a snapshot name instead of a path");
+        return options_usage_error(
+            command, "cannot use --disks-only with a snapshot file because snapshot files don't "
+                     "include disks. Specify a snapshot name instead of a path");
     if (r == 0)
         r = host_path_resolve_output(o.file, o.common.runtime_dir, arguments[0], file, &err);
     if (r == 0)

@@ -419,7 +419,7 @@ int snapshots_read_name_or_file(const struct subcommand *command, const char *sn
         return OPTIONS_GO;
     return options_usage_error(
         command,
-        "invalid snapshot name '%s': expected up to %d lowercase letters, "
-        "digits, '-' and '_'. To use a snapshot file (without disks), pass --file",
+        "invalid snapshot name '%s': expected up to %d characters (lowercase letters, digits, '-' "
+        "and '_'). If you meant a file name, pass --file (snapshot files don't include disks)",
         snapshot, NAME_LIMIT);
 }

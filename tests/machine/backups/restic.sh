@@ -32,7 +32,7 @@ check "as it was" cmp "$work/first" "$work/by-id"
 check "and by a time" ferry backup restore web --at "$time" --disk disk0 --output "$work/by-time"
 check "as it was then" cmp "$work/first" "$work/by-time"
 says "no file is overwritten" 1 "*exists*" ferry backup restore web --disk disk0 --output "$work/by-id"
-says "a date before all backups" 1 "*no backup of 'web'*2020-01-01*" ferry backup verify web --at 2020-01-01
+says "a date before all backups" 1 "*cannot find*backup of 'web'*2020-01-01*" ferry backup verify web --at 2020-01-01
 says "a date that doesn't exist" 2 "*invalid value '2026-02-31'*" ferry backup verify web --at 2026-02-31
 
 require "a second machine runs" run other idle

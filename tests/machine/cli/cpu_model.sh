@@ -28,7 +28,7 @@ says "a basic feature that one host lacks is removed" 0 "*,-vme,*" ferry cpu-mod
 check "a machine runs with the model" run web idle --cpu "$common"
 says "its model can be changed" 0 "*CPU model*next start*" ferry set web --cpu host,phys-bits=36,vendor=CentaurHauls
 ferry kill web >/dev/null
-says "the next start uses the new one" 1 "*vendor mismatch (model: CentaurHauls*" ferry start web
+says "the next start uses the new one" 1 "*vendor (CentaurHauls)*match*" ferry start web
 # Only processors of AMD from before 2017 have TBM, and none of those has AVX-512.
 says "a feature that the host lacks is named" 1 "*KVM*doesn't support CPU feature '*'*" \
     run other idle --cpu "$own,+tbm,+avx512f"

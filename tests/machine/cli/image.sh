@@ -28,7 +28,7 @@ says "a folder with the image's name changes nothing" 1 "*machine 'web' already 
     sh -c 'cd "$1" && ferry run two --name web' - "$work/here"
 # What a download can't change is checked before it.
 : >"$web/.requests"
-says "too little memory" 2 "*expected 16 MiB to 64 TiB*" ferry run two --memory 1
+says "too little memory" 2 "*16 MiB*64 TiB*" ferry run two --memory 1
 says "a missing disk" 1 "*nowhere*No such file*" ferry run two --disk "$work/nowhere"
 says "a missing folder" 1 "*shared folder '*nowhere': No such file*" ferry run two --share "$work/nowhere"
 [ "$(id -u)" = 0 ] && refusal="network 'nowhere' not found" || refusal="named networks require root"

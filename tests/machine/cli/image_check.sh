@@ -19,7 +19,7 @@ says "a failure doesn't end the check" 1 \
     "*gone *failed*page *failed*unlisted *failed*good *ok*HTTP 404*checksum mismatch*has no checksum for 'unlisted.qcow2'" \
     ferry image check gone page unlisted good
 says "a wrong name is refused at once" 1 "ferry image check: no image named 'goood'*" ferry image check good goood
-says "options for no machine" 2 "*require --boot*" ferry image check good -- --force
+says "options for no machine" 2 "*only*with --boot*" ferry image check good -- --force
 echo "{\"mirrors\": {\"https://\": \"$url/\"}}" >"$XDG_CONFIG_HOME/ferry/images.d/mirror.json"
 names() { "$@" --format json 2>/dev/null | jq -r 'if .images then .images[].name else keys[] end' | sort; }
 says "without a name, all images are tried" 0 "$(names ferry image search)" names ferry image check

@@ -32,9 +32,9 @@ check "checksums that are signed in themselves" pulls SUMS.asc inline "$work/mak
 check "the same instead of a detached signature" pulls SUMS.asc SUMS.sig "$work/maker.asc"
 says "a stranger's signature" 1 "*signing key * isn't in keyring*install the package maker-keys" \
     pulls SUMS SUMS.other "$work/maker.gpg"
-says "a missing key" 1 "*checksums of 'signed': signing key '/no/key' not found*install the package maker-keys" \
+says "a missing key" 1 "*checksums*'signed': signing key '/no/key' not found*install the package maker-keys" \
     pulls SUMS SUMS.sig /no/key
-says "changed checksums" 1 "*checksums of 'signed' don't match their signature*" pulls changed inline "$work/maker.gpg"
+says "changed checksums" 1 "*signature*checksums*'signed'*tampered*" pulls changed inline "$work/maker.gpg"
 check "text in front of the signed part doesn't count" pulls added inline "$work/maker.gpg"
 says "no signature where one must be" 1 "*no valid signature*" pulls SUMS inline "$work/maker.gpg"
 says "a signature that isn't there" 1 "*SUMS.none*HTTP 404*" pulls SUMS SUMS.none "$work/maker.gpg"
@@ -52,13 +52,13 @@ with_signature() { # SIGNATURE COMMAND
     ferry image "$2" whole && ferry prune images --yes >/dev/null 2>&1
 }
 check "a signed image" with_signature one.maker pull
-says "an image that isn't the signed one" 1 "*contents of 'whole' don't match their signature*" with_signature SUMS.sig pull
+says "an image that isn't the signed one" 1 "*signature*contents*'whole'*tampered*" with_signature SUMS.sig pull
 says "a stranger's image" 1 "*signing key * isn't in keyring*" with_signature one.stranger pull
 says "ferry image check accepts the maker's key" 0 "*whole *signed image *ok" with_signature one.maker check
 says "but no other" 1 "*isn't in keyring*" with_signature one.stranger check
 says "and no file that isn't a signature" 1 "*no valid signature*" with_signature SUMS check
 describe changed inline "$work/maker.gpg"
-says "it verifies signed checksums" 1 "*checksums of 'signed' don't match their signature*" ferry image check signed
+says "it verifies signed checksums" 1 "*signature*checksums*'signed'*tampered*" ferry image check signed
 check "none of these left an image" [ "$(images)" = 0 ]
 
 # The converter works on the download in a folder of its own, and was killed there.

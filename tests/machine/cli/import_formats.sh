@@ -85,7 +85,7 @@ check "bzip2" gives disk.raw.bz2
 { printf '\120\052\115\030\4\0\0\0\0\0\0\0' && zstd -qc disk.raw; } >parallel.zst
 check "pzstd" gives parallel.zst
 tar -cf two.tar disk.raw fixed.vhd
-says "two disks without a description" 1 "*multiple possible images*'disk.raw' and 'fixed.vhd'*" imports two.tar
+says "two disks without a description" 1 "*more than one*image*'disk.raw' and 'fixed.vhd'*" imports two.tar
 ln -s "$work/disk.raw" link
 tar -cf link.tar link
 says "a link is no member" 1 "*no disk image or OVF descriptor found*" imports link.tar

@@ -20,7 +20,7 @@ dd if=/dev/zero of="$disk" bs=64k count=1 2>/dev/null
 FERRY_DEBUG_LOCK_HELPER=$storage
 export FERRY_DEBUG_LOCK_HELPER
 
-says "the storage has no epoch for the disk" 1 "*who owns the disk*is empty*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
+says "the storage has no epoch for the disk" 1 "*owner*is empty*" run m idle --disk "$disk" --lease "$(lease 5 60000)"
 check "but for the first start" run m "blk mode=loop" --disk "$disk" --lease "$(lease 5 600000 ,new-disks)"
 check "the epoch isn't beside the image" [ ! -e "$disk.epoch" ]
 check "there is one lock helper" [ "$(helpers)" = 1 ]

@@ -210,7 +210,7 @@ pid=$(ferry ps --format json | jq .[0].pid)
 kill -9 "$pid"
 await is_state dead ended
 says "kill -9: ps shows it" 0 "*dead *stopped (died)*" ferry ps -a
-says "kill -9: wait reports it" 1 "ferry wait: the process for 'dead' died unexpectedly: *it was killed*" ferry wait dead
+says "kill -9: wait reports it" 1 "ferry wait: the process for 'dead' died unexpectedly*killed*" ferry wait dead
 says "kill -9: there is nothing left to stop" 0 "dead: stopped" ferry stop dead
 says "kill -9: the name can be used again" 0 "dead" run dead input
 pid=$(ferry ps --format json | jq .[0].pid)

@@ -27,7 +27,7 @@ check "a size gets a new volume's name" sh -c "
     jq -e '.description.disks | (.[0].path | test(\"^san:web-[0-9a-f]{8}\$\")) and .[0].size == 21474836480 and .[0].path != .[1].path'"
 check "another name stays" sh -c "
     ferry vm create web --kernel /k --dry-run --disk san:data,size=1G | jq -e '.description.disks[0].path == \"san:data\"'"
-says "two sizes" 1 "*new volume*separate size*" dry_run --disk san:20G,size=30G
+says "two sizes" 1 "*new volume*size=*" dry_run --disk san:20G,size=30G
 says "a type that doesn't exist" 2 "*invalid pool location 'tape:1' for --host-pool: expected /DIRECTORY, *lvm:GROUP*" ferryd --host-pool san=tape:1
 says "a group that can't be one" 2 "*invalid volume group name 'a/b'*" ferryd --host-pool san=lvm:a/b
 

@@ -71,7 +71,7 @@ ferry set needy --remove numa-node >/dev/null && ferry snapshot rm needy before 
 if [ ! -e /sys/devices/system/cpu/cpu255 ]; then
     refuses "CPUs (255)" "--io-affinity 255" "--remove io-affinity"
 fi
-refuses "spare enough memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
+refuses "enough free memory" "--memory 60T --prealloc" "--memory 32M --remove prealloc"
 refuses "doesn't support CPU feature" "--cpu x86-64-v4,+tbm" "--cpu host" # no processor has both
 refuses "unsupported format" "--kernel $work/data" "--kernel $work/kernel"
 truncate -s 33M "$work/initrd"
@@ -84,8 +84,8 @@ fi
 refuses "is already in use" "--vsock cid=6,socket=$work/kernel" "--remove vsock"
 
 ferry snapshot needy before >/dev/null && mv "$work/data" "$work/away" && cp "$work/away" "$work/data"
-says "a restart doesn't drop a disk whose path another file has taken" 1 "*moved or replaced while in use*" ferry restart needy --timeout 1ms
-says "nor does a restore overwrite that file" 1 "*moved or replaced while in use*" ferry restore needy before --yes
+says "a restart doesn't drop a disk whose path another file has taken" 1 "*moved*while in use*" ferry restart needy --timeout 1ms
+says "nor does a restore overwrite that file" 1 "*moved*while in use*" ferry restore needy before --yes
 mv "$work/away" "$work/data" && ferry snapshot rm needy before >/dev/null
 check "and hasn't stopped the machine" [ "$(pid_of needy)" = "$pid" ]
 says "which restarts without those settings" 0 "*needy" ferry restart needy --timeout 1ms

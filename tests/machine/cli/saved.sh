@@ -16,7 +16,7 @@ check "and a restart policy" ferry set web --restart always
 FERRY_DATA_DIR=$work/far ferry receive --listen tcp://127.0.0.1:0 --insecure --runtime-dir "$work/other" --disk disk0="$work/web.img" --detach >"$work/receive" 2>&1
 check "migrates" ferry migrate web "$(grep -o 'tcp://[0-9.:]*' "$work/receive" | head -1)"
 ferry kill web --runtime-dir "$work/other" >/dev/null # so that only the record speaks against a new one
-says "the same command makes no second machine" 1 "*'web' is in use by the old copy*ferry rm web*" create_web
+says "the same command makes no second machine" 1 "*'web'*old copy*ferry rm web*" create_web
 says "nor does a boot start it" 0 "" ferry start --at-boot
 check "after rm it makes a new one" ferry rm web
 check "with the same disk" create_web
@@ -68,7 +68,7 @@ GNUTLS_SYSTEM_PRIORITY_FILE=$work/gnutls ferry run small --name slow --kernel "$
     >"$work/slow" 2>&1 7>&- &
 creation=$!
 check "a machine is being created" await is_state slow creating
-says "rm leaves it alone" 1 "*'slow' is locked by another*" ferry rm slow
+says "rm leaves it alone" 1 "*another*locked 'slow'*" ferry rm slow
 rm "$work/gnutls" && exec 7>&-
 if wait $creation; then ok "it is complete"; else not_ok "it is complete" "$(cat "$work/slow")"; fi
 check "it ends" ends slow

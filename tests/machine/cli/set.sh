@@ -94,8 +94,8 @@ says "a relative path is recognized" 1 "*already attached as disk0*" env -C "$wo
 says "an attached file leads to its ID" 1 "*--disk disk0,size=*" ferry set web --disk "$work/first,size=2M"
 require "a disk grows after a snapshot" eval 'ferry snapshot web small && ferry set web --disk-size +1M'
 says "a restore says that it undoes that" 0 "*disk0 reverted to its previous size of 1 MiB*" ferry restore web small --yes
-says "a size needs a unit" 2 "*missing a unit*" ferry set web --disk-size +1024
-says "a disk doesn't shrink" 1 "ferry set: '*' can't be shrunk*" ferry set web --disk-size 512K --cpus 4
+says "a size needs a unit" 2 "*expected a unit*" ferry set web --disk-size +1024
+says "a disk doesn't shrink" 1 "ferry set: cannot shrink '*'*" ferry set web --disk-size 512K --cpus 4
 check "and the rest of that command isn't applied" has web '.cpus == 2'
 ferry create "$GUEST" --name sleeper --disk "$work/busy,size=1M" >/dev/null
 run rival idle --disk "$work/busy" >/dev/null

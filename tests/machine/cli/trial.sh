@@ -61,7 +61,7 @@ refuses() {
     shift 2
     describe_host >"$work/before"
     says "a restart notices $obstacle" 1 "*'web'*still running*$reason*" "$@" ferry restart web --timeout 1ms
-    says "so does a restore" 1 "*$reason*Nothing was changed*" "$@" ferry restore web before --yes
+    says "so does a restore" 1 "*$reason*Nothing was restored*" "$@" ferry restore web before --yes
     describe_host >"$work/after"
     invariant "the process, the files, the packet filter and the ports are as they were" diff "$work/before" "$work/after"
     invariant "and the connection is still open" echoes "$obstacle"
@@ -84,7 +84,7 @@ refuses "a port of two cards" "port 8081 *published twice"
 ferry set web --net net0=user,tcp=127.0.0.1/8080:7 --vsock "cid=3,socket=$work/files/net" >/dev/null 2>&1
 refuses "a socket of two devices" "is used by two devices"
 ferry set web --vsock "cid=3,socket=$work/files/vsock" >/dev/null
-ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "specify a port number"
+ferry set web --net net0=user,tcp=all >/dev/null 2>&1 && refuses "ports that can't be published" "expected a port number"
 ferry set web --net net0=user,tcp=0.0.0.0/8080:7 >/dev/null
 mv "$work/files/vsock" "$work/vsock" && : >"$work/files/vsock"
 refuses "a file in the place of its own socket" "files/vsock' is already in use"
@@ -107,7 +107,7 @@ says "restarts" 0 other ferry restart other
 rmdir "$work/folder"
 says "but not without the folder" 1 "*'other'*still running*folder*" ferry restart other
 mkdir "$work/folder" && ip link delete tap0
-says "or without the tap" 1 "*'other'*still running*tap 'tap0' not found*" ferry restart other
+says "or without the tap" 1 "*'other'*still running*tap*'tap0' not found*" ferry restart other
 ferry rm --force other >/dev/null
 
 truncate -s 1M "$work/served"

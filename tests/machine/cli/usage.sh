@@ -51,7 +51,7 @@ says "neither a file nor an image" 1 "ferry run: file './nowhere' not found*" fe
 says "bad name" 2 "ferry run: invalid machine name 'Web!'*" ferry run --name 'Web!' --kernel x
 says "which is explained in words" 2 "*expected 1 to 40 lowercase letters*" ferry run --name 'Web!' --kernel x
 says "QEMU's single dash" 2 "ferry run: unknown option -name; did you mean --name?*" ferry run -name web
-says "docker's -it without an image" 2 "ferry run: -i and -t only apply to image-based machines*" ferry run -it "$GUEST"
+says "docker's -it without an image" 2 "ferry run: -i and -t only apply to*image*" ferry run -it "$GUEST"
 says "an image that is mistyped" 1 "*did you mean 'debian'?*" ferry run debain
 says "Docker's default tag" 1 "*did you mean 'ubuntu'?*" ferry run ubuntu:latest
 says "a version alone" 1 "*did you mean 'ubuntu:24.04'?*" ferry run 24.04

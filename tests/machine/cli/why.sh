@@ -12,7 +12,7 @@ run old idle >/dev/null
 ferry kill old >/dev/null
 rm -r "${FERRY_RUNTIME_DIR:?}/old" # as a reboot does
 for command in why logs wait pause; do
-    says "$command: a stopped machine after a reboot" 1 "*'old' is not running and has no recorded runs*ferry start old*" ferry $command old
+    says "$command: a stopped machine after a reboot" 1 "*'old' is not running*no record*ferry start old*" ferry $command old
 done
 
 # Both want CPU 0. Others of this host may want it, too.

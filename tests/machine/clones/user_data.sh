@@ -40,7 +40,8 @@ ferry exec first sh -c "echo $(mac_of first) >/etc/systemd/network/mac"
 ferry exec first sh -c 'echo anna:secret | chpasswd'
 foreign="$(cut -d ' ' -f 1,2 extra.pub) ferry"
 ferry exec first sh -c "useradd -m ops; cd ~ops; mkdir .ssh; cp ~anna/.ssh/authorized_keys keys; ln -s ../keys .ssh/authorized_keys
-    echo $foreign >.ssh/authorized_keys2"
+    echo $foreign >.ssh/authorized_keys2
+    useradd -m eve; mkdir ~eve/.ssh; ln -s /sys/bus/pci/rescan ~eve/.ssh/authorized_keys; mkfifo ~eve/.ssh/authorized_keys2"
 require "a clone of the configured disk boots" boot_clone first second
 says "it only repeats bootcmd" 0 "*second runs=1 boots=2" ferry ssh second "$state"
 says "and skips per-instance scripts" 0 ran ferry exec second cat /etc/instances

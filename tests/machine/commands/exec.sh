@@ -11,7 +11,7 @@ says "and gets ready" 0 "web: ready" ferry wait --ready web
 says "a signal in the guest" 137 "" ferry exec web sh -c 'kill -KILL $$'
 says "a file that can't be executed" 126 "*Permission denied" ferry exec web /etc/passwd
 says "a missing directory" 125 "*change directory to '/no'*" ferry exec -w /no web true
-says "a missing user" 125 "*user 'eve' not found*" ferry exec -u eve web true
+says "a missing user" 125 "*user 'eve' doesn't exist*" ferry exec -u eve web true
 says "input needs -i" 0 "b" sh -c 'echo a | ferry exec web cat; echo b | ferry exec -i web cat'
 says "a terminal would damage a file" 2 "*input is not a terminal*" sh -c 'ferry exec -it web cat </etc/passwd'
 says "unread input does no harm" 0 "y" sh -c 'yes | ferry exec -i web head -n 1'
@@ -24,7 +24,7 @@ says "and another with -d" 0 "" ferry exec -d web sh -c "$serve" second
 : >"$guest_home/go"
 check "both survive their output" await ls "$guest_home/first" "$guest_home/second"
 says "-d reports a missing command" 127 "*cannot run 'missing'*" ferry exec -d web missing
-says "a missing group" 125 "*group 'staff' not found*" ferry exec -u 0:staff web true
+says "a missing group" 125 "*group 'staff' doesn't exist*" ferry exec -u 0:staff web true
 says "a terminal has its size" 0 "* 57" on_terminal_of 57 ferry exec -t web stty size
 says "without -t, the guest can't control the terminal" 0 "ab" on_terminal_of 80 ferry exec web printf 'a\033]0;title\007b'
 

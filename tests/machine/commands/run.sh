@@ -17,11 +17,11 @@ check "and so are input and output" cmp input output
 check "nothing is left" nothing_is_left
 says "-e and -w work" 0 "a b,own,,/var/new" env OWN=own OTHER=x $once -i -e 'A=a b' -e OWN -w /var/new -- sh -c 'echo "$A,$OWN,$OTHER,$PWD"'
 says "-it gives a terminal" 0 "*/dev/pts/*" $once -it -- tty
-says "-u chooses the user" 125 "*user 'anna' not found*" $once -u anna -- true
+says "-u chooses the user" 125 "*user 'anna' doesn't exist*" $once -u anna -- true
 says "a missing command" 127 "*cannot run 'missing'*" $once -- missing
 says "a crashed guest" 123 "*the guest crashed*" $once --append "test=crash mode=triple" -- true
 says "a failure of ferry" 125 "*cannot read 'missing'*" $once --in missing -- true
-says "a kernel alone is refused" 125 "*without a cloud-init image*" ferry run "$GUEST" -- true
+says "a kernel alone is refused" 125 "*require a cloud-init image*" ferry run "$GUEST" -- true
 says "options of commands need one" 2 "*--out*run a command*" $once --out x
 says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
 says "dashes without a command are refused" 2 "*missing command after --*" $once --

@@ -30,9 +30,9 @@ says "nor etcd's password" 1 "*symbolic link in a shared folder*" \
     ferry cluster init --store etcd://127.0.0.1:1/ferry --store-user ferry --store-password input
 says "and a benchmark writes through none" 125 "*symbolic link in a shared folder*" ferry bench tiny --export-csv input -- true
 echo "{\"shares\": [{\"path\": \"$guest_home\"}]}" >description
-says "a guest can't choose its next description" 2 "*guest*could have edited it*" ferry run --config description
+says "a guest can't choose its next description" 2 "*guest*could edit it*" ferry run --config description
 echo {} >description
-says "nor can a guest that is gone" 2 "*guest*could have edited it*" ferry run --config description
+says "nor can a guest that is gone" 2 "*guest*could edit it*" ferry run --config description
 says "but a file from before the sharing is read" 1 "*/no/kernel*" ferry run --config older
 says "libvirt's socket follows no link" 1 "*symbolic link in a shared folder*" timeout 20 ferry libvirt serve --socket dist/socket
 if [ "$(stat -c %W .)" != 0 ]; then
@@ -44,8 +44,8 @@ echo HOME >variables
 says "nor variables of the host, also for another machine" 125 "*Use -e NAME*" ferry run $command_image --rm --env-file variables true
 echo WORD=plain >variables
 says "but it can set some" 0 plain $once --env-file variables printenv WORD
-says "a socket can't be in the folder" 125 "*socket*can't be in a shared folder*" $once --vsock cid=3,socket=vsock true
-says "nor that of a disk's server" 125 "*socket*can't be in a shared folder*" $once --disk "nbd+unix:///?socket=$PWD/server" true
+says "a socket can't be in the folder" 125 "*socket*inside a shared folder*" $once --vsock cid=3,socket=vsock true
+says "nor that of a disk's server" 125 "*socket*inside a shared folder*" $once --disk "nbd+unix:///?socket=$PWD/server" true
 idle="ferry run $root/$GUEST -d --append test=idle --memory 32M"
 ln -s "$work/private/key" vsock_1
 for option in "--vsock cid=3,socket=vsock" "--net socket=input" "--disk nbd+unix:///?socket=$PWD/input"; do
@@ -53,9 +53,9 @@ for option in "--vsock cid=3,socket=vsock" "--net socket=input" "--disk nbd+unix
 done
 require "but a former folder may have a socket" $idle --name peer --net socket=link,listen
 for copy in "peer:* dist" "peer:in* ." ". peer:/tmp"; do
-    says "scp gets no link of an earlier guest: $copy" 1 "*symbolic link in a shared folder*requires scp*" timeout 20 ferry cp $copy
+    says "scp gets no link of an earlier guest: $copy" 1 "*scp*symbolic link in a shared folder*" timeout 20 ferry cp $copy
 done
-says "a folder with a socket can't be shared" 125 "*that 'peer' uses: *socket*can't be in a shared folder*" $once true
+says "a folder with a socket can't be shared" 125 "*conflict*'peer': *socket*inside a shared folder*" $once true
 ferry rm --force peer >/dev/null
 
 truncate -s 1M data.img
@@ -74,13 +74,13 @@ says "nor is a file enlarged through one" 1 "*symbolic link in a shared folder*"
 require "a machine shares the folder" ferry run $command_image --name web -d --no-wait --share "$guest_home:/root"
 says "exec doesn't read through a link" 125 "*symbolic link in a shared folder*" ferry exec --in input web true
 echo {} >description
-says "its guest can't choose the description of another machine" 2 "*guest*could have edited it*" ferry run --config description
+says "its guest can't choose the description of another machine" 2 "*guest*could edit it*" ferry run --config description
 says "a screen's socket follows no link" 1 "*symbolic link in a shared folder*" ferry screen web --socket dist/socket
-says "and isn't where the guest could make one" 1 "*socket*can't be in a shared folder*" ferry screen web --socket socket
-says "nor is that of another machine" 1 "*folder shared with '*': *socket*" $idle --net socket=socket
+says "and isn't where the guest could make one" 1 "*socket*inside a shared folder*" ferry screen web --socket socket
+says "nor is that of another machine" 1 "*conflict with machine '*': *socket*" $idle --net socket=socket
 require "a machine has no folder" $idle --name peer
 says "scp stays out of another machine's folder" 1 "*overlaps a shared folder*" timeout 20 ferry cp 'peer:*.log' .
-says "nor is a new card's socket there" 1 "*folder shared with '*': *socket*" ferry set peer --net socket=socket
+says "nor is a new card's socket there" 1 "*conflict with machine '*': *socket*" ferry set peer --net socket=socket
 ferry rm --force peer >/dev/null
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \

@@ -42,7 +42,7 @@ says "no other machine gets the image" 1 "*" ferry run --name other --kernel "$G
 says "nor this machine twice" 1 "*already attached as disk0*" ferry set plug --disk "$work/a.img"
 says "it is made larger" 0 "plug: disk0 size 16 MiB*" ferry set plug --disk disk0,size=16M
 check "the guest hears of it" await says_console plug "hotplug sectors=32768"
-says "but not smaller" 1 "*can't be shrunk*" ferry set plug --disk disk0,size=8M
+says "but not smaller" 1 "*cannot shrink*" ferry set plug --disk disk0,size=8M
 truncate -s 24M "$work/a.img"
 says "a size that was changed outside is read" 0 "plug: disk0 size 24 MiB*" ferry set plug --disk disk0,size=auto
 check "the guest hears of that too" await says_console plug "hotplug sectors=49152"
@@ -77,7 +77,7 @@ run late "hotplug late=1" --debug-exit >/dev/null
 check "a guest that is slow" await says_console late "hotplug ready"
 says "gets a disk" 0 "*: disk0 added: effective now*" ferry set late --disk "$work/a.img"
 check "and takes it" await says_console late "hotplug inserted"
-says "a guest that doesn't answer" 1 "*still holding 'disk0'*--force*" ferry set late --remove disk0 --timeout 300ms
+says "a guest that doesn't answer" 1 "*hasn't released 'disk0'*--force*" ferry set late --remove disk0 --timeout 300ms
 check "has heard" await says_console late "hotplug asked=1"
 check "and keeps the disk" json info late '.devices[] | select(.id == "disk0")'
 check "but the removal is saved" sh -c 'ferry inspect late --next | jq -e ".disks == []"'

@@ -64,11 +64,11 @@ ferry set web --disk one,format=raw >/dev/null
 rm one.kept && mv one.moved one.elsewhere
 says "files that have another name aren't deleted" 0 "*web *running  *" ferry ps
 rm one
-says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*only copy*ferry disk export web/disk2*" ferry why web --interval 10ms
-says "it isn't unplugged" 1 "*data on disk2 would be lost*" ferry set web --remove disk2
+says "ferry why names a deleted disk" 0 "A file used by disk2 ('$work/one')*will be lost*ferry disk export web/disk2*" ferry why web --interval 10ms
+says "it isn't unplugged" 1 "*lose*data on disk2*" ferry set web --remove disk2
 mv one.link one.kept && mv one.elsewhere one.moved
-says "nor dropped by a restart" 1 "*'web' would lose data*disk files was deleted*left running*" ferry restart web --timeout 0
-says "nor dropped by a restore" 1 "*would lose disk*isn't in the snapshot*" ferry restore web before --yes
+says "nor dropped by a restart" 1 "*refusing to restart 'web'*disk files was deleted*lost*" ferry restart web --timeout 0
+says "nor dropped by a restore" 1 "*disk*isn't in the snapshot*unrecoverable*" ferry restore web before --yes
 says "ferry kill says what is lost" 0 "*the data on disk2 was lost*" ferry kill web
 
 fresh && cp base one && cp base one.2 && cp base one.3 && ln -sf one.3 link
@@ -82,7 +82,7 @@ fresh && qemu-img create -q -f qcow2 -b base -F raw one
 boot plugged power --disk other,size=1M,serial=S0,iops=500
 ferry set plugged --disk one,format=qcow2,backing=base >/dev/null
 rm base other
-says "a disk that was plugged in shows its deleted backing file" 0 "*disk1 (*only copy*" ferry why plugged --interval 10ms
+says "a disk that was plugged in shows its deleted backing file" 0 "*disk1 (*will be lost*" ferry why plugged --interval 10ms
 says "a stop saves it, and its advice keeps a disk's options" 0 "*other.rescued,format=raw,serial=S0,iops=500*'$work/one.rescued'*" ferry stop plugged
 check "completely" cmp one.rescued expected
 
@@ -111,7 +111,7 @@ await is_ready "$name" power
 rm -r folder
 rescued=${machines%machines}rescued
 : >"$rescued"
-says "without a place for the disk, a stop fails" 1 "*would lose disk*file was deleted*ferry disk export*" ferry stop "$name"
+says "without a place for the disk, a stop fails" 1 "*refusing to stop*disk* was deleted*ferry disk export*" ferry stop "$name"
 check "and the data is still there" is_exported "$name/disk0"
 rm "$rescued"
 says "a machine needs no data directory for that" 0 "*saved as '$rescued/$name-disk0.rescued'*" ferry stop "$name"

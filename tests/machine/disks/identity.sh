@@ -98,7 +98,7 @@ mv "$work/ssd" "$work/aside"
 says "a base can't become another disk" 1 "*'thin' depends on*" ferry disk move web/disk0 "$work/base"
 mv "$work/aside" "$work/ssd"
 cp "$work/c" "$work/copy"
-says "a copy without its map doesn't run" 1 "*copy of an overlay*" run copy idle --disk "$work/copy,format=raw"
+says "a copy without its map doesn't run" 1 "*copied from an overlay*" run copy idle --disk "$work/copy,format=raw"
 says "and is no image" 1 "*is an overlay*ferry disk export*" ferry image import "$work/copy"
 cp "$work/b" "$work/c"
 says "another overlay in its place is refused" 1 "*map file*different disk*" ferry start thin

@@ -70,14 +70,14 @@ says "then nothing is listed" 0 "[[]]" at b ferry disk ls --format json
 require "it leaves again" move a db
 cp "$a/db/migration" "$work/record"
 truncate -s 40 "$a/db/migration"
-says "a damaged record of the departure proves nothing" 1 "*db.img*may still hold current data*" move b db
+says "a damaged record of the departure proves nothing" 1 "*db.img*data that you still need*" move b db
 cp "$work/record" "$a/db/migration"
 touch -r "$work/real.img" "$work/time"
 write "$work/real.img" edited
 says "an edited file has diverged" 1 "db/disk0: *diverged*" at a ferry disk check
-says "and isn't overwritten" 1 "*only copy of some changes*ferry disk outdate db/disk0*" move b db
+says "and isn't overwritten" 1 "*changes*anywhere else*ferry disk outdate db/disk0*" move b db
 touch -r "$work/time" "$work/real.img"
-says "nor with its old time" 1 "*may still hold current data*" move b db
+says "nor with its old time" 1 "*data that you still need*" move b db
 check "the user chooses the other copy" at a ferry disk outdate db/disk0
 check "the file is as it was" grep -q edited "$work/real.img"
 FERRY_FAILURE_POINT=target-before-loaded:stop PATH=$DEFECTS:$PATH take a
@@ -123,12 +123,12 @@ uuid=$(field b db/disk1 uuid)
 at b ferry set db --remove disk1 >/dev/null
 says "a removed disk is detached" 0 detached field b "$uuid" state
 says "isn't pruned" 0 "Nothing to prune" at b ferry prune disks --yes --old
-says "and doesn't go with its machine unasked" 1 "*disk1*only copy*--yes*" at b ferry rm db
+says "and doesn't go with its machine unasked" 1 "*disk1*anywhere else*--yes*" at b ferry rm db
 mv "$b/db/disks.json" "$work/disks.json"
 echo '{"version": 1, "disks": [' >"$b/db/disks.json"
 says "a damaged inventory is reported" 1 "db: *disks.json*" at b ferry disk check
 says "the disk is found without it" 0 unknown field b "$b/db/disk1" state
-says "and still protected" 1 "*disk1*only copy*" at b ferry rm db
+says "and still protected" 1 "*disk1*anywhere else*" at b ferry rm db
 mv "$work/disks.json" "$b/db/disks.json"
 at b run reader idle --disk "$b/db/disk1,ro" --disk "$work/reader.img,size=1M" >/dev/null
 at b ferry snapshot reader first --disks-only >/dev/null
@@ -138,7 +138,7 @@ says "and the disk's machine" 1 "*machine 'reader' depends on*" at b ferry rm db
 at b ferry set reader --remove disk0 >/dev/null
 says "so does a snapshot" 1 "*snapshot 'reader@first' depends on*" at b ferry rm db --yes
 echo damaged >"$b/reader/snapshots/first/snapshot.json"
-says "also one that can't be read" 1 "*determine which files*'reader'*" at b ferry rm db --yes
+says "also one that can't be read" 1 "*'reader'*which files*" at b ferry rm db --yes
 answer() { echo "$1" | at b script -qc "ferry rm reader" /dev/null; }
 says "a terminal is asked about snapshots" 0 "*will delete snapshot first*Continue?*nothing was deleted*" answer n
 says "and can agree" 0 "*Continue?*" answer y
@@ -171,7 +171,7 @@ check "and so does an old copy that another machine needs" grep -q "first on b" 
 at b ferry rm reader
 cp "$b/db/description.json" "$work/description.json"
 : >"$b/db/description.json"
-says "nothing is pruned while a description is damaged" 1 "*determine which files*" at b ferry prune disks --yes --old
+says "nothing is pruned while a description is damaged" 1 "*unreadable*which files*" at b ferry prune disks --yes --old
 cp "$work/description.json" "$b/db/description.json"
 says "the old copy is pruned when nobody needs it" 0 "*db/disk?Deleting*Freed*" at b ferry prune disks --yes
 says "ferry's disks are removed wherever they are" 0 "*will delete*new/db-disk.img*will keep your file*scratch.img*" at a ferry rm db --yes
@@ -347,8 +347,8 @@ LC_ALL=C sed 's/ferry 0\.4\.0/ferry 0.3.0/g' "$old/ferry-machine" >"$work/older/
 chmod +x "$work/older/ferry-machine"
 PATH=$work/older:$PATH new outdated
 says "a machine of an even older version is listed" 0 "*outdated*running*" at a ferry ps
-says "but gets no snapshot" 1 "*older than ferry 0.4.0*ferry restart*" at a ferry snapshot outdated one
-says "and no disk" 1 "*older than ferry 0.4.0*" at a ferry set outdated --disk "$work/brief.iso,ro"
+says "but gets no snapshot" 1 "*unsupported*ferry 0.4.0*ferry restart*" at a ferry snapshot outdated one
+says "and no disk" 1 "*unsupported*ferry 0.4.0*" at a ferry set outdated --disk "$work/brief.iso,ro"
 check "it can be stopped" at a ferry stop outdated --timeout 1s
 check "and starts with this version" at a ferry start outdated
 ends a outdated

@@ -37,7 +37,7 @@ check "the report clears when the storage responds" await not ps_shows hanging
 umount -l "$work/fails"
 touch -d yesterday "$work/real/fails.raw"
 serve fails
-says "a restart rejects an older version of the disk" 1 "*moved or replaced while in use*" ferry restart fails --timeout 0
+says "a restart rejects an older version of the disk" 1 "*moved*while in use*" ferry restart fails --timeout 0
 touch "$work/fails/fails.raw"
 says "a restart accepts the remounted disk" 0 "warning: 'fails'*was killed*" ferry restart fails --timeout 0
 await has_logged fails "disks ready"
@@ -51,5 +51,5 @@ truncate -s 1M "$work/copied/copied.raw"
 require "a machine has its disk on a tmpfs" boot copied
 cp -p "$work/copied/copied.raw" "$work/copy"
 umount -l "$work/copied" && mount --bind "$work/copy" "$work/copied"
-says "a restart rejects a copy that was mounted in its place" 1 "*moved or replaced while in use*" ferry restart copied --timeout 0
+says "a restart rejects a copy that was mounted in its place" 1 "*moved*while in use*" ferry restart copied --timeout 0
 finish

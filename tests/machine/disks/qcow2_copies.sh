@@ -38,7 +38,7 @@ check "a clone" at a ferry clone web --name twin
 says "has the contents" 0 "$second" seen a twin
 check "the running disk grows" at a ferry set web --disk disk0,size=3M
 check "and the guest can use that" write a 6000 3
-says "it doesn't shrink" 1 "*can't be shrunk*" at a ferry set web --disk disk0,size=1M
+says "it doesn't shrink" 1 "*cannot shrink*" at a ferry set web --disk disk0,size=1M
 require "the running machine is restored" at a ferry restore web one --yes
 says "with the contents and the size of that time" 0 "$first" seen a
 stop a
@@ -69,7 +69,7 @@ says "to its file" 0 "qcow2 $work/web.qcow2" disk_on a
 says "with the new contents" 0 "$away" seen a
 
 # ---- shared storage ----
-says "a target that takes the file for raw is refused" 1 "*disk0 is qcow2*add ,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
+says "a target that takes the file for raw is refused" 1 "*disk0 is qcow2*add*,format=qcow2*" move a c shared --disk "disk0=$work/web.qcow2,format=raw"
 check "the machine continues" write a 300 7
 shared=$(seen a)
 require "it migrates on shared storage" move a c shared

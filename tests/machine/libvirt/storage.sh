@@ -67,8 +67,8 @@ check "an overlay" virsh vol-create-as images top 1M --format qcow2 --backing-vo
 check "keeps its format under any name" has_format top qcow2
 check "and grows" volume resize top 2M
 says "as QEMU confirms" 0 "*virtual size: 2 MiB*" qemu-img info "$pool/top"
-says "its backing file can't be deleted" 1 "*is the backing file for*" volume delete b.img
-says "or overwritten" 1 "*is the backing file for*" volume upload b.img "$work/data.bin"
+says "its backing file can't be deleted" 1 "*the backing file for*" volume delete b.img
+says "or overwritten" 1 "*the backing file for*" volume upload b.img "$work/data.bin"
 cp "$pool/top" "$pool/found.img"
 check "contents don't make a volume qcow2" not has_format found.img qcow2
 says "so a domain has to say" 1 "*Specify <driver*" virsh define "$(domain_xml web idle "$(volume_xml found.img vda)")"

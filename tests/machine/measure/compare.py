@@ -150,7 +150,7 @@ broken["combinations"][0]["runs"][0] = {"error": "crashed"}
 check_command("equal results", same, same, 0, "no difference found", "10%")
 spread = iter([70, 76, 84, 92, 98, 102, 110, 122, 138, 160] * 2)
 check_command("noise that hides a regression doesn't pass", benchmark(spread.__next__), benchmark(spread.__next__, 1.25), 125,
-              "runs per benchmark would be needed")
+              "runs per benchmark")
 undirected = benchmark(better=None), benchmark(factor=2, better=None)
 check_command("a metric without a direction can't be checked", *undirected, 255, "--metric m:higher or m:lower")
 check_command("a wrong option stops git bisect", *undirected, 255, "unknown option", options=["--nonsense"])

@@ -92,7 +92,7 @@ check "and its disk is as it should be" goes_on
 
 # ---- a stopped machine ----
 ferry kill web >/dev/null
-says "a machine that is just starting isn't copied" 1 "*'web' is locked by another*" flock "$own/migration" ferry snapshot web starting
+says "a machine that is just starting isn't copied" 1 "*another*locked 'web'*" flock "$own/migration" ferry snapshot web starting
 says "a stopped machine's disks" 0 "stopped" ferry snapshot web stopped
 cp "$work/disk.img" "$work/before"
 echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
@@ -176,7 +176,7 @@ says "a machine without the snapshot" 1 "*no snapshot named 'nowhere'*ferry snap
 says "a machine that isn't there" 1 "*machine 'nope' not found*" ferry snapshot nope first
 says "a snapshot that isn't there" 1 "*'web' has no snapshot named 'nowhere'*" ferry snapshot rm web nowhere
 ferry run --kernel "$GUEST" --append test=idle --memory 32M --detach >"$work/name"
-says "a machine without a name" 1 "*named snapshots aren't available*" ferry snapshot "$(cat "$work/name")" first
+says "a machine without a name" 1 "*named snapshot*--name*" ferry snapshot "$(cat "$work/name")" first
 ferry kill "$(cat "$work/name")" >/dev/null
 check "rm removes the snapshots" ferry rm web
 check "all of them" [ ! -e "$own" ]

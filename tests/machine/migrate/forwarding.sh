@@ -49,7 +49,7 @@ says "the user ends the second host's forwarding" 0 web on 2 migrate --stop-forw
 check "which frees its port" port_is_closed 2
 check "and breaks its connection" await stream_has_closed second
 invariant "but not the first host's" streams_work first
-says "there is nothing to end twice" 1 "*isn't forwarding traffic to 'web'*" on 2 migrate --stop-forwarding web
+says "there is nothing to end twice" 1 "*isn't forwarding*'web'*" on 2 migrate --stop-forwarding web
 
 require "a client connects to the third host" stream_open third hub 10.9.0.3 8080
 check "the machine returns" on 3 migrate web 1

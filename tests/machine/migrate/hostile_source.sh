@@ -48,7 +48,7 @@ check "a machine migrates" move a twice
 at a ferry start --force twice >/dev/null
 at a ferry kill twice >/dev/null
 admit a
-says "it doesn't replace a copy that has run since" 1 "*may be newer*" move b twice
+says "it doesn't replace a copy that has run since" 1 "*may contain newer*" move b twice
 
 # ---- ports, limits and policies ----
 host_part='[.restart, .cpu_time.weight, (.nets[] | .forward[0], .limits.operations_per_second)] | map(. // "-") | join(" ")'

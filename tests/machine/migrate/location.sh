@@ -57,10 +57,10 @@ ferry start web >/dev/null
 require "it migrates" move web b
 rm -r "$work/a/web" # as a reboot does
 says "ps shows where it went after a reboot" 0 "*web *migrated to b*" ferry ps -a
-rejects_changes "after the migration" "*'web' was migrated to host 'b'*"
+rejects_changes "after the migration" "*'web'*was migrated to host 'b'*"
 for words in "logs web" "migrate web --status" "wait web" "console web" "stats web" "why web" "kill web"; do
     # shellcheck disable=SC2086 # several words
-    says "'ferry $words' names the new host" 1 "*'web' was migrated to host 'b'*" ferry $words
+    says "'ferry $words' names the new host" 1 "*'web'*was migrated to host 'b'*" ferry $words
 done
 says "its name is still taken" 1 "*old copy*" ferry run -d --name web --kernel "$GUEST"
 echo damaged >"$work/kernel"
@@ -120,7 +120,7 @@ check "without the files that the machine still needs" at c ferry start seeded
 doomed_source() { PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-after-commit:kill run_job --name doubtful; }
 require "another one shares its disk" doomed_source
 receive b
-says "its process dies at the switchover" 1 "*may be running on*" ferry migrate doubtful "$place" --disks shared --downtime 10s
+says "its process dies at the switchover" 1 "*interrupted*may be running*" ferry migrate doubtful "$place" --disks shared --downtime 10s
 require "the machine arrives" await is_at b doubtful running
 end_machine b doubtful
 says "the copy in doubt can't be removed along with the only disk" 1 "*still using*only copy*" ferry rm -f --yes doubtful

@@ -10,12 +10,12 @@ has_line() { grep -q "$3" "$work/$1/$2/console.log"; }
 logs() { grep -q "$3" "$work/$1/$2/log"; }
 maps_file() { grep -q "$3" "/proc/$(pid_of "$1" "$2")/maps"; }
 score() { cat "/proc/$1/oom_score_adj"; }
-short="*spare enough memory*available*60 TiB must stay free*--ram-margin*"
+short="*enough free memory*available*margin of 60 TiB*--ram-margin*"
 
 # ---- the margin ----
 require "a machine" at a run web "pattern size=48M rate=50 check=1" --memory 512M --net user
 await has_line a web "pattern ready"
-says "a margin is a size" 2 "*invalid margin 'much'*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --ram-margin much
+says "a margin is a size" 2 "*invalid value 'much'*" at b ferry receive --listen tcp://127.0.0.1:0 --insecure --ram-margin much
 receive b --ram-margin 60T --net net0=user
 says "a migration fails at the target's margin" 1 "$short" at a ferry migrate web "$place"
 invariant "and the machine runs on" is_at a web running
@@ -56,7 +56,7 @@ at c ferry kill web >/dev/null
 
 says "--preload keeps the margin" 1 "$short" at d ferry restore -d --file "$work/web.snap" --net net0=user --preload --ram-margin 60T
 require "a restore starts all the same" at e ferry restore -d --file "$work/web.snap" --net net0=user --ram-margin 60T
-check "its loading stops at the margin" await logs e web "remains mapped.*spare enough memory"
+check "its loading stops at the margin" await logs e web "remains mapped.*enough free memory"
 check "and the guest runs on" await has_line e web "pattern passes"
 at e ferry kill web >/dev/null
 

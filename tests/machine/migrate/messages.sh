@@ -28,7 +28,7 @@ check "also for programs" [ "$(phase a web)" = completed ]
 receive a
 at b ferry pause web >/dev/null # `ferry stop` resumes the guest, which shows that it has begun
 { await is_at b web running && at b ferry migrate web "$place" --downtime 3s; } >/dev/null 2>&1 &
-says "a machine that has migrated away isn't called stopped" 1 "*'web' was migrated to*" at b ferry stop web --timeout 100s
+says "a machine that has migrated away isn't called stopped" 1 "*'web'*was migrated to*" at b ferry stop web --timeout 100s
 
 for words in "--status --bandwidth 1M" "--status --cancel" "--cancel --wait" "b --to c" "b --token t" "b --on-timeout force" \
     "b --offline --downtime 1s" "b --detach --wait" "b --detach --dry-run" "b --disks shared --new-disks /srv" \

@@ -72,9 +72,9 @@ check "its port is open" await eval 'on b ss -ltn | grep -q :8080'
 # shellcheck disable=SC2086 # a list
 wait $followers
 for command in logs console; do
-    check "ferry $command says where it went" grep -q "'all' was migrated to host 'b'" "$work/$command"
+    check "ferry $command says where it went" grep -q "'all'.* was migrated to host 'b'" "$work/$command"
 done
-says "so does ferry wait, and reports no end" 1 "*'all' was migrated to host 'b'*" ferry wait all
+says "so does ferry wait, and reports no end" 1 "*'all'*was migrated to host 'b'*" ferry wait all
 says "the plan for its return names the old copy" 0 "*replace the old copy at $work/local/disk*" on b ferry migrate all a --dry-run
 require "it comes back" on b ferry migrate all a --downtime 10s
 check "with the same settings" is_same_on a
@@ -90,7 +90,7 @@ require "a machine depends on host a" run web idle --disk "$work/local/large,for
     --net user,tcp=8081:80,udp=8082:80,tcp=10.1.1.1/8083:80,allow=none --vsock "cid=7,socket=$work/local/only-a/vsock"
 require "host b uses its name and ports" on b ferry run "$GUEST" --name web -d -m 32M --append test=idle -p 8081:80 -p 8082:80/udp
 says "all obstacles are reported at once" 1 \
-    "*no NIC named net7*'web' already exists*disks need*tap 't1'*network 'other' not found*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
+    "*no NIC named net7*'web' already exists*disks need*tap*'t1'*network 'other' not found*TCP port 8081*UDP port 8082*10.1.1.1*vsock*" \
     move web b --new-disks "$work/local" --net net7=lan
 says "the advice for a missing network doesn't suggest that network" 1 "*network 'lost' not found*--net net2=NETWORK,tcp=*" \
     move web b --net net2=lost,tcp=9081:80

@@ -33,7 +33,7 @@ check "and no staged files" [ -z "$(find "$work/a/.machines" -name '*.next')" ]
 
 says "the machine returns under another name" 0 "*web migrated to a as shop: *" move b web a --name shop
 says "which the old host lists" 0 "*migrated to a as shop*" at b ferry ps -a
-says "and mentions in its advice" 1 "*migrated to host 'a' under the name 'shop'. Start it there*" at b ferry start web
+says "and mentions in its advice" 1 "*migrated to host 'a' under the name 'shop'*start it on that host*" at b ferry start web
 destination() { at b ferry "$@" --format json | jq -r '.. | select(.new_name?) | "\(.other_host // .target)/\(.new_name)"' | sort -u; }
 says "JSON has separate fields for the host and the name" 0 a/shop destination ps -a
 says "in the migration's status too" 0 a/shop destination migrate web --status
@@ -59,9 +59,9 @@ says "and saves its current configuration" 0 "1 $work/disk" saved a last '"\(.cp
 
 at b ferry start --force store >/dev/null 2>&1
 end_machine b store
-says "--name doesn't bypass a copy that has run since" 1 "*'store'*may be newer*" move a last b --name other
+says "--name doesn't bypass a copy that has run since" 1 "*'store'*may contain newer*" move a last b --name other
 receive b other --token secret
-says "nor does ferry receive" 1 "*'store'*may be newer*" move a last "$place" --token secret
+says "nor does ferry receive" 1 "*'store'*may contain newer*" move a last "$place" --token secret
 
 # ---- shared files that the machine stopped using while it was away ----
 is_listed() { # HOST FILE STATE: and no machine uses it

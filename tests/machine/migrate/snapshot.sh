@@ -50,7 +50,7 @@ at b ferry resume p >/dev/null
 
 # A page that was never touched since the restore is still in the file only: it must migrate as well.
 receive a
-says "it doesn't replace the machine of which it is a copy" 1 "*may be newer*" at b ferry migrate p "$place" --downtime 2s
+says "it doesn't replace the machine of which it is a copy" 1 "*may contain newer*" at b ferry migrate p "$place" --downtime 2s
 says "the command that the refusal names works at once" 0 "*" at a ferry rm p
 receive a
 says "it migrates to another host" 0 "*p migrated to*" at b ferry migrate p "$place" --downtime 2s

@@ -29,7 +29,7 @@ require "it gets a snapshot" ferry snapshot web first
 says "which is intact" 0 "first: intact" ferry snapshot verify web
 echo later 1<>"$work/system"
 mv "$work/tools" "$work/aside"
-refuses "a read-only disk is gone" "*tools*Nothing was changed*"
+refuses "a read-only disk is gone" "*tools*Nothing was restored*"
 noise "$work/tools" 1M
 refuses "or has other contents" "*tools' was modified*"
 cp "$work/aside" "$work/tools"
@@ -50,7 +50,7 @@ cp "$work/memory" "$memory"
 mkdir "$work/alone" && cp "$(command -v ferry)" "$work/alone"
 printf '#!/bin/sh\n[ "$3" = trial ] && exec "%s" "$@"\n' "$(command -v ferry-machine)" >"$work/alone/ferry-machine"
 chmod +x "$work/alone/ferry-machine"
-says "a restore whose machine can't start" 1 "*restore was undone*" "$work/alone/ferry" restore web first --yes
+says "a restore whose machine can't start" 1 "*restore was rolled back*" "$work/alone/ferry" restore web first --yes
 check "is undone, also for hard links" cmp "$work/hard" "$work/before"
 says "with the same contents in new files, it works" 0 web ferry restore web first --yes
 check "hard links have the restored disk" cmp "$work/hard" "$work/original"
@@ -74,7 +74,7 @@ edit "$machines/web/description.json" 'del(.disks[1])'
 rm "$FERRY_RUNTIME_DIR/.run-web" # as if the process had failed to write its record
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
-says "a file that the machine only names doesn't" 1 "*doesn't match its attached*" \
+says "a file that the machine only names doesn't" 1 "*doesn't match its saved configuration*" \
     ferry snapshot web named
 stop web
 

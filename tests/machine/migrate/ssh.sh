@@ -175,7 +175,7 @@ check "the source dies" eval '! PATH=$DEFECTS:$PATH FERRY_FAILURE_POINT=source-f
     at a ferry migrate web host-b --offline --disks copy'
 check "the target ends" await nothing_receives b
 says "the other host's old copy doesn't start" 1 "*was migrated to*" at b ferry start web
-says "the machine may be there" 1 "*may be running on host 'host-b'*" at a ferry start web
+says "the machine may be there" 1 "*host 'host-b'*may be running*" at a ferry start web
 check "its disk is as it was" cmp "$work/before" "$(disk_of a)"
 check "it starts again" at a ferry start --force web
 check "and works on" works_on a

@@ -62,7 +62,7 @@ digest() { # CERTIFICATE
     echo "sha256:$(openssl x509 -in "$work/$1.pem" -outform DER | sha256sum | cut -d' ' -f1)"
 }
 receive_tls a --tls-peer "$(digest hosta)"
-says "a source with another certificate than the expected one gets that error" 1 "*certificate*isn't the expected one*" go b
+says "a source with another certificate than the expected one gets that error" 1 "*unexpected TLS certificate*" go b
 kill "$receiver"
 receive_tls a --tls-peer "$(digest hostb)"
 check "one with that one is let in" go b --streams 2

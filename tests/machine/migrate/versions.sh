@@ -27,7 +27,7 @@ between width
 says "so are wider addresses" 1 "*rejected*60 physical address bits*--cpu host,phys-bits=*" go
 check "before the first page" no_page
 between tsc
-says "and the TSC's frequency" 1 "*rejected*TSC*guest: 4294967295 kHz*" go
+says "and the TSC's frequency" 1 "*rejected*guest*TSC*4294967295 kHz*" go
 check "before the first page" no_page
 between kvm
 says "so is what KVM lacks" 1 "*rejected*bit 30 of CPUID 0x40000001*" go

@@ -101,7 +101,7 @@ works a
 check "a running machine has a snapshot" at a ferry snapshot live first
 
 receive b --new-disks "$work,size=3M"
-says "snapshots count for the receiver's limit" 1 "*snapshot*exceeds*--new-disks limit*" at a ferry migrate live "$place"
+says "snapshots count for the receiver's limit" 1 "*snapshot*exceeded*--new-disks limit*" at a ferry migrate live "$place"
 check "and a failed migration leaves nothing" await [ ! -e "$work/b/.machines/live" ]
 is_copying() { at a ferry migrate live --status | grep "copying snapshots"; }
 at a ferry migrate live b --bandwidth 64K --detach 2>/dev/null
