@@ -116,12 +116,13 @@ static int compare_ranges(struct migration_source *s, struct disk_call *call, st
         rc = error_set(err, EPROTO, "invalid disk comparison response from the destination");
     for (unsigned i = 0; rc == 0 && i < call->count; i++)
         if (byte_reader_u32(&r) != call->sums[i] || r.failed)
-            rc =
-                error_set(err, EXDEV, "disk '%s' is different on the destination. %s",
-                          machine_config(s->machine)->disks[call->index].path,
-                          s->arbiter.present ? "Update that copy or detach the disk. If you "
-                                               "replaced the source file, restart the machine first"
-                                             : "Sync the two copies or pass --disks copy");
+            rc = error_set(
+                err, EXDEV, "disk '%s' has different contents on the destination. %s",
+                machine_config(s->machine)->disks[call->index].path,
+                s->arbiter.present
+                    ? "Update that copy or detach the disk with `ferry set --remove`. If you "
+                      "replaced the source file, restart the machine first"
+                    : "Sync the two copies or pass --disks copy");
     byte_writer_free(&frame);
     return rc;
 }
@@ -161,13 +162,13 @@ static int check_unmarked(struct migration_source *s, struct disk_call *call, st
                          disk->path);
     if (!call->is_regular)
         return 0; // compared when the guest is frozen
-    return error_set(err, EXDEV,
-                     "disk '%s' isn't shared with the destination, or locking is disabled by a "
-                     "mount option such as nolock or local_lock. %s",
-                     disk->path,
-                     s->arbiter.present
-                         ? "To have the disk copied instead, move it to a local pool"
-                         : "Use shared storage, or allow copying with `ferry receive --new-disks`");
+    return error_set(
+        err, EXDEV,
+        "disk '%s' isn't shared with the destination, or its mount uses nolock or local_lock. %s",
+        disk->path,
+        s->arbiter.present
+            ? "To have the disk copied instead, move it to a local pool"
+            : "Use shared storage, or allow copying with `ferry receive --new-disks`");
 }
 
 int source_check_disks(struct migration_source *s, struct error *err)

@@ -337,14 +337,15 @@ int source_explain_failure(const struct migration_source *s, bool timed_out, str
                          "the final pause (at least %" PRIu64
                          " ms) would exceed the downtime limit. Increase --downtime",
                          least / NSEC_PER_MSEC + 1);
+    const bool can_throttle = c->throttle_limit < CONVERGENCE_STRONG_THROTTLE;
+    const char *bandwidth = can_throttle ? "--bandwidth, " : "--bandwidth or ";
     return error_set(err, ETIMEDOUT,
                      "%sthe guest is writing data faster than %s, so the final pause (%" PRIu64
                      " ms) would be too long. Increase %s%s--downtime%s",
                      timed_out ? "timed out: " : "",
                      s->params.bandwidth ? "--bandwidth allows" : "the network can transfer it",
-                     c->expected_downtime_ns / NSEC_PER_MSEC,
-                     s->params.bandwidth ? "--bandwidth or " : "",
-                     c->throttle_limit < CONVERGENCE_STRONG_THROTTLE ? "--throttle or " : "",
+                     c->expected_downtime_ns / NSEC_PER_MSEC, s->params.bandwidth ? bandwidth : "",
+                     can_throttle ? "--throttle or " : "",
                      timed_out ? ", or use --on-timeout force" : "");
 }
 

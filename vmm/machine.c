@@ -747,9 +747,10 @@ int machine_resume(struct machine *m, bool force, struct error *err)
             err, EBUSY,
             "cannot resume: the machine is temporarily frozen for a migration or snapshot");
     if (m->guest_has_stopped)
-        return error_set(err, EBUSY,
-                         "the guest has stopped and can't be resumed. Its process is only alive to "
-                         "keep a deleted disk open. To save that disk, run `ferry stop`");
+        return error_set(
+            err, EBUSY,
+            "the guest has stopped and can't be resumed. Its process is still running only because "
+            "it's holding a deleted disk open. To save that disk, run `ferry stop`");
     if (m->in_doubt) {
         if (!force)
             return error_set(err, EBUSY,

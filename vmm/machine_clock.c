@@ -119,9 +119,9 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
         if (!tsc_frequencies_match(khz, present))
             return error_set(
                 err, ENOTSUP,
-                "the guest's TSC frequency (%u kHz) differs from this host's (%u kHz), and the CPU "
-                "doesn't support TSC scaling. Cold-boot the machine instead, or start it on a host "
-                "with TSC scaling and add ',tsc-khz=%u' to --cpu",
+                "the guest's TSC frequency (%u kHz) differs from this host's (%u kHz), and this "
+                "host can't scale it. Cold-boot the machine instead, or start it on a host with "
+                "TSC scaling and add ',tsc-khz=%u' to --cpu",
                 khz, present, present);
     }
     return 0;

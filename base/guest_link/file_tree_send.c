@@ -47,8 +47,7 @@ static int tree_open_source(struct tree_source *source, int dir, const char *nam
     if (!is_directory && !S_ISREG(source->st.st_mode))
         return 0;
     if (is_directory && depth == FILE_TREE_DEPTH_LIMIT)
-        return error_set(err, ELOOP, "directory '%s' was skipped because it is nested too deeply",
-                         name);
+        return error_set(err, ELOOP, "directory '%s' is nested too deeply", name);
     source->fd = openat(dir, name, O_RDONLY | O_CLOEXEC | O_NONBLOCK | (follows ? 0 : O_NOFOLLOW));
     if (source->fd >= 0 && is_directory)
         source->children = directory_names(source->fd, ".");
@@ -84,5 +83,5 @@ int file_tree_send(struct guest_channel *channel, const char *path, bool follows
     int r = tree_send_entry(channel, AT_FDCWD, path, 0, follows, &skipped, err);
     return r || !skipped.code
                ? r
-               : error_set(err, FILE_TREE_SKIPPED, "the copy is incomplete: %s", skipped.message);
+               : error_set(err, FILE_TREE_SKIPPED, "some files were skipped: %s", skipped.message);
 }

@@ -462,8 +462,7 @@ void tls_describe_failure(gnutls_session_t session, int code, char text[TLS_FAIL
     } else if (code == GNUTLS_E_PREMATURE_TERMINATION)
         snprintf(text, TLS_FAILURE_SIZE, "the peer closed the TLS connection unexpectedly");
     else if (code == GNUTLS_E_FATAL_ALERT_RECEIVED)
-        snprintf(text, TLS_FAILURE_SIZE,
-                 "the remote host rejected the TLS connection with alert \"%s\"",
+        snprintf(text, TLS_FAILURE_SIZE, "the remote host rejected the TLS connection (alert: %s)",
                  gnutls_alert_get_name(gnutls_alert_get(session)));
     else
         snprintf(text, TLS_FAILURE_SIZE, "TLS error (%s)", gnutls_strerror(code));

@@ -55,7 +55,7 @@ static int named_file_find(struct file_search *search, const struct resource *fi
         if (state == FILE_UNKNOWN)
             return error_set(
                 err, EBUSY,
-                "the file may be on host '%s', but the search there failed (%s). " CHOOSE_HOST,
+                "the file may be on host '%s', which can't be checked right now (%s). " CHOOSE_HOST,
                 host->name, search->call.err.message);
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,

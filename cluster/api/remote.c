@@ -133,7 +133,7 @@ void remote_accept(struct remote *remote, struct connection *connection,
     }
     if (refusal) {
         if (subject->name[0])
-            snprintf(text, sizeof(text), "the certificate for '%s' can't be accepted because %s",
+            snprintf(text, sizeof(text), "the certificate for '%s' was rejected because %s",
                      subject->name, refusal);
         else
             snprintf(text, sizeof(text),

@@ -98,8 +98,7 @@ static struct operation_status operations_check_superseded(const struct machine_
         return operations_say(OPERATION_FAILED, "%s", entry->state.reason);
     if (has_stopped && entry->owner.last_end == GUEST_STOPPED_UNASKED)
         return done();
-    return operations_say(OPERATION_CANCELLED,
-                          PHRASE_SUPERSEDED " and asked for the machine to be %s",
+    return operations_say(OPERATION_CANCELLED, PHRASE_SUPERSEDED " (the machine should now be %s)",
                           desired_state_name(machine->desired));
 }
 

@@ -474,7 +474,7 @@ static const struct {
     [PLACEMENT_UNHEALTHY] = {"unhealthy", "aren't responding", "isn't responding"},
     [PLACEMENT_DRAINING] = {"draining", "are draining", "is draining"},
     [PLACEMENT_OTHER_HOST] = {"other-host", "are excluded because the machine is pinned",
-                              "is the current host or is excluded by pinning"},
+                              "already has the machine or is excluded by pinning"},
     [PLACEMENT_LABELS] = {"labels", "are missing a label", "is missing a label"},
     [PLACEMENT_POOLS] = {"pools", "are " PHRASE_MISSING_POOL, "is " PHRASE_MISSING_POOL},
     [PLACEMENT_DISKS] = {"disks", "can't access the machine's disks", NULL},

@@ -69,7 +69,7 @@ static bool computer_read(const char *directory, struct computer *computer, char
 static int host_copy_refuse(const char *directory, const char *what, struct error *err)
 {
     return error_set(err, ENOTUNIQ,
-                     "%s. Duplicate hosts could run the same machine twice" HOST_COPY_ADVICE
+                     "%s. Both systems could run one machine simultaneously" HOST_COPY_ADVICE
                      ", empty '%s' and join the cluster. To replace the original host, make sure "
                      "it never starts with this data again, then remove '%s/" COMPUTER
                      "' and start ferryd",

@@ -230,8 +230,8 @@ static int quota_compare(const struct comparison *c, struct error *err)
         if (json_is_object(limit) || sum <= most || sum <= json_integer_value(part.before))
             continue;
         return error_refuse(err, "quota", EDQUOT,
-                            "tenant '%s' would exceed its %s quota of %s (%s for other machines "
-                            "plus %s for this one). For details, run: ferry cluster tenant show %s",
+                            "tenant '%s' would exceed its %s quota of %s (other machines: %s, "
+                            "this machine: %s). For details, run: ferry cluster tenant show %s",
                             c->tenant, strcmp(key, "cpus") == 0 ? "vCPU" : key,
                             format(key, most, texts[0], sizeof(texts[0])),
                             format(key, others, texts[1], sizeof(texts[1])),

@@ -171,7 +171,7 @@ int cluster_machine_check_pool(const char *pool, struct error *err)
         err, "invalid-params", EINVAL,
         "invalid --pool '%s': expected a pool name. To define a pool, add `host-pool = %s=%s` to "
         "each host's ferryd.conf (append `,local` if the directory isn't shared). Then reload "
-        "ferryd and pass --pool %s. Remote operators can access every file in a pool",
+        "ferryd and pass --pool %s. Note that remote operators can access every file in a pool",
         pool, name, *pool == '/' ? pool : "/DIRECTORY", name);
 }
 

@@ -184,11 +184,11 @@ int block_image_lock(int fd, const char *path, bool read_only, struct error *err
         return error_set_errno(err, -rc, "cannot lock disk image '%s'", path);
     char holder[80];
     block_image_find_holder(fd, read_only, holder, sizeof(holder));
-    return error_set(err, EAGAIN, "disk image '%s' is %s by %s. Stop that process first%s", path,
-                     read_only ? "locked for writing" : "in use",
-                     holder[0] ? holder : "another process (possibly on another host)",
-                     read_only ? ""
-                               : ", or have both open the image read-only (add ',ro' to --disk)");
+    return error_set(
+        err, EAGAIN, "disk image '%s' is %s by %s. Stop that process first%s", path,
+        read_only ? "locked for writing" : "in use",
+        holder[0] ? holder : "another process (possibly on another host)",
+        read_only ? "" : ", or open the image read-only in both processes (add ',ro' to --disk)");
 }
 
 int block_image_claim(int fd, const char *path, bool read_only, struct error *err)

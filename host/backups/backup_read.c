@@ -103,8 +103,9 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
     const json_t *last;
     json_object_foreach (namesakes, uuid, last) {
         const char *host = json_field_text(last, "host");
-        text_list_add(list, sizeof(list), ", ", "%s (last backup %.10s%s%s)", uuid,
-                      json_field_text(last, "time"), *host ? ", from " : "", host);
+        if (strlen(list) < sizeof(list) / 2) // so that no entry is cut off
+            text_list_add(list, sizeof(list), " or ", "%s (last backup %.10s%s%s)", uuid,
+                          json_field_text(last, "time"), *host ? ", from " : "", host);
     }
     if (json_object_size(namesakes) == 1)
         return error_set(err, ENOTUNIQ,
@@ -113,7 +114,7 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
                          name, list);
     return error_set(err, ENOTUNIQ,
                      "several machines named '%s' have backups (see `ferry backup ls --wide`). "
-                     "Specify one by UUID: %s",
+                     "Specify one by UUID, such as %s",
                      name, list);
 }
 

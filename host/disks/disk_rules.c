@@ -25,11 +25,11 @@ const char *disk_rules_refuse_replacement(const struct disk_facts *facts)
     if (facts->is_requested || facts->state == DISK_STATE_INCOMPLETE)
         return NULL;
     if (facts->state == DISK_STATE_DIVERGED || facts->relation == DISK_DIVERGED)
-        return "it may contain changes that aren't saved anywhere else";
+        return "that file may contain changes that aren't saved anywhere else";
     if (facts->relation == DISK_NEWER)
         return "the file is newer than the disk's other copy";
     if (facts->state != DISK_STATE_OLD)
-        return "it may contain data that you still need";
+        return "that file may contain data that you still need";
     return facts->relation == DISK_UNRELATED ? "no newer copy is known to exist" : NULL;
 }
 

@@ -38,7 +38,7 @@ static int inventory_check_file(const struct inventory_machine *machine,
     return error_set(err, EBUSY,
                      "'%s' %s an old copy left behind when machine '%s' migrated to another host. "
                      "To get the current data, migrate the machine back. To use this copy anyway, "
-                     "make ferry stop tracking it (this doesn't delete the file): ferry disk rm %s",
+                     "remove it from ferry's records (the file itself is kept): ferry disk rm %s",
                      wanted->path, disk->state == DISK_STATE_UNKNOWN ? "may be" : "is",
                      machine->name, inventory_name_disk(machine, disk, name));
 }
@@ -499,12 +499,12 @@ int inventory_check_removal(const struct inventory *inventory,
         const struct inventory_disk *disk = &machine->disks[i];
         const struct disk_facts facts = inventory_facts_of_removal(disk);
         if (inventory_is_lent(disk) && inventory_deletes_with(machine, disk))
-            r = error_set(err, EBUSY,
-                          "if machine '%s' is now on another host, it's still using '%s' over "
-                          "shared storage, and this command would delete the disk's only copy. "
-                          "First relocate the disk with `ferry disk move` on that host. If the "
-                          "machine no longer exists anywhere, run: ferry disk rm %s",
-                          machine->name, disk->path, inventory_name_disk(machine, disk, name));
+            r = error_set(
+                err, EBUSY,
+                "machine '%s' may have moved to another host, and this command would delete the "
+                "only copy of its disk ('%s'). Run `ferry disk move` on that host first. If "
+                "the machine no longer exists anywhere, run: ferry disk rm %s",
+                machine->name, disk->path, inventory_name_disk(machine, disk, name));
         else if (disk->made_by_ferry && disk->state == DISK_STATE_CURRENT && disk->file.inode &&
                  !inventory_is_inside(machine, disk->path) &&
                  inventory_is_other_file(machine, disk))

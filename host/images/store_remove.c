@@ -53,9 +53,8 @@ static int refuse_used(const struct image_store *store, const struct image *imag
                          *image->name ? image->name : image->digest, user);
     return error_set(
         err, EBUSY,
-        "image '%s' is in use by %u machine%s '%s'. Stop that machine, then run: ferry rm %s",
-        *image->name ? image->name : image->digest, users, users == 1 ? "," : "s, including", user,
-        user);
+        "image '%s' is in use by machine '%s'%s. Stop that machine, then run: ferry rm %s",
+        *image->name ? image->name : image->digest, user, users == 1 ? "" : ", among others", user);
 }
 
 int image_store_remove(const struct image_store *store, const char *reference, struct error *err)

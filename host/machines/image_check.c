@@ -200,8 +200,7 @@ static int check_content(struct disk_config *disk, int fd, struct error *err)
                              disk->path);
     }
     if (r == -EINVAL && !is_raw)
-        return error_prefix(err, "cannot attach '%s' except as raw data (format=raw)",
-                            disk->base ?: disk->path);
+        return error_prefix(err, "cannot attach '%s' without format=raw", disk->base ?: disk->path);
     // Other errors are reported by the code that uses the disk.
     err->code = 0;
     if (r == -ENODATA && !is_raw)

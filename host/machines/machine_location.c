@@ -137,9 +137,9 @@ int machine_location_admit(const struct machine_location *location, const char *
             name, host, name, location->has_process ? "resume" : "start", name);
     if (need == NEED_START)
         return error_set(err, EBUSY,
-                         "'%s' was migrated to %s, so start it on that host. If you're sure that "
-                         "no other host has the machine, you can start the outdated local copy "
-                         "instead: ferry start --force %s",
+                         "machine '%s' was migrated to %s. Start it on that host. If you're sure "
+                         "that no other host has the machine, you can start the outdated local "
+                         "copy instead: ferry start --force %s",
                          name, host, name);
     return error_set(err, EBUSY, "'%s' is no longer on this host: it was migrated to %s", name,
                      host);

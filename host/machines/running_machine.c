@@ -130,7 +130,7 @@ static void running_machine_note_unknown(struct error *unknown, const char *name
     if (unknown->code)
         return;
     error_set(unknown, EPERM,
-              "machine '%s' is running with a %s%u that doesn't match its saved configuration. "
+              "the saved configuration for '%s' doesn't match device %s%u in the running machine. "
               "Remove the device and add it again with `ferry set`",
               name, kind, number);
 }

@@ -248,9 +248,10 @@ int trial_check_distinct(const struct machine_config *config, struct error *err)
             continue;
         for (unsigned i = 0; i < count; i++)
             if (strcmp(sockets[i], net->interface) == 0)
-                return error_set(err, EINVAL,
-                                 "socket '%s' is used by two devices. Choose a different path",
-                                 net->interface);
+                return error_set(
+                    err, EINVAL,
+                    "socket '%s' is used by two devices. Give one of them a different path",
+                    net->interface);
         sockets[count++] = net->interface;
     }
     return trial_check_distinct_ports(config, err);

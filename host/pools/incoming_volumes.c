@@ -39,18 +39,17 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const struct disk_facts facts = disk_evidence_judge_copy(&found, &expected, disk->number);
     // No migration has left this file behind, and the machine has claimed it in its last epoch.
     if (facts.state == DISK_STATE_DIVERGED && !found.copy && found.epoch >= expected.record.epoch)
-        return error_set(err, EEXIST,
-                         "destination file '%s' may be the source disk itself. If the pool is "
-                         "shared, don't mark it 'local'. "
-                         "Rename the file only if it's a separate copy",
-                         basename(disk->path));
+        return error_set(
+            err, EEXIST,
+            "'%s' on the destination may be the same file as the source disk. If the pool is "
+            "shared, don't mark it 'local'. Rename the file only if it's a copy",
+            basename(disk->path));
     const char *refusal = disk_rules_refuse_replacement(&facts);
     if (refusal) // keep these messages short, because the migration's record truncates them
         return error_set(
-            err, EEXIST,
-            "a file named '%s' already exists on the destination, and %s. Rename it and try again",
+            err, EEXIST, "'%s' already exists on the destination, and %s. Rename it and try again",
             basename(disk->path),
-            facts.state == DISK_STATE_DETACHED ? "it is a different disk" : refusal);
+            facts.state == DISK_STATE_DETACHED ? "that file is a different disk" : refusal);
     if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))
         return INCOMING_NEW;
     auto_close int fd = path_open(disk->path, O_RDWR | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0);

@@ -181,10 +181,11 @@ int pool_check_not_base(const char *path, bool only_claimed, struct error *err)
         disk_epoch_examine(overlay, &found);
         if (!only_claimed ||
             (found.status != DISK_EVIDENCE_UNCLAIMED && found.copy != DISK_COPY_OLD))
-            return error_set(err, EBUSY,
-                             "'%s' can't be modified or deleted because it's the backing file for "
-                             "'%s'. If you no longer need '%s', delete it first",
-                             basename(path), basename(overlay), basename(overlay));
+            return error_set(
+                err, EBUSY,
+                "disk '%s' must be kept intact because it's the backing file for '%s'. "
+                "If you no longer need '%s', delete it first",
+                basename(path), basename(overlay), basename(overlay));
     }
     return 0;
 }

@@ -57,8 +57,8 @@ int machine_snapshot_take(const struct machine_snapshot *request, struct error *
     if (!is_saved)
         return error_set(
             err, ENOENT,
-            "cannot take a named snapshot of '%s': the machine must be created with --name and "
-            "specified by that name. Save to a file instead: ferry snapshot %s ./%s",
+            "cannot take a named snapshot of '%s': this only works if you created the machine with "
+            "--name and refer to it by that name. Save to a file instead: ferry snapshot %s ./%s",
             machine, machine, request->name);
     int r = machine_client_connect(request->dir, machine, ACCESS_TIMEOUT_MS, &client, err);
     // After the host's boot, the runtime directory doesn't know the machine. The lock of the record

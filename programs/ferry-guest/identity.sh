@@ -132,7 +132,8 @@ for_each_key_file() { # FUNCTION
 # Adds the original's login key to `old_keys`, and sets `login_keys` to the file that needs the new one.
 # That file may be remote, in which case it ends up with both keys.
 find_old_key() {
-    [ "$user" = "$FERRY_LOGIN_USER" ] || [ "$user" = root ] && [ -f "$keys" ] || return 0
+    [ "$user" = "$FERRY_LOGIN_USER" ] || { [ "$user" = root ] && ! is_remote "$keys"; } || return 0
+    [ -f "$keys" ] || return 0
     found=$(! may_contain_keys "$keys" || sed -En 's|.*ssh-ed25519 ([A-Za-z0-9+/]{68}) ferry$|\1|p' "$keys")
     old_keys="$old_keys $found"
     [ "$user" = "$FERRY_LOGIN_USER" ] && [ ! -L "$keys" ] || return 0
@@ -142,10 +143,11 @@ find_old_key() {
 # The account's owner can swap the file for a link at any time, and `sed -i` would then copy the link's target into their home.
 # All Ed25519 keys have the same length, so open the file once and overwrite it in place.
 replace_old_key() {
-    ! is_remote "$keys" && may_contain_keys "$keys" && [ -w "$keys" ] || return 0
+    ! is_remote "$keys" && may_contain_keys "$keys" || return 0
     opened=/proc/self/fd/3 new=${LOGIN_KEY#* }
     for old in $old_keys; do
         ! is_remote "$(readlink $opened)" && grep -qs "ssh-ed25519 $old ferry\$" $opened || continue
+        true 2>/dev/null 1<>$opened || continue # read-only
         sed "s|$old ferry\$|${new%% *} ferry|" $opened 1<>$opened || exit
     done 3<"$keys" || : # sshd can't use a file that root can't open
 }

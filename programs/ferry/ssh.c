@@ -46,8 +46,8 @@ static int ssh_find_login(const struct common_options *common, const char *name,
         return error_set(err, ENOENT,
                          "cannot log in to '%s': machine not found (see `ferry ps -a`)", name);
     return error_set(err, ENOENT,
-                     "cannot log in to '%s': this host has no SSH key for it. The machine either "
-                     "wasn't created from an image or arrived through `ferry receive`",
+                     "cannot log in to '%s': this host has no SSH key for it. Either the machine "
+                     "was transferred with `ferry receive`, or it wasn't created from an image",
                      name);
 }
 

@@ -127,7 +127,7 @@ def methods():
                     assert lie == other["uuid"] or path == "/v1/audit" or other["uuid"] not in [
                         one.get("uuid") for part in answer.values() if isinstance(part, list)
                         for one in part if isinstance(one, dict)], (path, name, lie)
-                elif "of tenant" in answer["detail"] and "not allowed to call" in answer["detail"]:
+                elif "of tenant" in answer["detail"] and "not allowed to" in answer["detail"]:
                     break  # before ferryd looks at the parameters
     assert {("post", "/v1/machines"), ("post", "/v1/tokens"), ("get", "/v1/machines")} <= served, served
     assert protected() == before
@@ -157,9 +157,9 @@ def canaries():
             for full in {url, f"{url}?{urllib.parse.urlencode(query)}".rstrip("?")}:
                 check(full, request("apart", verb.upper(), full, body if body and verb != "get" else None)[1])
     assert "operator" in request("apart", "GET", "/v1/machines/stranded/migration")[1]["error"]
-    assert "no eligible host" in request("apart", "GET", "/v1/machines/large")[1]["verdict_reason"]
+    assert "no host is eligible" in request("apart", "GET", "/v1/machines/large")[1]["verdict_reason"]
     detail = request("apart", "POST", "/v1/machines/large/pause")[1]["detail"]
-    assert "no eligible host" not in detail and "no host meets" not in detail
+    assert "no host is eligible" not in detail and "no host meets" not in detail
     stored = [one["result"] for one in request("apart", "GET", "/v1/operations")[1]["operations"] if "result" in one]
     assert any(result.get("tenant") == "apart" for result in stored), stored
     for name in "broken", "stranded", "large":

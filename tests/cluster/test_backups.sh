@@ -164,8 +164,8 @@ power_off 2
 await hosts_alive 1
 says "ferry vm why names the backup and the command" 0 \
     "*latest backup is $(status db 'id[:8]')*declare-dead h2 && ferry vm backup restore db --from $nas" on 1 vm why db
-check "a file at the same path could be a stale copy" refuses "'h2' has the current disks" on 1 backup pinned --to "$nas"
-check "so it isn't cloned either" refuses "'h2' has the current disks" on 1 clone pinned
+check "a file at the same path could be a stale copy" refuses "'h2' has the latest data" on 1 backup pinned --to "$nas"
+check "so it isn't cloned either" refuses "'h2' has the latest data" on 1 clone pinned
 check "a disk that a backup omits doesn't block it" quiet on 1 backup mixed --to "$nas"
 check "nor the export of another disk" quiet on 1 disk export mixed/disk1 "$work/mixed.raw"
 check "a snapshot doesn't need an ISO" quiet on 1 snapshot cd first

@@ -19,7 +19,7 @@ create_on() { # HOST NAME MEMORY OPTION...
 }
 status_has() { on 1 cluster status | tee "$work/status" | grep -q "$1" || { cat "$work/status"; false; }; }
 has_metric() { hub curl -s --max-time 20 http://10.77.0.1:9100/metrics | grep -qxF "$1"; }
-lacks_memory() { machine_field "$1" reason | grep -q "no eligible host.*too little memory"; }
+lacks_memory() { machine_field "$1" reason | grep -q "no host is eligible.*too little memory"; }
 counts() { on 1 cluster hosts --format json | jq -r 'map(.machines) | join(" ")'; }
 
 # ---- 512 MiB each: a on h1, b on h2, and db and batch on h3 ----
@@ -51,7 +51,7 @@ check "more memory for a running machine is refused" refuses "reserved for failo
 check "unless the operator insists" quiet on 1 set a --memory 400M --use-room
 check "less memory is no problem" quiet on 1 set a --memory 192M
 check "the option overrides the check" create_on h3 batch 224M --use-room
-check "the status names the machine that wouldn't fit" status_has "if h3 fails, failover isn't possible for: batch (no eligible host: 2 hosts have too little memory)"
+check "the status names the machine that wouldn't fit" status_has "if h3 fails, failover isn't possible for: batch (no host is eligible: 2 hosts have too little memory)"
 says "so does info" 0 "*Failover: *not protected*2 hosts have too little memory*" on 1 info batch
 check "the status warns" status_warns "set to reserve failover capacity"
 check "so does a metric" has_metric 'ferry_host_loss_unplaced_machines{host="h3"} 1'
@@ -90,7 +90,7 @@ check "and has waited for that" test "$(counts)" = "2 1 0"
 quiet on 1 set c --host h1 --away label:noisy
 says "set warns of the rule that it violates" 0 "*warning: 'c' violates*" on 1 set a --any-host --label noisy
 check "the status reports the violated rule" await status_warns "'c' violates a placement rule: it must run away from 'a'"
-check "a restart is refused if no host would fit afterwards" refuses "cannot restart 'c': no eligible host" on 1 restart c
+check "a restart is refused if no host would fit afterwards" refuses "cannot restart 'c': no host is eligible" on 1 restart c
 check "and the machine runs on" machine_is c running
 check "no machine ran twice" check_traces
 finish

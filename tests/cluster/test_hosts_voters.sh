@@ -84,7 +84,7 @@ set -- $rest
 power_off "${1#h}"
 check "one is down, and the status says what that means" \
     await status_says "$1 is down.*): one more failure would stop the cluster"
-check "it can't be left as the only voter" refuses "(0 of 1 reachable)" on "$ask" cluster voter remove "h$ask" "$2"
+check "it can't be left as the only voter" refuses "(0 of 1 voters" on "$ask" cluster voter remove "h$ask" "$2"
 check "nor can the other one be removed" refuses "(1 of 2 voters reachable)" on "$ask" cluster remove "$2"
 check "the store refuses it too, and not only after the client's timeout" refuses "remaining voters are down" \
     hub timeout 60 "$ferry" cluster store members remove "$2" --store "$(addresses)" --timeout 10m

@@ -154,7 +154,7 @@ quiet on 1 kill guarded
 
 # ---- the loss of the host ----
 power_off 2
-check "the host isn't removed with a machine's only disk" await refuses "host 'h2'.*local disks.*'alone'" on 1 cluster remove h2
+check "the host isn't removed with a machine's only disk" await refuses "host 'h2'.*'alone'.*local disks" on 1 cluster remove h2
 quiet on 1 cluster declare-dead h2 --yes
 require "until it's declared dead" on 1 cluster remove h2
 check "the stopped machine is stuck" await status_warns "'alone' is stuck: only the lost host 'h2' had"

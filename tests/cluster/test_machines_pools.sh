@@ -75,7 +75,7 @@ await on 1 vm declare-dead roams --yes
 waits_for_disks() { on 1 vm ls | grep -q "^roams .*pending .*stuck: its disks are only on host 'h2'" && on 1 vm explain roams | grep -q "^h1 .*its disks are only on h2"; }
 check "without its host, the machine waits for that, and doesn't use the old copy" await waits_for_disks
 on 1 vm stop roams --wait >"$work/output" 2>&1
-check "nor is that host removed, although the machine is stopped" refuses "host 'h2'.*local disks.*'roams'" on 1 cluster remove h2
+check "nor is that host removed, although the machine is stopped" refuses "host 'h2'.*'roams'.*local disks" on 1 cluster remove h2
 check "nor does its drain succeed" refuses "roams: its files can't be moved off 'h2'" on 1 cluster drain h2 --wait
 on 1 cluster undrain h2 >/dev/null
 on 1 vm start --no-wait roams >"$work/output" 2>&1

@@ -111,7 +111,7 @@ rm "$work/pool/only.img"
 stop=$(begin vm.stop name=only)
 check "after the file's deletion, a stop fails" await operation_is "$stop" '.state == "failed" and (.message | test("deleted disk"))'
 says "a start says why it can't" 1 "*only copy of a deleted disk*" on 1 start only
-says "the host's shutdown names the machine" 1 "*deleted disks*: only)*" on 2 cluster shutdown
+says "the host's shutdown names the machine" 1 "*(only)*deleted disk*" on 2 cluster shutdown
 says "its removal says what is lost" 0 "warning: only: *data loss*" on 1 rm --force only
 check "no machine ran twice" check_traces
 finish

@@ -13,7 +13,7 @@ require "a cluster" hosts_start 1
 create() { on 1 net create --cluster --no-encryption "$@"; }
 stopped() { on 1 vm create --kernel /dev/null --stopped "$@"; }
 if ! command -v wg >/dev/null || ! hub ip link add trial type wireguard 2>/dev/null; then
-    says "without WireGuard, a network is refused" 1 "*--no-encryption*can't use WireGuard*" on 1 net create shop --cluster
+    says "without WireGuard, a network is refused" 1 "*can't*WireGuard*--no-encryption*" on 1 net create shop --cluster
 fi
 require "a network" create shop --nat --subnet 10.5.0.0/24
 says "exists once" 1 "*already exists*" create shop

@@ -69,6 +69,6 @@ check "or removed" refuses "'web' may still need" on 1 disk rm web/disk0 --host 
 invariant "so the machine still starts" quiet on 1 start web
 ferryd_kill 1 && ferryd_start 1 # which examines the pools immediately
 check "the status names the pool" await status_warns "'h1' and 'h2' share pool 'nfs'.* local"
-check "a migration doesn't call the disk a copy" refuses "may be the very disk" on 1 migrate web h1
+check "a migration doesn't call the disk a copy" refuses "same file as the source" on 1 migrate web h1
 check "no machine ran twice" check_traces
 finish

@@ -50,7 +50,7 @@ power_off 2
 check "the machine fails over to the host that shares its storage" await runs_on db h3
 check "where the status says that it has no other host" await eval 'on 1 cluster status | grep -q "h3 fails.* db "'
 power_off 3
-waits() { on 1 vm ls | grep -q "^db .*no eligible host.*hasn't been proved to share"; }
+waits() { on 1 vm ls | grep -q "^db .*no host is eligible.*hasn't been proved to share"; }
 check "without that host, the machine waits" await waits
 invariant "and has never started from the copy" never_ran_on_1
 host_boot 2

@@ -132,7 +132,7 @@ check "and have to fit" refuses "tenant 'acme' would exceed its disk quota of 3 
 require "a machine's disk fits" quiet stopped d --tenant acme --disk /nowhere,size=1G
 check "it can't grow beyond the limit" refuses "tenant 'acme' would exceed its disk quota of 3 GiB" on 1 set acme/d --disk-size +3G
 check "but within it" answers "disk0 size 2 GiB" on 1 set acme/d --disk-size +1G
-check "which counts" refuses "(2 GiB for other machines" stopped e --tenant acme --disk /elsewhere,size=2G
+check "which counts" refuses "other machines: 2 GiB" stopped e --tenant acme --disk /elsewhere,size=2G
 quiet on 1 vm delete acme/d --wait
 
 # Many compete for the last vCPUs, from both hosts.
@@ -284,7 +284,7 @@ check "which belong to the tenant" test "$(on 1 vm show acme/mine --format json 
 check "and from nothing else" refuses "image is required" far vm create other --kernel /etc/shadow
 check "without files of the hosts" refuses "a tenant can't set .*\"kernel\"" far vm create other --image own --kernel /etc/shadow
 check "it deletes them" quiet far vm delete --no-wait mine
-check "and not more" refuses "not allowed to call" far cluster drain h1
+check "and not more" refuses "not allowed to .*cluster.drain" far cluster drain h1
 check "a tenant with a certificate stays" refuses "still has" on 1 cluster tenant remove acme
 
 # ---- the audit ----

@@ -349,7 +349,7 @@ await check('a new host gets its command', async () => {
     same(await use('Change voters', 'Save', { beta: false }), 'ferry cluster voter remove beta');
 });
 await check('the cluster says who would stay down, and its plan is carried out', async () => {
-    await page.getByText('db: no eligible host: 2 hosts lack memory').waitFor();
+    await page.getByText('db: no host is eligible: 2 hosts lack memory').waitFor();
     await page.getByText('Migrate mail from alpha to beta').waitFor();
     obstacles.push(...(await axeFinds(page, 'balancing', 'main')));
     same(await use('Apply plan', 'Migrate'), 'ferry cluster balance --apply');

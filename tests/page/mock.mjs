@@ -114,7 +114,7 @@ function hostNow(host) {
     return { ...host, machines: own.length, cpus_used: sum('cpus'), memory_used: sum('memory') };
 }
 
-const ROOM = [{ host: 'alpha', machines: 2, unplaced: 1, bound: 0, stranded: [{ name: 'db', bound: false, reason: 'no eligible host: 2 hosts lack memory' }] }, { host: 'beta', machines: 2, unplaced: 0, bound: 0, stranded: [] }];
+const ROOM = [{ host: 'alpha', machines: 2, unplaced: 1, bound: 0, stranded: [{ name: 'db', bound: false, reason: 'no host is eligible: 2 hosts lack memory' }] }, { host: 'beta', machines: 2, unplaced: 0, bound: 0, stranded: [] }];
 const SYMPTOM = "guests on host 'alpha' wait for a CPU 18 % of the time";
 const PLAN = { mode: 'propose', overloaded: [{ host: 'alpha', symptom: SYMPTOM, obstacle: '' }], moves: [{ name: 'mail', uuid: 'u', from: 'alpha', to: 'beta', disk_bytes: 0, reason: SYMPTOM }], refill_obstacle: '' };
 

@@ -267,7 +267,7 @@ START_TEST(test_a_start_knows_the_last_renewal)
     store_server_put(&server, RECORD_HOST_STATUS, "a", &status);
     store_server_put(&server, RECORD_RENEWAL, "a", &renewal);
     start();
-    AWAIT_WHILE (!self.incarnation && !strstr(trouble, "Duplicate hosts"))
+    AWAIT_WHILE (!self.incarnation && !strstr(trouble, "Both systems"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_uint_eq(self.incarnation, _i ? 0 : 4);
 }
@@ -498,7 +498,7 @@ START_TEST(test_a_copy_stays_out)
     AWAIT_WHILE (!copy.mod)
         store_server_get(&server, RECORD_HOST_COPY, "a", &copy);
     ck_assert_str_eq(copy.host_copy.address, "10.0.0.1:7001");
-    AWAIT_WHILE (!strstr(trouble, "Duplicate hosts"))
+    AWAIT_WHILE (!strstr(trouble, "Both systems"))
         host_lease_self(&lease, &self, trouble);
     ck_assert_int_eq(host_copy_check(server.directory, &err), -ENOTUNIQ);
     // Even when another host could register.
@@ -520,7 +520,7 @@ START_TEST(test_a_copy_of_the_memory_is_found)
     next_deadline();
     self_when(1);
     host_starts_read(&starts, server.directory);
-    AWAIT_WHILE (!strstr(trouble, "Duplicate hosts")) {
+    AWAIT_WHILE (!strstr(trouble, "Both systems")) {
         store_server_get(&server, RECORD_RENEWAL, "a", &renewal);
         ck_assert_uint_eq(renewal.renewal.start, starts.numbers[0]);
         renewal.renewal.count += 1000;

@@ -136,7 +136,7 @@ START_TEST(test_filters)
     placement_decide(p, "m", &d);
     ck_assert_ptr_null(d.host);
     placement_summary(&d, text, sizeof(text));
-    ck_assert_ptr_nonnull(strstr(text, "no eligible host: "));
+    ck_assert_ptr_nonnull(strstr(text, "no host is eligible: "));
     ck_assert_ptr_nonnull(strstr(text, "1 is missing a label"));
     ck_assert_ptr_nonnull(strstr(text, "1 host is draining"));
 }
@@ -372,7 +372,7 @@ START_TEST(test_what_cannot_be)
     char text[100];
     placement_decide(p, "m", &d);
     ck_assert_str_eq(placement_summary(&d, text, sizeof(text)),
-                     "no eligible host: the cluster has no hosts");
+                     "no host is eligible: the cluster has no hosts");
     // A summary that doesn't fit is cut, no more.
     char small[20];
     h = host("a");

@@ -296,7 +296,7 @@ START_TEST(test_a_failover_needs_the_pending_resources)
     set_machine("new", &machine, &(struct owner_record){STARTED, .incarnation = 2, .ran = true});
     ck_assert_ptr_nonnull(strstr(fate_of_new(), "'data:k' is in a pool that no other host"));
     set_host("b", SHARED_POOL, true, false);
-    ck_assert_ptr_nonnull(strstr(fate_of_new(), "no eligible host"));
+    ck_assert_ptr_nonnull(strstr(fate_of_new(), "no host is eligible"));
     set_host("b", SHARED_POOL, false, false);
     ck_assert_str_eq(fate_of_new(), "");
     set_host("a", NULL, false, false); // a file's missing pool violates no rule

@@ -112,7 +112,7 @@ int machine_config_add_share(void *to, const char *text, struct error *err)
     else if (!r && *at)
         r = error_set(
             err, EINVAL,
-            "unknown option '%s' (supported: ro). If the comma is part of the path, write ',,'",
+            "unknown option '%s' (supported: ro). To include a comma in the path, write ',,'",
             at + 1);
     if (!r && !*share.path)
         r = error_set(err, EINVAL, "missing directory");

@@ -581,8 +581,8 @@ static int cpuid_report_conflict(const struct cpu_feature_set *conflicts, struct
     for (size_t i = 0; i < FEATURE_WORDS; i++)
         if (conflicts->words[i])
             return error_set(err, ENOTSUP,
-                             "the machine uses a CPU feature that this host doesn't support (bit "
-                             "%d of CPUID 0x%x.%u e%cx)",
+                             "the machine uses a CPU feature that isn't available on this host "
+                             "(bit %d of CPUID 0x%x.%u e%cx)",
                              __builtin_ctzll(conflicts->words[i]), feature_words[i].leaf,
                              feature_words[i].subleaf, 'a' + feature_words[i].reg);
     if (conflicts->words[CPU_ARCH_CAPABILITIES])

@@ -93,9 +93,9 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
         return error_set(
             err, ESTALE,
             "disk '%s' isn't safe to use because its backing file '%s' has changed. Restore the "
-            "original backing file. The change is harmless only in these cases: the file was just "
-            "recompressed; the disk was committed, rebased or recreated; or you plan to overwrite "
-            "the disk. If one applies, run: ferry disk accept-backing %s",
+            "original backing file or accept the change. Accepting is safe only if the file was "
+            "merely recompressed, if the disk was committed, rebased or recreated, or if you plan "
+            "to overwrite the disk. To accept, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)
         fprintf(

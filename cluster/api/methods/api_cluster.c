@@ -658,11 +658,11 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                          "resolve it, run: ferry vm migrate %s --cancel",
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
-        return error_set(
-            &call->err, EBUSY,
-            "host '%s' may still be running '%s', which doesn't stop when its host is unreachable. "
-            "If you're sure the machine has stopped, run: ferry vm declare-dead %s",
-            host, name, name);
+        return error_set(&call->err, EBUSY,
+                         "host '%s' may still be running '%s', because that machine doesn't stop "
+                         "automatically when its host is unreachable. If you're sure the "
+                         "machine has stopped, run: ferry vm declare-dead %s",
+                         host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,
                          "'%s' is pinned to host '%s'. Delete the machine, or unpin it with: ferry "
@@ -692,13 +692,13 @@ int api_check_disks(struct api_call *call, const struct host_entry *host)
                 host->name, name, name, bound[0] ? "--any-host" : "--host HOST");
         api_cluster_name_held(&call->view, entry, host, names);
     }
-    return names[0]
-               ? error_set(&call->err, EBUSY,
-                           "cannot remove host '%s' because it has local disks, files or NICs used "
-                           "by %s. Delete the affected machines, or drain the host while it's up. "
-                           "If the host is permanently lost, run: ferry cluster declare-dead %s",
-                           host->name, names, host->name)
-               : 0;
+    return names[0] ? error_set(
+                          &call->err, EBUSY,
+                          "cannot remove host '%s' because some machines (%s) use its local disks, "
+                          "files or NICs. Delete those machines, or drain the host while it's up. "
+                          "If the host is permanently lost, run: ferry cluster declare-dead %s",
+                          host->name, names, host->name)
+                    : 0;
 }
 
 // Removes a host only if no owner record names it, and if it is fenced, or leaves and has drained

@@ -138,8 +138,8 @@ static int api_network_check_tunnel(struct api_call *call, struct network_record
     struct error why = {0};
     if (network->encrypted && wireguard_check(&why))
         return error_set(&call->err, ENOTSUP,
-                         "networks are encrypted with WireGuard unless you pass --no-encryption "
-                         "(for trusted links only). Host '%s' can't use WireGuard: %s",
+                         "host '%s' can't encrypt the network with WireGuard: %s. On trusted "
+                         "links, you can pass --no-encryption instead",
                          call->api->host, why.message);
     int r =
         network_find_underlay(call->api->address ? call->api->address : "", &underlay, &call->err);

@@ -127,7 +127,7 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = error_set(&call->err, EBUSY,
-                          "these settings would prevent the machine from restarting (%s)",
+                          "the machine wouldn't be able to restart with these settings (%s)",
                           place.reason);
     }
     api_all_end(call, &own);

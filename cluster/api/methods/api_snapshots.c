@@ -62,10 +62,11 @@ const char *api_choose_reader(struct api_call *call, const struct machine_entry 
     else if (is_stopped && !own_disks_may_have_data(entry))
         return call->api->host; // there is nothing to read yet
     else
-        error_set(&call->err, EBUSY, "host '%s' has the current disks for '%s' but %s%s%s",
+        error_set(&call->err, EBUSY, "host '%s' has the latest data for '%s' but %s%s%s",
                   is_stopped ? where.holder : entry->owner.host, entry->machine.name,
-                  where.lacks_pool ? "no longer has their pool configured" : "is unreachable",
-                  tie ? ". Another host can't be used instead because " : "",
+                  where.lacks_pool ? "no longer has the machine's pool configured"
+                                   : "is unreachable",
+                  tie ? ". No other host can be used because " : "",
                   tie ? whereabouts_explain(&where, tie).why : "");
     return NULL;
 }

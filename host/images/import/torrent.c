@@ -74,11 +74,10 @@ static int torrent_list_files(struct torrent *t, struct error *err)
     char *rest = r ? NULL : strstr(t->listing, "\nidx|");
     for (r = 0; rest && !r;)
         r = torrent_read_line(t, strsep(&rest, "\n"), err);
-    return r || t->count
-               ? r
-               : error_set(
-                     err, EINVAL,
-                     "aria2c can't read the torrent, which is corrupt or requires BitTorrent v2");
+    return r || t->count ? r
+                         : error_set(err, EINVAL,
+                                     "aria2c can't read the torrent. Either it's corrupt or it "
+                                     "requires BitTorrent v2");
 }
 
 // ---- the download ----

@@ -81,11 +81,11 @@ static int cluster_shutdown_refuse_kept_disks(const json_t *list, struct error *
             text_list_add(names, sizeof(names), ", ", "%s", daemon_name_of(list, machine, name));
     if (!names[0])
         return 0;
-    return error_set(
-        err, ESTALE,
-        "refusing to shut down because data on deleted disks would be lost (affected machines: "
-        "%s). Back up each machine with `ferry backup`, then stop it with `ferry kill`",
-        names);
+    return error_set(err, ESTALE,
+                     "refusing to shut down because some machines (%s) are still using deleted "
+                     "disk files and would lose that data. Back up each machine with `ferry "
+                     "backup`, then stop it with `ferry kill`",
+                     names);
 }
 
 // The machines that are still on the host, or on their way to it.

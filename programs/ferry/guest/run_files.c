@@ -145,11 +145,11 @@ static int run_files_check_variables(const struct command_options *options, unsi
         return r;
     if (options->variable_file_asks[index] &&
         (path_links_was_shared(resolved) || host_path_check_unshared(path, "", config, NULL) != 0))
-        return error_set(
-            err, EPERM,
-            "env file '%s' is in a shared folder, so every variable in it needs a value. "
-            "Otherwise, a guest could edit the file to read your environment. Use -e NAME instead",
-            path);
+        return error_set(err, EPERM,
+                         "env file '%s' can't inherit values from your environment because it's in "
+                         "a shared folder, where a guest could edit it. Give each variable a "
+                         "value, or pass it with -e NAME",
+                         path);
     if (!config->share_count)
         return 0;
     auto_close int fd = path_open(resolved, O_PATH | O_CLOEXEC, 0);

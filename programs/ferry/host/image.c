@@ -72,8 +72,8 @@ static int image_run_anywhere(const struct subcommand *command, void *values, st
     // In other commands, the word after --cluster names another cluster.
     if (o->common.arguments[1])
         return options_usage_error(command,
-                                   "expected only one image name (--cluster takes no value in this "
-                                   "command). To select a remote cluster, set FERRY_CLUSTER");
+                                   "too many arguments: --cluster doesn't take a value in this "
+                                   "command. To select a remote cluster, set FERRY_CLUSTER");
     return cluster_image_remove(&o->common, o->common.arguments[0], o->host, err);
 }
 

@@ -67,7 +67,7 @@ def damage_each_file():
         for what, damage in damages.items():
             path.unlink()
             damage(path, data)
-            says(f"verify fails if a file in {path.parts[1]} {what}", 1, "corrupt|truncated|missing|no backup", VERIFY)
+            says(f"verify fails if a file in {path.parts[1]} {what}", 1, "corrupt|truncated|missing|cannot find a backup", VERIFY)
             path.unlink(missing_ok=True)
             path.write_bytes(data)
     says("and succeeds without damage", 0, "is intact", VERIFY)

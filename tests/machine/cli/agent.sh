@@ -114,7 +114,7 @@ check "and has its agent" await ferry exec web true
 for kind in text number deep wrong other; do
     says "an answer that is wrong: $kind" 125 "ferry exec: *" ferry exec web "@$kind"
 done
-says "an error message without control characters" 125 "*rejected guest-exec *?\]0;evil? ??31m*" ferry exec web @escape
+says "an error message without control characters" 125 "*rejected guest-exec: ?\]0;evil? ??31m*" ferry exec web @escape
 check "none of them harms the next client" ferry exec web true
 
 # ---- no agent ----

@@ -22,7 +22,7 @@ check "gzip with data behind it" imports "$work/signed.gz" --name signed
 check "signed: the same disk" is_image signed "$work/disk.qcow2"
 ferry image rm signed >/dev/null
 head -c 100000 "$work/disk.gzip" >"$work/half.gz"
-says "half a gzip file" 1 "*gzip? failed with \"*unexpected end of file\"" imports "$work/half.gz"
+says "half a gzip file" 1 "*gzip failed with \"*unexpected end of file\"" imports "$work/half.gz"
 xz -c "$work/disk.qcow2" >"$work/disk.qcow2.xz"
 check "under a hard limit of the user" prlimit --cpu=30 ferry image import -q "$work/disk.qcow2" --name limited --image-dir "$work/limited"
 check "qcow2, with xz" imports "$work/disk.qcow2.xz" --name both
@@ -59,7 +59,7 @@ says "a VMDK disk in another file" 1 "*flat-flat.vmdk*--allow-file*" imports "$w
 qemu-img convert -O vmdk "$work/disk.qcow2" "$work/parent.vmdk"
 qemu-img create -q -f vmdk -F vmdk -b parent.vmdk "$work/child.vmdk"
 says "a VMDK disk with a parent" 1 "*depends on a parent or backing file*" imports "$work/child.vmdk"
-says "a damaged image" 1 "*qemu-img? failed with \"*" sh -c 'head -c 200000 "$1/disk.qcow2" >"$1/cut.qcow2"
+says "a damaged image" 1 "*qemu-img failed with \"*" sh -c 'head -c 200000 "$1/disk.qcow2" >"$1/cut.qcow2"
     printf "\377\377\377\377" | dd of="$1/cut.qcow2" bs=1 seek=36 conv=notrunc 2>/dev/null; ferry image import -q "$1/cut.qcow2"' - "$work"
 xz -c "$work/disk.xz" >"$work/twice.xz"
 says "compressed twice" 1 "*nested compression isn't supported" imports "$work/twice.xz"
@@ -106,7 +106,7 @@ says "a disk without a size" 1 "*qemu-img *" imports "$work/none.qcow2"
 size negative '\377\377\377\377\377\377\377\377'
 says "a disk with a negative size" 1 "*corrupt qcow2 header*" imports "$work/negative.qcow2"
 size larger '\0\0\0\020\0\0\0\0'
-says "a disk that is larger than its tables" 1 "*qemu-img? failed with \"*" imports "$work/larger.qcow2"
+says "a disk that is larger than its tables" 1 "*qemu-img failed with \"*" imports "$work/larger.qcow2"
 head -c 5000001 "$work/disk.raw" >"$work/odd.raw"
 check "half a sector at the end" imports "$work/odd.raw" --name odd
 says "becomes a whole one" 0 5000192 stat -c %s "$(path_of odd)"
@@ -159,7 +159,7 @@ check "a copy with other holes" imports "$work/copy" --name copy
 check "is the same image" [ "$(images)" = "$before" ]
 # These are the bytes that are hashed of another such disk: the offset 0, a piece of data, and the size.
 { head -c $((8 + 65536)) "$work/large" && printf '\0\0\0\0\1\0\0\0'; } >"$work/imitation"
-says "a small file with the digest of a large disk" 1 "*forgery*" imports "$work/imitation"
+says "a small file with the digest of a large disk" 1 "*isn't a disk image*crafted*" imports "$work/imitation"
 # A machine's record may name it by the checksum of all bytes. Without "force", a partial KVM refuses firmware.
 cat >"$work/description" <<END
 {"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab", "force": true,

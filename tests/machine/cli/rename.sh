@@ -38,7 +38,7 @@ check "its host key" grep -q '^shop.ferry ssh-' "$machines/shop/known_hosts"
 check "its backups" json_is 'length == 1' ferry backup ls shop
 check "and its schedule" json_is 'map(.machine) == ["shop"]' ferry backup schedule ls
 check "the inventory has no old paths" json_is 'all(.missing | not)' ferry disk ls
-says "its image is still in use" 1 "*in use by * machine*ferry rm shop*" ferry image rm tiny
+says "its image is still in use" 1 "*in use by machine 'shop'*ferry rm shop*" ferry image rm tiny
 
 require "a new machine takes the old name" run web idle tiny --no-wait --disk-size 1M
 check "with another MAC address" [ "$(mac web)" != "$(mac shop)" ]

@@ -36,7 +36,7 @@ says "with --force it does" 0 web ferry start --force web
 # The machine's process dies in the middle of a migration.
 ferry kill web >/dev/null
 printf 'migrating\n' >"$FERRY_RUNTIME_DIR/.machines/web/migration"
-says "a machine that may run elsewhere does not start" 1 "*may be running on another host*" ferry start web
+says "a machine that may run elsewhere does not start" 1 "*another host*may be running*" ferry start web
 
 # The same machine from its own description is still the same one.
 ferry inspect web >"$work/web.json"

@@ -21,7 +21,7 @@ says "-u chooses the user" 125 "*user 'anna' doesn't exist*" $once -u anna -- tr
 says "a missing command" 127 "*cannot run 'missing'*" $once -- missing
 says "a crashed guest" 123 "*the guest crashed*" $once --append "test=crash mode=triple" -- true
 says "a failure of ferry" 125 "*cannot read 'missing'*" $once --in missing -- true
-says "a kernel alone is refused" 125 "*require a cloud-init image*" ferry run "$GUEST" -- true
+says "a kernel alone is refused" 125 "*require* a cloud-init image*" ferry run "$GUEST" -- true
 says "options of commands need one" 2 "*--out*run a command*" $once --out x
 says "a command needs no dashes, and keeps its own options" 0 "-smp --rm -h" $once echo -smp --rm -h
 says "dashes without a command are refused" 2 "*missing command after --*" $once --

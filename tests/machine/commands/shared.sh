@@ -41,7 +41,7 @@ if [ "$(stat -c %W .)" != 0 ]; then
     mv "$work/renamed" "$guest_home"
 fi
 echo HOME >variables
-says "nor variables of the host, also for another machine" 125 "*Use -e NAME*" ferry run $command_image --rm --env-file variables true
+says "nor variables of the host, also for another machine" 125 "*shared folder*-e NAME*" ferry run $command_image --rm --env-file variables true
 echo WORD=plain >variables
 says "but it can set some" 0 plain $once --env-file variables printenv WORD
 says "a socket can't be in the folder" 125 "*socket*inside a shared folder*" $once --vsock cid=3,socket=vsock true

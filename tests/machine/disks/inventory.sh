@@ -183,7 +183,7 @@ check "a machine takes its files along" send b db --disks shared
 await is_at b db ended
 ends a db
 at b ferry disk rm "$uuid" >/dev/null
-says "they aren't old copies, also while it is stopped" 1 "*still using*only copy*" at b ferry rm db
+says "they aren't old copies, also while it is stopped" 1 "*would delete*only copy*" at b ferry rm db
 
 # ---- a restore doesn't turn the history back ----
 new back

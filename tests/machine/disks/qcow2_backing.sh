@@ -7,7 +7,7 @@ mkdir "$work/chain" && cd "$work/chain" || exit 1
 
 has_written() { ferry logs web | tail -n 3 | grep -q 'result=pass'; }
 starts() { ferry start web && ferry wait web; }
-rejects() { says "$1" 1 "*backing file '*/$2' changed*ferry disk accept-backing /*" ferry start web; }
+rejects() { says "$1" 1 "*backing file '*/$2'*changed*ferry disk accept-backing /*" ferry start web; }
 edit() { qemu-io -c "write -P $2 512K 512" "$1" >/dev/null; } # FILE BYTE
 writes="blk mode=write size=16K" backing=backing=middle.qcow2,backing=base.qcow2
 

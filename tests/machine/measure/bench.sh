@@ -93,7 +93,7 @@ check "the same value does" bench --out variable -r 2 --env SECRET -- true
 # ---- disks ----
 other=$(mktemp -d /dev/shm/ferry-test.XXXXXX)
 at_exit "rm -rf $other"
-says "a parameter can't compare the storage of writable disks" 2 "*cannot compare the storage*" \
+says "a parameter can't compare storage of writable disks" 2 "*cannot compare storage*" \
     bench -L place "$other,$work" --disk '{place}/data.raw,size=1M' -- true
 says "a disk on other storage gets a warning" 0 "*used a copy of '$other/data.raw' on *instead of *tmpfs*" \
     bench --out disks -r 1 --disk "$other/data.raw,size=1M" -L disk-cache unsafe,none -- true

@@ -267,7 +267,7 @@ check "so host c can remove its own" at c ferry rm -y trip
 take c
 require "it goes on to a host that shares host b's file" move b trip
 at c ferry kill trip >/dev/null
-says "host b keeps that file" 1 "*still using*only copy*" at b ferry rm -y trip
+says "host b keeps that file" 1 "*would delete*only copy*" at b ferry rm -y trip
 
 # ---- the kernel and the initrd ----
 head -c 3M /dev/urandom >"$work/initrd"

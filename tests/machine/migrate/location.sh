@@ -77,7 +77,7 @@ ferry kill web >/dev/null
 # ---- in doubt ----
 echo nonsense >"$work/a/.machines/web/migration"
 says "a damaged record counts as in doubt" 0 "*web *in doubt*" ferry ps -a
-rejects_changes "in doubt" "*'web' may be running on another host*Check*"
+rejects_changes "in doubt" "*'web' to another host*may be running*Check*"
 says "a boot reports the doubt" 1 "*may be running*--force web" ferry start --at-boot
 rm "$work/a/.machines/web/migration"
 ferry ps -a >/dev/null
@@ -123,13 +123,13 @@ receive b
 says "its process dies at the switchover" 1 "*interrupted*may be running*" ferry migrate doubtful "$place" --disks shared --downtime 10s
 require "the machine arrives" await is_at b doubtful running
 end_machine b doubtful
-says "the copy in doubt can't be removed along with the only disk" 1 "*still using*only copy*" ferry rm -f --yes doubtful
+says "the copy in doubt can't be removed along with the only disk" 1 "*would delete*only copy*" ferry rm -f --yes doubtful
 
 require "a third one shares its disk" run_job --name waiting
 export PATH="$DEFECTS:$PATH" FERRY_FAILURE_POINT=target-before-start:kill
 receive b
 says "its target dies at the switchover" 1 "*" ferry migrate waiting "$place" --disks shared --downtime 10s
 require "which leaves it in doubt" is_located a waiting in-doubt
-says "its removal is rejected as well" 1 "*still using*only copy*" ferry rm -f --yes waiting
+says "its removal is rejected as well" 1 "*would delete*only copy*" ferry rm -f --yes waiting
 check "without killing the guest" ferry resume --force waiting
 finish

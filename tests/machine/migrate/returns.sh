@@ -33,7 +33,7 @@ check "and no staged files" [ -z "$(find "$work/a/.machines" -name '*.next')" ]
 
 says "the machine returns under another name" 0 "*web migrated to a as shop: *" move b web a --name shop
 says "which the old host lists" 0 "*migrated to a as shop*" at b ferry ps -a
-says "and mentions in its advice" 1 "*migrated to host 'a' under the name 'shop'*start it on that host*" at b ferry start web
+says "and mentions in its advice" 1 "*migrated to host 'a' under the name 'shop'*[Ss]tart it on that host*" at b ferry start web
 destination() { at b ferry "$@" --format json | jq -r '.. | select(.new_name?) | "\(.other_host // .target)/\(.new_name)"' | sort -u; }
 says "JSON has separate fields for the host and the name" 0 a/shop destination ps -a
 says "in the migration's status too" 0 a/shop destination migrate web --status

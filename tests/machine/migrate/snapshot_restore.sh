@@ -74,7 +74,7 @@ edit "$machines/web/description.json" 'del(.disks[1])'
 rm "$FERRY_RUNTIME_DIR/.run-web" # as if the process had failed to write its record
 check "a disk that is only plugged in counts" ferry snapshot web plugged
 mv "$work/other" "$work/tools"
-says "a file that the machine only names doesn't" 1 "*doesn't match its saved configuration*" \
+says "a file that the machine only names doesn't" 1 "*saved configuration*doesn't match*" \
     ferry snapshot web named
 stop web
 
