@@ -67,7 +67,7 @@ unwanted_stops() { on "$other" vm stop --no-wait unwanted >/dev/null 2>&1; }
 await unwanted_stops
 check "a lost host's machine runs elsewhere" await machine_runs_off "$name" "h$lost" "$other"
 echo "# after $((($(date +%s%N) - began) / 1000000)) ms, with a lease of 3 s"
-check "a lost host that may run machines without a deadline isn't removed" refuses "may still be running.*stop when its host.*vm declare-dead" on "$other" cluster remove "h$lost"
+check "a lost host that may run machines without a deadline isn't removed" refuses "may still be running.*host is unreachable.*vm declare-dead" on "$other" cluster remove "h$lost"
 on "$other" cluster declare-dead "h$lost" --yes >/dev/null 2>&1
 check "one that isn't wanted any more is shown as stopped" await machine_is unwanted stopped "$other"
 on "$other" vm delete --no-wait unwanted >/dev/null

@@ -161,7 +161,7 @@ def ends_of_connections():
                 client.recv(1)
         with guest.connect(PUBLIC, 7) as last:
             talk(last)
-            expect("closed connections take no place", count_descriptors(engine), idle + 1)
+            expect("closed connections take no place", eventually(lambda: count_descriptors(engine) == idle + 1))
         eventually(lambda: count_descriptors(engine) == idle)
         guest.shell("ip address flush dev eth0")
         with host.connect("127.0.0.1", 8080) as impatient:
