@@ -41,7 +41,7 @@ static int change_request_begin(struct change_request *c, const struct change_co
     if (change_control_check(c->machine, &c->err))
         return -c->err.code;
     if (disk < 0)
-        return error_set(&c->err, EINVAL, "the machine has no writable disk '%s'", path);
+        return error_set(&c->err, EINVAL, "'%s' isn't attached as a writable disk", path);
     if (fstat(fd, &c->file) != 0 || (map_fd >= 0 && fstat(map_fd, &c->overlay) != 0))
         return error_set_errno(&c->err, errno, "cannot access disk '%s'", path);
     c->map = machine_changes_get(c->machine, c->disk, &c->err);

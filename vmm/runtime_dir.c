@@ -402,8 +402,8 @@ static int runtime_dir_check_hidden(const struct runtime_dir *dir, const char *n
         !recorded_process_outlasts(process, END_MS))
         return 0;
     return error_set(err, EBUSY,
-                     "'%s' is still running (process %d) but no longer holds its lock file. Kill "
-                     "it first: ferry kill %s",
+                     "machine '%s' is still running (process %d) but no longer holds its lock "
+                     "file. Kill it first: ferry kill %s",
                      name, (int)pid, name);
 }
 

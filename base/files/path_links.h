@@ -22,8 +22,8 @@
 #include "base/error.h"
 
 #define GUESTS_LINK                                                                                \
-    "'%s' is a symbolic link in a shared folder and may have been created by the guest. Specify "  \
-    "its target instead"
+    "'%s' is a symbolic link in a shared folder and may have been created by the guest. If you "   \
+    "trust its target, specify that path instead"
 
 // Resolves all links of a path, whoever has made them, and appends them to `links`. The result is
 // absolute, and needn't exist. Returns 0 or -errno.

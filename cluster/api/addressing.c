@@ -80,8 +80,8 @@ static int addressing_check_unique(const json_t *nic, const json_t *others, stru
             network_is_same_host_name(name, other_name))
             return error_refuse(
                 err, "exists", EEXIST,
-                "'%s' would have the same hostname as machine '%s'. Choose another name", name,
-                other_name);
+                "machine '%s' would have the same hostname as machine '%s'. Choose another name",
+                name, other_name);
     }
     return 0;
 }

@@ -107,8 +107,8 @@ static int record_rules_check_writable(struct api_call *call, const struct machi
             continue;
         if (whereabouts_has_file(&call->view, other, ran ? RESOURCE_BASE : RESOURCE_DISK, path))
             r = error_set(&call->err, EBUSY,
-                          "attaching '%s' read-write would corrupt a disk used by '%s'%s. Use a "
-                          "copy, or add ',ro' to attach the file read-only",
+                          "attaching '%s' read-write would corrupt a disk used by machine '%s'%s. "
+                          "Use a copy, or add ',ro' to attach the file read-only",
                           path, other->machine.name,
                           ran ? " (that disk is based on this file)" : "");
     }

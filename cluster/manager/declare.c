@@ -15,8 +15,8 @@ static int check_machine(const struct record_view *view, const struct owner_reco
         return error_set(err, EBUSY, "cannot declare '%s' dead: it isn't assigned to a host", name);
     if (!record_view_owner_is_over(view, owner) && !owner->unseen)
         return error_set(err, EBUSY,
-                         "cannot declare '%s' dead: host '%s' responded recently and may still be "
-                         "running it (see `ferry cluster hosts`)",
+                         "cannot declare machine '%s' dead: host '%s' responded recently and may "
+                         "still be running it (see `ferry cluster hosts`)",
                          name, owner->host);
     if (!owner->unbounded)
         return error_set(err, EBUSY,

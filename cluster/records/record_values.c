@@ -54,7 +54,7 @@ void migration_abort(struct migration_record *migration, const char *reason)
 void migration_describe_failure(const struct migration_record *migration, char *text, size_t size)
 {
     if (strncmp(migration->reason, PHRASE_REJECTED, strlen(PHRASE_REJECTED)) == 0)
-        message_format(text, size, "'%s' rejected the migration: %s", migration->target,
+        message_format(text, size, "host '%s' rejected the migration: %s", migration->target,
                        migration->reason + strlen(PHRASE_REJECTED));
     else
         message_format(text, size, "migration to '%s' failed: %s", migration->target,

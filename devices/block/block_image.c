@@ -43,8 +43,8 @@ int block_image_refuse_unfilled(const char *path, struct error *err)
     if (readlink(path, target, sizeof(target) - 1) < 0 || strcmp(target, mark) != 0)
         return 0;
     return error_set(err, EUCLEAN,
-                     "ferry 0.3.0 didn't finish copying the image to '%s'. Run the machine with "
-                     "0.3.0 to finish the copy, or delete the file (the guest's data will be lost)",
+                     "disk '%s' was only partly copied by ferry 0.3.0. Run the machine with that "
+                     "version to finish the copy, or delete the disk and lose its data",
                      path);
 }
 

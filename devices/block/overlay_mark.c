@@ -141,8 +141,8 @@ static int overlay_mark_recover(int reading, const char *path, const struct bloc
     const int locked = fd < 0 ? fd : block_image_claim(fd, path, false, err);
     if (locked == -EAGAIN)
         return error_set(err, EAGAIN,
-                         "'%s' was resized outside ferry while in use. To accept the new size, "
-                         "run: ferry set NAME --disk ID,size=auto",
+                         "disk image '%s' was resized outside ferry while in use. To accept the "
+                         "new size, run: ferry set NAME --disk ID,size=auto",
                          path);
     if (locked || block_map_check_size(map, path, size, err))
         return error_prefix(err, "cannot apply the overlay's new size");

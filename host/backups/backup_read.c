@@ -110,7 +110,7 @@ static int backup_refuse_name(json_t *namesakes, const char *name, struct error 
     if (json_object_size(namesakes) == 1)
         return error_set(err, ENOTUNIQ,
                          "these backups are from a different machine that was also named '%s'. To "
-                         "use them, specify its UUID: %s",
+                         "use them, specify that machine's UUID: %s",
                          name, list);
     return error_set(err, ENOTUNIQ,
                      "several machines named '%s' have backups (see `ferry backup ls --wide`). "

@@ -586,11 +586,12 @@ static int restoring_hold_machine(const char *runtime_dir, const char *name, str
                          "file with --output",
                          name);
     const int record = saved_migration_open(runtime_dir, name, false, err);
-    return record == -EBUSY ? error_set(err, EBUSY,
-                                        "'%s' is running or in use. Save the disk to a file with "
-                                        "--output, or stop the machine first: ferry stop %s",
-                                        name, name)
-                            : record;
+    return record == -EBUSY
+               ? error_set(err, EBUSY,
+                           "machine '%s' is running or in use. Restore the disk to a file with "
+                           "--output, or stop the machine first: ferry stop %s",
+                           name, name)
+               : record;
 }
 
 // The restore of one disk.

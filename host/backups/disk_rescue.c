@@ -145,8 +145,8 @@ static int disk_rescue_save(struct control_client *machine, const char *runtime_
     if (r)
         return error_set(err, err->code,
                          "refusing to stop '%s' because the file for %s was deleted and automatic "
-                         "recovery failed (%s). Save the disk with `ferry disk export %s/%s FILE`, "
-                         "then run: ferry kill %s",
+                         "recovery failed (%s). The running machine still has the data, so save it "
+                         "with `ferry disk export %s/%s FILE`, then run: ferry kill %s",
                          name, id, err->message, name, id, name);
     json_auto_t *note = json_sprintf(
         "a file used by %s was deleted or replaced, so the disk was saved as '%s'", id, file);

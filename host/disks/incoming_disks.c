@@ -171,7 +171,7 @@ static int incoming_disks_judge(const struct inventory *inventory,
     if (refusal)
         return error_set(
             err, EEXIST,
-            "copying disk%u would overwrite '%s', and %s. Rename the file to keep it. To discard "
+            "copying disk%u would overwrite '%s', and %s. To keep the file, rename it. To discard "
             "it instead, run this on the destination: ferry disk outdate %s",
             disk->number, old->path, refusal, inventory_name_disk(machine, old, name));
     if (inventory_check_unneeded(inventory, old->path, machine, &need) == 0)

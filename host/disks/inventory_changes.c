@@ -175,8 +175,8 @@ static int inventory_check_not_left_behind(const char *root, const char *owner, 
         (disk->state != DISK_STATE_OLD && !disk->is_touched))
         return r;
     return error_set(err, EBUSY,
-                     "'%s' is an old copy left over from migrating '%s'. Append ',ro' to attach it "
-                     "read-only. To write to it, first %s it: ferry disk %s %s%s",
+                     "'%s' is an old copy left over from migrating machine '%s'. Append ',ro' to "
+                     "attach it read-only. To write to it, first %s it: ferry disk %s %s%s",
                      path, owner, disk->made_by_ferry ? "export" : "unregister",
                      disk->made_by_ferry ? "export" : "rm",
                      inventory_name_disk(machine, disk, name),

@@ -140,11 +140,11 @@ static int inventory_check_mounted_for(const char *root, const char *name, const
         if (disk->is_forgotten || (disk->number < 0 && !disk->is_missing))
             continue;
         if (inventory_shares_mount(disk, path, directory) && inventory_check_storage(disk, NULL))
-            return error_set(
-                err, ENODEV,
-                "'%s' isn't mounted, and machine '%s' has a disk there. Mount it and try again. If "
-                "the storage is permanently lost, bypass this check with: mount --bind %s %s",
-                disk->mount, name, disk->mount, disk->mount);
+            return error_set(err, ENODEV,
+                             "'%s' isn't mounted, and machine '%s' has a disk there. Mount the "
+                             "storage and try again. If the storage is permanently lost, bypass "
+                             "this check with: mount --bind %s %s",
+                             disk->mount, name, disk->mount, disk->mount);
     }
     return r;
 }

@@ -52,9 +52,9 @@ static int digest_compute(void *arguments, struct error *err)
     const bool is_sha1 = task->kind == CHECKSUM_SHA1;
     const uint64_t size = atomic_load(&worker->total);
     if (!task->of_data && digest_input_imitates_disk(HELPER_FIRST_FD, size, DIGEST_OF_DATA_SIZE))
-        return error_set(err, EINVAL,
-                         "the file isn't a disk image, but may have been crafted to pass for one. "
-                         "Check where it came from");
+        return error_set(
+            err, EINVAL,
+            "the file isn't a disk image and may be malicious. Check where it came from");
     if (gnutls_hash_init(&task->hash256, GNUTLS_DIG_SHA256) != 0 ||
         (task->kind != CHECKSUM_SHA256 &&
          gnutls_hash_init(&task->other_hash, is_sha1 ? GNUTLS_DIG_SHA1 : GNUTLS_DIG_SHA512) != 0))

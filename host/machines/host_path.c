@@ -377,8 +377,8 @@ static int host_path_check_private_from(const char *machine, void *opaque)
         !host_path_is_shared(check->path, &config))
         return 0;
     return error_set(check->err, EPERM,
-                     "refusing to use '%s' because it is in a folder shared with '%s'. That guest "
-                     "could replace it with a symlink. Use a different directory",
+                     "refusing to use '%s' because it is in a folder shared with machine '%s', "
+                     "whose guest could replace it with a symlink. Use a different directory",
                      check->path, machine);
 }
 
@@ -405,8 +405,8 @@ int host_path_check_config(const char *path, const struct machine_config *config
         return 0;
     return error_set(
         err, EPERM,
-        "refusing to load '%s' because it's in a shared folder, where a guest could edit it to "
-        "gain access to the host. Review the file, then move it out of the shared folder",
+        "refusing to load file '%s' because it's in a shared folder, where a guest could edit it "
+        "to gain access to the host. Review the file, then move it out of the shared folder",
         path);
 }
 

@@ -160,10 +160,11 @@ static int refuse_format(const struct disk_config *disk, enum image_format forma
                          "append ',format=raw' to attach it as is",
                          disk->path,
                          format == IMAGE_FORMAT_ARCHIVE ? "an archive" : "a metadata file");
-    return error_set(err, EINVAL,
-                     "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img "
-                     "convert -O raw`. If it really is raw, add ',format=raw' after its path",
-                     disk->path, image_format_name(format));
+    return error_set(
+        err, EINVAL,
+        "disk image '%s' must be raw or qcow2, not %s. Convert it with `qemu-img convert -O raw`. "
+        "If the format was misdetected, add ',format=raw' after its path",
+        disk->path, image_format_name(format));
 }
 
 // Even a disk in an unknown format must consist of whole sectors.

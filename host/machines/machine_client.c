@@ -77,8 +77,8 @@ int machine_client_refuse_absent(const struct runtime_dir *dir, const char *name
     if (runtime_dir_read_start_error(dir, name, why.message, sizeof(why.message)))
         return error_set(err, ENOENT, "'%s' is not running (start failed): %s", name, why.message);
     return error_set(err, ENOENT,
-                     "'%s' is not running, and there's no record that it has run since this host "
-                     "booted. To start it, run: ferry start %s",
+                     "machine '%s' is not running, and there's no record that it has run since "
+                     "this host booted. To start it, run: ferry start %s",
                      name, name);
 }
 

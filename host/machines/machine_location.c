@@ -111,19 +111,19 @@ int machine_location_admit(const struct machine_location *location, const char *
         return 0;
     if (state == LOCATION_SENDING)
         return error_set(err, EBUSY,
-                         "'%s' is migrating to %s. Wait for the migration to finish, or cancel it: "
-                         "ferry migrate %s --cancel",
+                         "machine '%s' is migrating to %s. Wait for the migration to finish, or "
+                         "cancel it: ferry migrate %s --cancel",
                          name, host, name);
     if (state == LOCATION_ARRIVING && location->has_process)
         return error_set(err, EBUSY,
-                         "'%s' is still migrating to this host. Wait for the migration to finish, "
-                         "or cancel it on the source",
+                         "machine '%s' is still migrating to this host. Wait for the migration to "
+                         "finish, or cancel it on the source",
                          name);
     if (state == LOCATION_ARRIVING)
         return error_set(
             err, EBUSY,
-            "'%s' has incomplete disks because its migration to this host didn't finish. Retry the "
-            "migration from the source, or remove this copy: ferry rm %s",
+            "machine '%s' has incomplete disks because its migration to this host didn't finish. "
+            "Retry the migration from the source, or remove this copy: ferry rm %s",
             name, name);
     if (need == NEED_NO_MIGRATION)
         return 0;

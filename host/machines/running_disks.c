@@ -337,11 +337,11 @@ int running_disks_check_same_files(const struct runtime_dir *dir, const char *na
         const struct disk_config *disk = &running->disks[i];
         if (!disk->read_only && running_disks_is_unlocked(disk) &&
             !running_disks_is_remounted(&files, disk->path))
-            return error_set(
-                err, ESTALE,
-                "'%s' was moved, replaced or deleted while in use. Put the original file back if "
-                "you still have it. Otherwise, stop the machine, and ferry will recover the file",
-                disk->path);
+            return error_set(err, ESTALE,
+                             "disk image '%s' was moved, replaced or deleted while in use. Put the "
+                             "original file back if you still have it. Otherwise, stop the "
+                             "machine, and ferry will recover the file",
+                             disk->path);
     }
     return 0;
 }

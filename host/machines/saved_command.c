@@ -131,9 +131,8 @@ int saved_command_read_for(const char *runtime_dir, const struct machine_config 
     if (r || !command->is_prepared || config->guest_program)
         return r;
     return error_set(err, ENOTSUP,
-                     "'%s' needs the guest agent to run its startup command. Skip the command with "
-                     "--no-command, or "
-                     "enable the agent: ferry set %s --agent auto",
+                     "machine '%s' needs the guest agent to run its startup command. Skip the "
+                     "command with --no-command, or enable the agent: ferry set %s --agent auto",
                      config->name, config->name);
 }
 

@@ -469,8 +469,8 @@ static int lock_record(int fd, const char *runtime_dir, const char *name, struct
     if (why.code)
         return error_set(err, EBUSY, "%s", why.message);
     return error_set(err, EBUSY,
-                     "another ferry process has locked '%s'. Try again later, or check whether the "
-                     "machine is running under a different --runtime-dir",
+                     "another ferry process has locked machine '%s'. Try again later, or check "
+                     "whether the machine is running under a different --runtime-dir",
                      name);
 }
 

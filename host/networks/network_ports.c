@@ -128,7 +128,7 @@ int network_ports_check(const struct network *network, const json_t *ports,
             network_is_same_host_name(other, nic->machine))
             return error_set(
                 err, EADDRINUSE,
-                "'%s' would have the same hostname as machine '%s'. Choose another name",
+                "machine '%s' would have the same hostname as machine '%s'. Choose another name",
                 nic->machine, other);
         if (wanted && wanted == subnet_parse_address(address) &&
             strcmp(json_field_text(port, "mac"), nic->mac) != 0)

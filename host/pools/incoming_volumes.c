@@ -29,10 +29,11 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     if (lstat(disk->path, &st) != 0 && errno == ENOENT) // at most its side files are left
         return INCOMING_NEW;
     if (found.status == DISK_EVIDENCE_CLAIMED && !uuid_equal(&found.machine, &expected.machine))
-        return error_set(err, EEXIST,
-                         "'%s' on the destination belongs to another machine. Choose a different "
-                         "host, or use `ferry disk ls` to check whether the file is still needed",
-                         basename(disk->path));
+        return error_set(
+            err, EEXIST,
+            "file '%s' on the destination belongs to another machine. Choose a different host, or "
+            "use `ferry disk ls` to check whether the file is still needed",
+            basename(disk->path));
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),
         .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};
@@ -47,7 +48,8 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
     const char *refusal = disk_rules_refuse_replacement(&facts);
     if (refusal) // keep these messages short, because the migration's record truncates them
         return error_set(
-            err, EEXIST, "'%s' already exists on the destination, and %s. Rename it and try again",
+            err, EEXIST,
+            "file '%s' already exists on the destination, and %s. Rename it and try again",
             basename(disk->path),
             facts.state == DISK_STATE_DETACHED ? "that file is a different disk" : refusal);
     if (facts.state == DISK_STATE_INCOMPLETE && facts.made_by_ferry && S_ISREG(st.st_mode))

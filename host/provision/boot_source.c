@@ -62,10 +62,10 @@ int boot_source_recognise(const char *text, const struct machine_config *config,
                          "run: ferry run FILE",
                          text);
     if (fd < 0 && errno == ENOENT)
-        return error_set(
-            err, ENOENT,
-            "file '%s' not found. To find an image, such as debian:12, run: ferry image search",
-            text);
+        return error_set(err, ENOENT,
+                         "file '%s' not found. If you meant an image (such as debian:12), look up "
+                         "its name with: ferry image search",
+                         text);
     if (fd < 0)
         return error_set_errno(err, errno, "cannot open '%s'", text);
     struct stat st;

@@ -145,8 +145,8 @@ static int disk_move_check(struct move *move, struct error *err)
     move->is_there = lstat(move->to, &st) == 0;
     if (move->is_there && !disk->is_missing && !inventory_is_same_file(move->to, disk->path))
         return error_set(err, EEXIST,
-                         "'%s' already exists. Choose another path. ferry only adopts an existing "
-                         "copy of a disk if the original ('%s') is missing",
+                         "'%s' already exists. An existing file can only be used if the original "
+                         "disk ('%s') is missing. Choose another path",
                          move->to, disk->path);
     if (!move->is_there && (lstat(disk->path, &st) != 0 || !S_ISREG(st.st_mode)))
         return error_set(err, EINVAL,

@@ -198,8 +198,8 @@ int machine_snapshot_restore(const struct machine_snapshot *request, json_t *not
     r = snapshot_restore_begin(&restore, &home, name, err);
     if (!r && is_running && restore.before.temporary)
         r = error_set(err, EINVAL,
-                      "'%s' is temporary (--rm), so restoring in place would delete the machine "
-                      "and its snapshots. Use --name to restore a copy",
+                      "machine '%s' is temporary (--rm), so restoring in place would delete the "
+                      "machine and its snapshots. Use --name to restore a copy",
                       machine);
     if (!r)
         r = machine_snapshot_check_deleted(request, &restore, err);

@@ -54,7 +54,7 @@ class Experiment:
         if request["overwrite"] or "plan" not in self.state:
             self.begin()
         elif changes := inputs.changes_since(self.state, plan):
-            raise UsageError(f"cannot resume the benchmark in '{directory}': {', '.join(changes)} changed. "
+            raise UsageError(f"cannot resume the benchmark in '{directory}': {', '.join(changes)} changed since the earlier runs. "
                              "Use a different --out, or pass --overwrite to start over")
         elif self.state["finished_runs"] >= request["runs"] and not self.is_new_report():
             raise UsageError(f"'{directory}' already contains a finished benchmark. "

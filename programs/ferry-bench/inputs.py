@@ -57,8 +57,8 @@ def refuse_compared_storage(plan):
     for position in range(max(map(len, kinds))):
         if len({each[position] for each in kinds if position < len(each)}) > 1:
             raise UsageError("cannot compare storage locations or formats for a writable disk, because every run uses a raw copy in "
-                             "ferry's data directory. To compare reads, append ',ro' to the --disk value. To compare writes, run one "
-                             "benchmark with FERRY_DATA_DIR set to each location, then use `ferry bench compare`")
+                             "ferry's data directory. To compare reads, append ',ro' to the --disk value. To compare writes, run a separate "
+                             "benchmark for each location (set with FERRY_DATA_DIR), then use `ferry bench compare`")
 
 
 def describe_disks(combination, machine):

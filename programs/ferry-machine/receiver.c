@@ -213,11 +213,11 @@ static int receiver_provide_boot_file(struct receiver *receiver, unsigned which,
         return -err->code;
     if (!is_unshared || access(path, F_OK) != 0 || machine_saving_is_same_image(image, path))
         return 0;
-    return error_set(
-        err, EXDEV,
-        "'%s' differs between the source and the destination. Replace or move the destination's "
-        "copy. If you updated the file on both hosts, restart the machine to load the new version",
-        path);
+    return error_set(err, EXDEV,
+                     "file '%s' differs between the source and the destination. Replace or move "
+                     "the destination's copy. If you updated the file on both hosts, restart the "
+                     "machine to load the new version",
+                     path);
 }
 
 // Provides the read-only files of a cluster machine before anything opens them. A cloud-init seed

@@ -112,8 +112,8 @@ static int commit_here(const struct runtime_dir *dir, const char *name, void *op
 static int commit_in_cluster(const char *name, void *opaque, struct error *err)
 {
     return error_set(err, ENOTSUP,
-                     "cannot commit cluster machine '%s'. Run `ferry disk export %s/disk0 FILE`, "
-                     "then `ferry image import FILE`",
+                     "cannot commit cluster machine '%s'. To create an image from it, run `ferry "
+                     "disk export %s/disk0 FILE`, then `ferry image import FILE`",
                      name, name);
 }
 

@@ -94,7 +94,7 @@ static int restart_fail_after_stop(const struct runtime_dir *dir, const char *na
 {
     if (runtime_dir_may_run(dir, name) || machine_client_has_migrated(dir, name, NULL))
         return -err->code;
-    return error_prefix(err, "'%s' stopped, but `ferry start %s` failed", name, name);
+    return error_prefix(err, "machine '%s' was stopped, but `ferry start %s` failed", name, name);
 }
 
 static void restart_warn_of_kill(const char *name, const char *how)

@@ -123,13 +123,13 @@ static int rm_refuse(const char *name, const struct inventory_disk *disk, struct
         return error_set(
             err, EPERM,
             "refusing to delete '%s' because it's the disk's most recent copy. Save it with `ferry "
-            "disk export`, or pass "
-            "--yes to delete it along with '%s'",
+            "disk export`, or pass --yes to delete it along with machine '%s'",
             disk->path, name);
-    return error_set(err, EPERM,
-                     "disk '%s' (state: %s) may contain data that isn't stored anywhere else. "
-                     "Check it with `ferry disk ls`, or pass --yes to delete it along with '%s'",
-                     disk->path, disk_state_names[disk->state], name);
+    return error_set(
+        err, EPERM,
+        "disk '%s' (state: %s) may contain data that isn't stored anywhere else. Check it with "
+        "`ferry disk ls`, or pass --yes to delete it along with machine '%s'",
+        disk->path, disk_state_names[disk->state], name);
 }
 
 // Says what will be deleted, and asks if necessary. The removal checks again, under its locks.
@@ -148,8 +148,8 @@ static int rm_confirm(const struct rm_options *o, const char *name, bool is_runn
         const struct inventory_disk *disk = &machine->disks[i];
         if (!o->yes && rm_is_out_of_reach(disk))
             return error_set(err, ENODEV,
-                             "storage '%s' isn't mounted. Mount it, or pass --yes to remove '%s' "
-                             "without deleting disk '%s'",
+                             "storage '%s' isn't mounted. Mount it, or pass --yes to remove "
+                             "machine '%s' without deleting disk '%s'",
                              disk->mount, name, disk->path);
         if (disk->is_forgotten || disk->is_missing)
             continue;

@@ -329,14 +329,14 @@ static int run_check_command(struct run_options *o, struct error *err)
     if (!o->command.arguments)
         return 0;
     if (!o->new_machine.from_image)
-        return error_set(
-            err, EINVAL,
-            "cannot run '%s' in the guest because running a command requires a cloud-init image. "
-            "You can create one from a disk with `ferry image import`%s",
-            o->command.arguments[0],
-            o->command.options.interactive
-                ? ". If you meant to load an initrd, use --initrd instead of -i"
-                : "");
+        return error_set(err, EINVAL,
+                         "'%s' was interpreted as a command to run in the guest, but that requires "
+                         "a cloud-init image. "
+                         "You can create one from a disk with `ferry image import`%s",
+                         o->command.arguments[0],
+                         o->command.options.interactive
+                             ? ". If you meant to load an initrd, use --initrd instead of -i"
+                             : "");
     if (!o->config.guest_program)
         return error_set(err, EINVAL,
                          "cannot run a command: ferry-guest is disabled by --agent off or by the "

@@ -580,8 +580,8 @@ static int set_refuse_deferred(const struct change *change, struct error *err)
     if (!json_array_size(deferred))
         return 0;
     return error_set(err, ENOTSUP,
-                     "this change (%s) requires a restart, but a machine started without --name "
-                     "can't be restarted because it has no saved configuration",
+                     "this change (%s) requires a restart, but this machine can't be restarted "
+                     "because it was started without --name and has no saved configuration",
                      output_text_of(json_array_get(deferred, 0), "change"));
 }
 

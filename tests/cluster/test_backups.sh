@@ -41,7 +41,7 @@ cp "$work/raw" "$work/near2/import.img"
 import() { quiet on 1 vm create "$1" --stopped --kernel "$guest" --append test=idle --memory 32M --disk "$2"; }
 require "a disk is imported" import new near:import.img,size="$(stat -c %s "$work/raw")"
 check "another host doesn't replace it with an empty one" refuses "not found on host 'h1'" on 1 set new --host h1
-check "another machine can't write to it" refuses "would corrupt a disk used by 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
+check "another machine can't write to it" refuses "would corrupt a disk used by machine 'new'" on 1 vm create dup --kernel "$guest" --disk near:import.img
 import late near:late.img,size=1M && truncate -s 1M "$work/near1/late.img" "$work/near2/late.img"
 check "a first start looks for disks that were copied later" refuses "found on both" on 1 start late
 quiet on 1 vm delete late --wait && rm "$work"/near?/late.img

@@ -109,7 +109,7 @@ truncate -s 1M "$work/all/base.img"
 create golden --disk all:base.img && stop golden
 require "a machine has an overlay" create thin --disk all:thin.img,base=all:base.img
 stop thin
-check "the base's former writer doesn't start" refuses "would corrupt a disk used by 'thin'" on 1 vm start golden
+check "the base's former writer doesn't start" refuses "would corrupt a disk used by machine 'thin'" on 1 vm start golden
 check "and no other machine gets the base" refuses "would corrupt" on 1 vm set reader --disk all:base.img
 check "even by its absolute path" refuses "would corrupt" on 1 vm set reader --disk "$work/all/base.img"
 quiet on 1 vm delete thin --wait

@@ -82,7 +82,7 @@ on 1 vm start --no-wait roams >"$work/output" 2>&1
 host_boot 2
 check "it continues with its own disk" await machine_is roams running
 invariant "where it was" works_on h2
-check "it doesn't migrate offline while it runs" refuses "requires 'roams' to be stopped" on 1 vm migrate roams --offline
+check "it doesn't migrate offline while it runs" refuses "requires machine 'roams' to be stopped" on 1 vm migrate roams --offline
 on 1 vm delete roams --wait >"$work/output" 2>&1
 has_no_copies() { [ "$(copies)" = 'near?/roams-????????' ]; }
 check "its deletion removes both copies" await has_no_copies

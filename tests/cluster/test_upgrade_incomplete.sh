@@ -5,7 +5,7 @@
 security=
 . tests/lib/hosts.sh
 . tests/lib/cluster_images.sh
-advice="with 0.3.0 to finish the copy"
+advice="with that version to finish the copy"
 
 mkdir "$work/pool"
 use_own_pool "$work/pool"

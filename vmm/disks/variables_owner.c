@@ -109,7 +109,7 @@ int variables_owner_admit(const char *path, const struct uuid *machine, struct e
         return 0;
     }
     const char *refusal = variables_owner_find_refusal(path, machine);
-    return refusal ? error_set(err, EEXIST, "'%s' already exists on the destination and %s",
+    return refusal ? error_set(err, EEXIST, "file '%s' already exists on the destination and %s",
                                basename(path), refusal)
                    : 0;
 }

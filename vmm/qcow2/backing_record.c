@@ -93,8 +93,8 @@ static int backing_compare(const struct qcow2_chain *chain, const struct backing
         return error_set(
             err, ESTALE,
             "disk '%s' isn't safe to use because its backing file '%s' has changed. Restore the "
-            "original backing file or accept the change. Accepting is safe only if the file was "
-            "merely recompressed, if the disk was committed, rebased or recreated, or if you plan "
+            "original backing file or accept the change. Accepting it is safe only if the file was "
+            "simply recompressed, if the disk was committed, rebased or recreated, or if you plan "
             "to overwrite the disk. To accept, run: ferry disk accept-backing %s",
             basename(chain->layers[0].path), chain->layers[i].path, chain->layers[0].path);
     if (use >= BACKING_UPDATE)

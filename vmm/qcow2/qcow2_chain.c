@@ -41,8 +41,7 @@ int qcow2_chain_lock_for_reading(int fd, const char *path, struct error *err)
         return 0;
     return error_set(
         err, EAGAIN,
-        "another process is writing to disk image '%s'. Stop that process or machine and try again",
-        path);
+        "another process or machine is writing to disk image '%s'. Stop it and try again", path);
 }
 
 // Afterwards QEMU's bytes claim everything, and allow nothing but `qemu-img info --force-share`.

@@ -127,8 +127,8 @@ static int survey_refuse_start(struct api_call *call, const char *name, const ch
         has_option |= strcmp(param->name, "use_room") == 0;
     return error_refuse(
         &call->err, "no-room", EBUSY,
-        "'%s' would use up the capacity reserved for failover: %s. Add capacity, or %s", name,
-        reason,
+        "machine '%s' would use up the capacity reserved for failover: %s. Add capacity, or %s",
+        name, reason,
         has_option ? "pass --use-room to override" : "run: ferry cluster set --keep-room off");
 }
 

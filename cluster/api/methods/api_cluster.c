@@ -659,9 +659,9 @@ static int refuse_removal_with(struct api_call *call, const struct machine_entry
                          entry->owner.migration.source, name, host, name);
     if (entry->owner.unbounded)
         return error_set(&call->err, EBUSY,
-                         "host '%s' may still be running '%s', because that machine doesn't stop "
-                         "automatically when its host is unreachable. If you're sure the "
-                         "machine has stopped, run: ferry vm declare-dead %s",
+                         "host '%s' may still be running machine '%s', because that machine "
+                         "doesn't stop automatically when its host is unreachable. If you're sure "
+                         "the machine has stopped, run: ferry vm declare-dead %s",
                          host, name, name);
     if (strcmp(entry->machine.host, host) == 0)
         return error_set(&call->err, EBUSY,

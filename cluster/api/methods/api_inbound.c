@@ -234,9 +234,10 @@ static int inbound_check_deleted(struct api_call *call, const char *uuid, struct
         return r;
     change_compare(change, RECORD_BACKUP, uuid, backup->mod);
     if (backup->deleted_epoch && strcmp(backup->deleted_tenant, call->caller->tenant) != 0)
-        r = error_refuse(&call->err, "exists", EEXIST,
-                         "the destination cluster still has backups of a deleted machine with the "
-                         "same UUID. Migrate a clone instead");
+        r = error_refuse(
+            &call->err, "exists", EEXIST,
+            "the destination cluster still has backups of a deleted machine with the same UUID. "
+            "Clone the machine to give it a new UUID, then migrate the clone");
     record_free(RECORD_BACKUP, &record.value);
     return r;
 }

@@ -78,8 +78,8 @@ int api_cluster_leave(struct api_call *call)
     struct host_lease *lease = call->api->lease;
     if (!lease)
         return error_set(&call->err, EAGAIN,
-                         "cannot leave the cluster. If this host is still starting, try again "
-                         "shortly. If it's a witness, run "
+                         "cannot leave the cluster because this host is either still starting or a "
+                         "witness. If it's starting, try again shortly. To remove a witness, run "
                          "this on another host: ferry cluster remove %s",
                          call->api->host);
     json_auto_t *answer = api_store_json(call, REQUEST_MEMBERS);

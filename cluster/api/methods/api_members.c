@@ -40,7 +40,7 @@ static int check_names(struct api_call *call, const char *what, const json_t *an
         if (strcmp(what, "remove") == 0)
             return error_set(&call->err, EBUSY, "'%s' is a client host, not a voter", name);
         return error_set(&call->err, EBUSY,
-                         "'%s' can't vote because it joined as a client. To make it a member, "
+                         "host '%s' can't vote because it joined as a client. To make it a member, "
                          "drain the host and stop ferryd on it. When the cluster reports the host "
                          "as dead, run `ferry cluster remove %s` from another host. Then empty the "
                          "removed host's data directory and join again with --role member",
@@ -131,7 +131,7 @@ int api_cluster_voter(struct api_call *call)
     if (voters % 2 == 0 || voters > MEMBER_VOTERS_AUTO)
         return error_set(&call->err, EINVAL,
                          "the cluster would have %u voters but must have 1, 3, 5 or 7. An even "
-                         "number adds no fault tolerance, so add or remove two at a time",
+                         "number adds no fault tolerance, so add or remove voters two at a time",
                          voters);
     if (alive <= voters / 2)
         return error_set(

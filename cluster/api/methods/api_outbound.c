@@ -61,8 +61,8 @@ int api_outbound_take_back(struct api_call *call, const struct machine_entry *en
     if (!json_is_true(json_object_get(call->params, "force")))
         return error_set(&call->err, EBUSY,
                          "cannot cancel the migration because cluster '%s' isn't responding and "
-                         "may already be running '%s'. Make sure the machine is deleted from that "
-                         "cluster, then retry with --cancel --force",
+                         "may already be running machine '%s'. Make sure the machine is deleted "
+                         "from that cluster, then retry with --cancel --force",
                          other, name);
     log_warning("reclaiming machine '%s' from '%s' at an operator's request", name, other);
     outbound_settle(entry, DECISION_TO_SOURCE, "an operator reclaimed the machine", change);

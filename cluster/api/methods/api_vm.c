@@ -510,8 +510,8 @@ static int api_vm_refuse_state(struct api_call *call, const struct machine_entry
     if (wanted || owner->stage != OWNER_NONE)
         return error_set(
             &call->err, EBUSY,
-            "--offline requires '%s' to be stopped. Omit the option, or run: ferry stop %s", name,
-            name);
+            "--offline requires machine '%s' to be stopped. Omit the option, or run: ferry stop %s",
+            name, name);
     if (!has_disks)
         return error_set(&call->err, EBUSY,
                          "'%s' has no local disks, so there is nothing to migrate", name);

@@ -114,11 +114,11 @@ int restic_blobs_store_copy(struct restic_blobs *blobs, struct restic_session *s
 static int blobs_refuse_pack(const struct restic_entry *pack, struct error *err)
 {
     char name[RESTIC_ID_TEXT_SIZE];
-    return error_set(err, EBADMSG,
-                     "file 'data/%s' is corrupt. Take a new backup to replace the file. If the "
-                     "storage is append-only, move the file out of the repository and run `restic "
-                     "rebuild-index` beforehand",
-                     restic_id_format(&pack->id, name));
+    return error_set(
+        err, EBADMSG,
+        "file 'data/%s' is corrupt. Take a new backup to replace the file (on append-only storage, "
+        "first move the file out of the repository and run `restic rebuild-index`)",
+        restic_id_format(&pack->id, name));
 }
 
 int restic_blobs_store(struct restic_blobs *blobs, struct restic_session *session, bool is_tree,

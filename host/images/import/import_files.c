@@ -172,8 +172,8 @@ static int import_files_verify(const struct import_files *files, const char *pat
     return r == -EBADMSG
                ? error_set(
                      err, EBADMSG,
-                     "'%s' doesn't match its checksum in the manifest. If you edited the file on "
-                     "purpose, remove the manifest (.mf). Otherwise, get a fresh copy",
+                     "file '%s' doesn't match its checksum in the manifest. If you edited the file "
+                     "on purpose, remove the manifest (.mf). Otherwise, get a fresh copy",
                      path)
                : r;
 }

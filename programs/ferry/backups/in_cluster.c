@@ -368,9 +368,8 @@ int backups_cluster_restore(const struct backup_options *o, struct error *err)
     backups_cluster_print_notes(result);
     daemon_name_of(cluster_access_is_tenant(&o->common) ? result : NULL, result, name);
     if (vm_await_first_start(&o->common, name, true, err))
-        return error_append(err,
-                            "The cluster will keep retrying, so stop or delete the machine before "
-                            "restoring another backup");
+        return error_append(err, "The cluster will keep retrying this restore. To restore a "
+                                 "different backup, stop or delete the machine first");
     json_t *summary = json_object_get(result, "backup"), *is_copy = json_object_get(result, "copy");
     json_object_update_new(summary, json_pack("{s:s, s:O}", "name", name, "copy", is_copy));
     snprintf(outcome, sizeof(outcome), "restored%s; '%s' is running",

@@ -226,7 +226,7 @@ static int cluster_shutdown_without_store(const struct common_options *common,
         return r;
     return error_set(
         err, EBUSY,
-        "not all guests shut down (%u remaining)%s. To see which ones remain, run: ferry ps",
+        "not all guests shut down (%u remaining)%s. To list the remaining guests, run: ferry ps",
         round.running + round.others, round.others ? ". Paused guests must be resumed first" : "");
 }
 

@@ -19,8 +19,8 @@ static int vm_follow_here(const struct common_options *common, const json_t *mac
         return r;
     r = runtime_dir_is_alive(&dir, uuid) == -ENOENT
             ? error_set(err, ESRCH,
-                        "'%s' hasn't started%s%s. For details, run: ferry vm explain %s", name,
-                        reason[0] ? ": " : "", reason, name)
+                        "machine '%s' hasn't started%s%s. For details, run: ferry vm explain %s",
+                        name, reason[0] ? ": " : "", reason, name)
             : here(&dir, uuid, opaque, err);
     runtime_dir_close(&dir);
     return r;

@@ -51,10 +51,12 @@ static int guest_boot_check_console(struct guest_boot *boot, const struct start_
     if (now < boot->prompt_ns + (boot->prompt_ns - boot->begin_ns) / 4 +
                   (has_cloud_init ? AFTER_CLOUD_INIT_S : AFTER_PROMPT_S) * NSEC_PER_SEC)
         return 0;
-    return error_set(err, ENOTSUP, "the guest agent (ferry-guest) didn't start: %s",
-                     has_cloud_init ? "check that the user data doesn't disable cloud-init vendor "
-                                      "data and that the kernel supports virtio_console and iso9660"
-                                    : "the image booted without cloud-init. Use a cloud image");
+    return error_set(
+        err, ENOTSUP, "the guest agent (ferry-guest) didn't start: %s",
+        has_cloud_init
+            ? "check that the user data doesn't disable cloud-init vendor "
+              "data and that the kernel supports virtio_console and iso9660"
+            : "the image booted without cloud-init, which installs the agent. Use a cloud image");
 }
 
 // Returns -EAGAIN if the guest is about to reboot.

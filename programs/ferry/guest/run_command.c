@@ -427,8 +427,8 @@ static int run_again_load(struct run_again *again, const char *runtime_dir, cons
         return r;
     if (!saved->is_prepared)
         return error_set(err, ENOENT,
-                         "cannot rerun the command in '%s': its initial setup (--setup, --in) "
-                         "never finished. To boot without the command, use --no-command",
+                         "cannot rerun the command in machine '%s': its initial setup (--setup, "
+                         "--in) never finished. To boot without the command, use --no-command",
                          name);
     again->command =
         (struct run_command){.arguments = (char **)saved->arguments,

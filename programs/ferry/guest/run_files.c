@@ -126,8 +126,8 @@ static int run_files_check_distinct(const struct run_files *files, unsigned inde
         run_file_parse(&other, options, inputs->texts[i]);
         if (strcmp(other.guest, file->guest) == 0 && strcmp(other.host, file->host) != 0)
             return error_set(err, EINVAL,
-                             "'%s' and '%s' would be copied to the same path in the guest. Rename "
-                             "one with --in PATH:GUESTPATH",
+                             "'%s' and '%s' would be copied to the same path in the guest. Give "
+                             "one a different destination with --in PATH:GUESTPATH",
                              file->host, other.host);
     }
     return 0;

@@ -159,7 +159,7 @@ check "a copy with other holes" imports "$work/copy" --name copy
 check "is the same image" [ "$(images)" = "$before" ]
 # These are the bytes that are hashed of another such disk: the offset 0, a piece of data, and the size.
 { head -c $((8 + 65536)) "$work/large" && printf '\0\0\0\0\1\0\0\0'; } >"$work/imitation"
-says "a small file with the digest of a large disk" 1 "*isn't a disk image*crafted*" imports "$work/imitation"
+says "a small file with the digest of a large disk" 1 "*isn't a disk image*may be malicious*" imports "$work/imitation"
 # A machine's record may name it by the checksum of all bytes. Without "force", a partial KVM refuses firmware.
 cat >"$work/description" <<END
 {"name": "m", "uuid": "6f1c2a10-5d3e-4b6a-9c77-0123456789ab", "force": true,

@@ -68,7 +68,7 @@ GNUTLS_SYSTEM_PRIORITY_FILE=$work/gnutls ferry run small --name slow --kernel "$
     >"$work/slow" 2>&1 7>&- &
 creation=$!
 check "a machine is being created" await is_state slow creating
-says "rm leaves it alone" 1 "*another*locked 'slow'*" ferry rm slow
+says "rm leaves it alone" 1 "*another*locked machine 'slow'*" ferry rm slow
 rm "$work/gnutls" && exec 7>&-
 if wait $creation; then ok "it is complete"; else not_ok "it is complete" "$(cat "$work/slow")"; fi
 check "it ends" ends slow

@@ -108,7 +108,7 @@ says "also for a snapshot" 1 "*truncated or replaced*" ferry snapshot thin mixed
 says "and a clone" 1 "*truncated or replaced*" ferry clone thin
 cp "$work/copy" "$work/c"
 check "the right file runs" ferry start thin
-says "an import respects the lock" 1 "*another process is writing*" sh -c "ferry start web && ferry image import $work/ssd"
+says "an import respects the lock" 1 "*another process or machine is writing*" sh -c "ferry start web && ferry image import $work/ssd"
 
 # ---- secrets ----
 RESTIC_PASSWORD=secret run quiet idle >/dev/null

@@ -90,5 +90,5 @@ says "and not if a migration's source has named it" 1 "$refused" ferry start sen
 mkdir "$work/race"
 check "each command has run while its files were exchanged with links" eval '/usr/bin/python3 tests/machine/disks/links.py "$GUEST" "$work/race" >"$work/touched"'
 says "none has read or changed a file outside" 1 "" grep -v ': untouched$' "$work/touched"
-says "a repository can't be in a shared folder" 1 "*folder shared with 'web'*" ferry backup own --to "$work/race/share/repository"
+says "a repository can't be in a shared folder" 1 "*folder shared with machine 'web'*" ferry backup own --to "$work/race/share/repository"
 finish

@@ -108,7 +108,7 @@ END
 
 # ---- QEMU comes first ----
 qemu-nbd --fork --pid-file qemu.pid --socket "$work/socket" -f qcow2 middle.qcow2
-says "ferry doesn't read a file that QEMU writes" 1 "*another process is writing*middle.qcow2*" ferry start web
+says "ferry doesn't read a file that QEMU writes" 1 "*another process or machine is writing*middle.qcow2*" ferry start web
 says "and doesn't write to it" 1 "*in use by*qemu-nbd*" elsewhere run two idle --disk middle.qcow2,backing=base.img
 kill "$(cat qemu.pid)"
 
@@ -141,7 +141,7 @@ rm second.qcow2
 says "and protects its backing file" 1 "*ferry disk rm web/web.qcow2*" ferry set plugged --disk base.img
 ferry disk rm web/web.qcow2 >/dev/null
 check "until the user gives the disk up" ferry set plugged --disk base.img
-says "a file that is being written can't become a backing file" 1 "*another process is writing*" ferry set web --disk "web.qcow2,$backing"
+says "a file that is being written can't become a backing file" 1 "*another process or machine is writing*" ferry set web --disk "web.qcow2,$backing"
 create old.qcow2 1M && create -b old.qcow2 -F qcow2 flat.qcow2
 require "a machine gets an overlay" ferry set web --disk flat.qcow2,backing=old.qcow2
 qemu-img rebase -b '' flat.qcow2

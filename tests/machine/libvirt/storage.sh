@@ -105,7 +105,7 @@ require "the original starts" virsh start web
 check "and so does the copy" virsh start copy
 says "a running disk takes no upload" 1 "*in use*" volume upload a.img "$work/data.bin"
 says "no other size" 1 "*in use*" volume resize a.img 9M
-says "and isn't cloned" 1 "*another process is writing*" volume clone a.img torn
+says "and isn't cloned" 1 "*another process or machine is writing*" volume clone a.img torn
 volume create-as plugged.img 1M >/dev/null
 check "a volume is plugged in" virsh attach-disk web "$pool/plugged.img" vdc
 says "and stays, although no description has it" 1 "*in use*" volume delete plugged.img

@@ -92,7 +92,7 @@ check "and its disk is as it should be" goes_on
 
 # ---- a stopped machine ----
 ferry kill web >/dev/null
-says "a machine that is just starting isn't copied" 1 "*another*locked 'web'*" flock "$own/migration" ferry snapshot web starting
+says "a machine that is just starting isn't copied" 1 "*another*locked machine 'web'*" flock "$own/migration" ferry snapshot web starting
 says "a stopped machine's disks" 0 "stopped" ferry snapshot web stopped
 cp "$work/disk.img" "$work/before"
 echo changed | dd of="$work/disk.img" conv=notrunc 2>/dev/null
