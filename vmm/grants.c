@@ -565,8 +565,8 @@ int grants_apply(const struct grants *grants, const struct machine_offer *offer,
         return r;
     if (missing.text[0] || missing.cut)
         return error_set(err, EACCES,
-                         "%s needs access to host files or networks. To grant access, rerun `ferry "
-                         "%s` with:%s%s",
+                         "%s uses files or networks that you haven't allowed it to access. To "
+                         "allow them, rerun `ferry %s` with:%s%s",
                          origin, command, missing.text, missing.cut ? " ..." : "");
     if (!config->kernel && !config->firmware)
         return error_set(err, EINVAL, "%s doesn't specify a kernel or firmware", origin);

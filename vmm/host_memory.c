@@ -204,11 +204,11 @@ static int host_memory_refuse(const struct memory_pool *pool, struct error *err)
     char available[32], size[32], margin[32];
     return error_set(
         err, ENOMEM,
-        "%s doesn't have enough free memory (%s of %s available, with a safety margin of %s). Free "
-        "up memory, or lower the margin with --ram-margin or " HOST_MEMORY_MARGIN,
-        pool->name, units_format_size((uint64_t)pool->available, available, sizeof(available)),
-        units_format_size((uint64_t)pool->size, size, sizeof(size)),
-        units_format_size((uint64_t)pool->margin, margin, sizeof(margin)));
+        "%s doesn't have enough free memory to keep its safety margin of %s (available: %s, total: "
+        "%s). Free up memory, or lower the margin with --ram-margin or " HOST_MEMORY_MARGIN,
+        pool->name, units_format_size((uint64_t)pool->margin, margin, sizeof(margin)),
+        units_format_size((uint64_t)pool->available, available, sizeof(available)),
+        units_format_size((uint64_t)pool->size, size, sizeof(size)));
 }
 
 int host_memory_check(const struct host_tuning *tuning, uint64_t bytes, const char *who_needs,

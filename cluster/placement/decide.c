@@ -507,9 +507,8 @@ char *placement_summary(const struct placement_decision *d, char *out, size_t si
     char why[PLACEMENT_REASON_SIZE] = "";
     for (unsigned i = PLACEMENT_UNHEALTHY; i < PLACEMENT_REASONS; i++) {
         const bool is_one = d->rejected[i] == 1;
-        const char *noun = is_one ? "host " : "hosts ";
         if (d->rejected[i])
-            text_list_add(why, sizeof(why), ", ", "%u %s%s", d->rejected[i], why[0] ? "" : noun,
+            text_list_add(why, sizeof(why), "; ", "%u host%s %s", d->rejected[i], is_one ? "" : "s",
                           is_one && reasons[i].of_one ? reasons[i].of_one : reasons[i].of_many);
     }
     if (d->host)

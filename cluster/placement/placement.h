@@ -229,7 +229,7 @@ typedef void placement_violation_visitor(void *opaque, const char *name, const c
                                          const char *object);
 void placement_visit_violations(struct placement *placement, const char *only,
                                 placement_violation_visitor *visit, void *opaque);
-// Writes a summary such as "no host is eligible: 3 hosts are draining, 5 are short of memory".
+// Writes a summary such as "no host is eligible: 3 hosts are draining".
 // Returns `out`.
 char *placement_summary(const struct placement_decision *decision, char *out, size_t size);
 

@@ -442,8 +442,10 @@ int backup_route_explain(const struct backup_route *route, struct error *err)
         route->rclone && cause.code == EIO
             ? programs_cut_line(programs_read_log(route->rclone_log, "", log), "ERROR : ")
             : NULL;
-    error_set(err, cause.code, "cannot access repository '%s': %s", route->target->location,
-              cause.message);
+    error_set(err, cause.code,
+              cause.code == EBADMSG ? "repository '%s' is damaged: %s"
+                                    : "cannot access repository '%s': %s",
+              route->target->location, cause.message);
     if (line && strstr(line, DEAD_PROXY))
         return error_set(err, cause.code, "%s: " REDIRECTED, err->message);
     return line ? error_append(err, "rclone reported \"%s\"", line) : -cause.code;
@@ -498,7 +500,7 @@ static int restic_explain_failure(const char *command, int status, int log, cons
             "restic %s was killed, possibly because the host ran out of memory. Check dmesg",
             command);
     const char *reason = programs_cut_line(text, "Fatal: ");
-    return error_set(err, EIO, "restic %s failed with \"%s\"", command,
+    return error_set(err, EIO, "`restic %s` reported: %s", command,
                      reason  ? reason
                      : *text ? programs_cut_line(text, "")
                              : "unknown error");

@@ -7,8 +7,9 @@
 #include "vmm/qcow2/qcow2_chain.h"
 
 #define WOULD_DESTROY(WHAT)                                                                        \
-    "writing to '%s' would corrupt " WHAT " '%s', which uses it as a backing file. Attach the "    \
-    "file read-only with ',ro', use a copy, or "
+    "writing to '%s' would corrupt " WHAT                                                          \
+    " '%s', which uses it as a backing file. Use a copy, or append ',ro' to the path to attach "   \
+    "it read-only. Alternatively, "
 
 bool inventory_needs_base(const char *path, const char *base)
 {

@@ -251,11 +251,10 @@ static int await_removal(struct control_client *client, const char *id, uint64_t
                     ? -ETIMEDOUT
                     : control_client_next_event(client, clock_poll_ms(limit - now), &event, err);
         if (r == -ETIMEDOUT)
-            return error_set(
-                err, ETIMEDOUT,
-                "the guest hasn't released '%s', perhaps because the guest is paused or busy, or "
-                "doesn't support PCI hotplug. Use --force to unplug the device now",
-                id);
+            return error_set(err, ETIMEDOUT,
+                             "the guest hasn't released '%s'. Check that the guest is responsive "
+                             "and supports PCI hotplug, or pass --force to unplug the device now",
+                             id);
         const char *name = json_string_value(json_object_get(event, "event"));
         const json_t *data = json_object_get(event, "data");
         const char *which = json_string_value(json_object_get(data, "id"));

@@ -10,7 +10,7 @@
 #define DEVICE_REMOVE_NS (30 * NSEC_PER_SEC)
 // Extends the error of a removal that was saved. Takes the device's ID and the machine's name.
 #define DEVICE_REMOVAL_PENDING                                                                     \
-    "Device %s will be removed when the guest releases it or machine '%s' restarts"
+    "Meanwhile, %s stays attached until it's released or until '%s' restarts"
 
 // Resolves the paths of new devices, with the folders that the machine shares (host_path.h).
 // With `keeps_text`, their links are only recorded. Returns 0 or -errno with a message.

@@ -332,7 +332,7 @@ static int host_path_check_neighbour(const char *machine, void *opaque)
         return 0;
     if (host_path_check_sockets_from(check->config, &other, check->err) != 0 ||
         host_path_check_sockets_from(&other, check->config, check->err) != 0)
-        return error_prefix(check->err, "conflict with machine '%s'", machine);
+        return error_prefix(check->err, "cannot run alongside machine '%s'", machine);
     return 0;
 }
 

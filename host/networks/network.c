@@ -164,10 +164,10 @@ static int read_network(const char *name, struct network *network, char director
         return r;
     snprintf(path, sizeof(path), "%s/description.json", directory);
     if (access(path, F_OK) != 0 && errno == ENOENT)
-        return error_set(
-            err, ENOENT,
-            "network '%s' not found (see `ferry net ls`). To create it, run: ferry net create %s",
-            name, name);
+        return error_set(err, ENOENT,
+                         "network '%s' not found (see `ferry net ls`). If you need to create it, "
+                         "run: ferry net create %s",
+                         name, name);
     json_auto_t *object = json_load_file(path, 0, &fault);
     snprintf(network->name, sizeof(network->name), "%s", name);
     r = object ? from_json(network, object, err) : error_set(err, EINVAL, "%s", fault.text);

@@ -187,12 +187,12 @@ static int send_offer(struct sender *s, const struct snapshot_source *source, co
                 : error_set(&s->link.err, ENOMEM, "out of memory");
 }
 
-// The advice comes first, because a cluster keeps only the beginning of a long message.
 static int send_advise_removal(struct sender *s, const char *name)
 {
-    return error_prefix(&s->link.err,
-                        "snapshot '%s' must be repaired or removed (`ferry snapshot rm %s %s`)",
-                        name, s->home->config ? "MACHINE" : s->home->machine, name);
+    error_prefix(&s->link.err, "cannot send snapshot '%s'", name);
+    return error_append(&s->link.err,
+                        "Repair the snapshot, or remove it with `ferry snapshot rm %s %s`",
+                        s->home->config ? "MACHINE" : s->home->machine, name);
 }
 
 // `entry` comes from snapshot_list().

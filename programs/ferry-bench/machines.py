@@ -95,7 +95,7 @@ class Machines:
     def boot(self, name, image, combination, inputs):
         """Returns the path of the image's disk. The user sees cloud-init's warnings, and the console of a boot that fails."""
         self.call("run", f"--name={name}", "--detach", "--no-wait", *combination["machine_options"], image)
-        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what=f"booting {label_of(combination)}", shows_errors=True)
+        self.call("wait", "--ready", "--timeout", BOOT_TIMEOUT, name, what=f"the boot check for '{label_of(combination)}'", shows_errors=True)
         user = [word for word in combination["environment"] if word.startswith("--user=")]
         for option, _, directory in (word.partition("=") for word in combination["environment"]):
             if option == "--workdir":

@@ -193,8 +193,8 @@ static int clone_end_job(struct clone_batch *b, struct error *err)
     }
     close(job->pipe);
     program_wait(job->process, NULL);
-    return outcome->err.code ? error_set(err, outcome->err.code, "%s (while creating '%s')",
-                                         outcome->err.message, job->name)
+    return outcome->err.code ? error_set(err, outcome->err.code, "cannot create '%s': %s",
+                                         job->name, outcome->err.message)
                              : 0;
 }
 
@@ -230,7 +230,7 @@ static int clone_make_all(struct clone_batch *b, unsigned count, struct error *e
     for (unsigned i = 0; r && i < b->begun; i++)
         if (b->jobs[i].outcome.owns_name)
             clone_undo(b, b->jobs[i].name);
-    return r ? error_prefix(err, "no clones were created") : 0;
+    return r ? error_append(err, "No clones were created") : 0;
 }
 
 static void clone_report(const struct clone_batch *b)

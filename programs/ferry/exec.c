@@ -255,7 +255,7 @@ static int exec_by_program(const struct subcommand *command, struct exec_options
     if (!r)
         r = guest_access_open(&access, &o->common, name, &err);
     if (r == -ENOTSUP)
-        error_prefix(&err, "only --interactive and --timeout are supported");
+        error_append(&err, "Without the agent, only --interactive and --timeout are supported");
     if (!r)
         r = guest_access_confine(&o->common, o->command.report ? CALLS_FILES : 0, &err);
     if (!r) {

@@ -45,7 +45,7 @@ check "it gets another one" quiet on 1 set plugged --disk data:2M
 check "which a snapshot finds" quiet on 1 snapshot plugged both
 lacks_disk1() { ! on 1 info plugged | grep ^disk1; }
 quiet on 1 pause plugged
-check "a paused guest doesn't release a disk" refuses "disk1 will be removed.*releases" on 1 set plugged --remove disk1 --timeout 100ms
+check "a paused guest doesn't release a disk" refuses "disk1 stays attached until.*released" on 1 set plugged --remove disk1 --timeout 100ms
 quiet on 1 resume plugged
 check "but does so later" await lacks_disk1
 check "that doesn't prevent a restart" test "$(on 1 cluster api vm.check_restart name=plugged --format json | jq .obstacle)" = '""'

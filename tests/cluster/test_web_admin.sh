@@ -43,7 +43,7 @@ check "a file that the host doesn't offer is refused" gives '.status >= 400' ope
     "{\"disk\": {\"path\": \"$work/secret\", \"read_only\": true}}"
 check "and isn't left for the next start" gives '.next == null' viewer 2 machines/web
 check "a disk and a card at once are refused" gives '.status == 400' operator 2 machines/web/devices '{"disk": {}, "net": {}}'
-check "the test guest releases no disk" gives '.detail | test("disk0 will be removed")' operator 2 machines/web/remove-device \
+check "the test guest releases no disk" gives '.detail | test("disk0 stays attached until")' operator 2 machines/web/remove-device \
     '{"id": "disk0", "timeout_ns": 1000000}'
 check "a second try with force removes it" gives '. == {}' operator 2 machines/web/remove-device '{"id": "disk0", "force": true}'
 check "also from its record" gives '(.description.disks | length) == 0 and .next == null' viewer 2 machines/web

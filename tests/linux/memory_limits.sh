@@ -28,7 +28,7 @@ in_group receive b
 at a ferry migrate one "$place" >"$work/one" 2>&1 &
 first=$!
 in_group receive b
-says "they arrive together, and are refused" 1 "*cgroup*enough free memory * of 128 MiB available*" \
+says "they arrive together, and are refused" 1 "*cgroup*enough free memory *total: 128 MiB*" \
     at a ferry migrate two "$place"
 wait $first
 check "both" grep "enough free memory" "$work/one"

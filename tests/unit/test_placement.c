@@ -137,8 +137,8 @@ START_TEST(test_filters)
     ck_assert_ptr_null(d.host);
     placement_summary(&d, text, sizeof(text));
     ck_assert_ptr_nonnull(strstr(text, "no host is eligible: "));
-    ck_assert_ptr_nonnull(strstr(text, "1 is missing a label"));
-    ck_assert_ptr_nonnull(strstr(text, "1 is draining"));
+    ck_assert_ptr_nonnull(strstr(text, "1 host is missing a label"));
+    ck_assert_ptr_nonnull(strstr(text, "1 host is draining"));
 }
 END_TEST
 
@@ -351,7 +351,7 @@ START_TEST(test_evacuation_says_why_it_stops)
     ck_assert_int_eq(placement_decide(p, "z", &d), 0);
     ck_assert_ptr_null(d.host);
     ck_assert_ptr_nonnull(
-        strstr(placement_summary(&d, text, sizeof(text)), "1 has too few CPUs"));
+        strstr(placement_summary(&d, text, sizeof(text)), "1 host has too few CPUs"));
 }
 END_TEST
 

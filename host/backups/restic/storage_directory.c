@@ -119,7 +119,8 @@ static int directory_load(struct restic_storage *storage, const char *folder,
            : directory_enter(storage->directory, ".", false);
     int r = dir < 0 ? dir : directory_read(dir, id ? name : folder, range, out);
     if (r == -EBADMSG)
-        return error_set(err, EBADMSG, "file '%s%s%s' is corrupt (wrong size or file type)", folder,
+        return error_set(err, EBADMSG,
+                         "file '%s%s%s' is corrupt (wrong size, or not a regular file)", folder,
                          id ? "/" : "", name);
     return r ? error_set_errno(err, -r, "cannot read %s%s%s", folder, id ? "/" : "", name) : 0;
 }

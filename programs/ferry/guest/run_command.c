@@ -98,7 +98,7 @@ static bool run_flush_disks(struct guest_client *client)
     struct guest_channel *session;
     if (guest_freeze(client, FLUSH_MS, &session, &err) == 0)
         return true;
-    error_prefix(&err, "recent guest writes may have been lost");
+    error_append(&err, "Recent guest writes may have been lost");
     command_fail(&command_run, &err);
     return false;
 }

@@ -34,8 +34,8 @@ attack() {
     chmod +x "$work/bin/$1"
     PATH=$work/bin:$PATH AWS_ACCESS_KEY_ID=a AWS_SECRET_ACCESS_KEY=b ferry backup prune --from "$2"
 }
-restic_cannot() { says "restic can't $1" 1 '*"refused"' attack restic "$repository" "$2"; }
-says "restic can write to the repository" 1 '*"done"' attack restic "$repository" 'open("new", "w")'
+restic_cannot() { says "restic can't $1" 1 '*reported: refused' attack restic "$repository" "$2"; }
+says "restic can write to the repository" 1 '*reported: done' attack restic "$repository" 'open("new", "w")'
 restic_cannot "read other files" "open('$work/marker')"
 restic_cannot "change them" "os.chmod('$work/marker', 0o400)"
 ln -s config "$repository/link"
@@ -45,7 +45,7 @@ restic_cannot "make a program for others" 'os.chmod("new", 0o4755)'
 restic_cannot "use the network" 'socket.socket()'
 restic_cannot "start processes" 'os.fork()'
 restic_cannot "take much memory for a small repository" 'mmap.mmap(-1, 1500 << 20, mmap.MAP_PRIVATE)'
-says "it gets more for the blobs that ferry has verified" 1 '*"done"' attack restic "$repository" \
+says "it gets more for the blobs that ferry has verified" 1 '*reported: done' attack restic "$repository" \
     'resource.getrlimit(resource.RLIMIT_DATA)[1] > 1 << 30 or sys.exit("fatal error: runtime: out of memory")'
 s3=s3:http://127.0.0.1:8000/bucket
 says "rclone can use the network" 1 '*"done"' attack rclone $s3 'socket.socket()'

@@ -69,7 +69,7 @@ check "a changed template isn't used" ferry clone web/ready --name t3
 check "but replaced" not test -e "$state"
 remove t3 >/dev/null 2>&1
 mkdir "$work/vsock.x-2"
-says "if one clone fails" 1 "*no clones were created*'x-2'*" ferry clone web/ready --name x -n 3
+says "if one clone fails" 1 "*'x-2'*No clones were created*" ferry clone web/ready --name x -n 3
 says "none is left" 0 web sh -c 'ferry ps -a --format json | jq -r ".[].name"'
 ferry snapshot rm web ready --wait >/dev/null
 says "the template goes with the snapshot" 0 0 templates length

@@ -55,7 +55,7 @@ require "but a former folder may have a socket" $idle --name peer --net socket=l
 for copy in "peer:* dist" "peer:in* ." ". peer:/tmp"; do
     says "scp gets no link of an earlier guest: $copy" 1 "*scp*symbolic link in a shared folder*" timeout 20 ferry cp $copy
 done
-says "a folder with a socket can't be shared" 125 "*conflict*'peer': *socket*inside a shared folder*" $once true
+says "a folder with a socket can't be shared" 125 "*alongside machine 'peer': *socket*inside a shared folder*" $once true
 ferry rm --force peer >/dev/null
 
 truncate -s 1M data.img
@@ -77,10 +77,10 @@ echo {} >description
 says "its guest can't choose the description of another machine" 2 "*guest*could edit it*" ferry run --config description
 says "a screen's socket follows no link" 1 "*symbolic link in a shared folder*" ferry screen web --socket dist/socket
 says "and isn't where the guest could make one" 1 "*socket*inside a shared folder*" ferry screen web --socket socket
-says "nor is that of another machine" 1 "*conflict with machine '*': *socket*" $idle --net socket=socket
+says "nor is that of another machine" 1 "*alongside machine '*': *socket*" $idle --net socket=socket
 require "a machine has no folder" $idle --name peer
 says "scp stays out of another machine's folder" 1 "*overlaps a shared folder*" timeout 20 ferry cp 'peer:*.log' .
-says "nor is a new card's socket there" 1 "*conflict with machine '*': *socket*" ferry set peer --net socket=socket
+says "nor is a new card's socket there" 1 "*alongside machine '*': *socket*" ferry set peer --net socket=socket
 ferry rm --force peer >/dev/null
 mkdir late
 says "nor write through one" 125 "*symbolic link in a shared folder*" \

@@ -20,7 +20,7 @@ says "an option after a one-word command gets a note" 2 "*-L was treated as a fe
 says "and a broken filter" 2 "*--metric n*" bench --metric 'n=.[' -- true
 says "a failed set-up says why" 125 "*--setup failed with status 3 and printed \"no luck\"*" bench --out one --setup 'echo no luck; exit 3' -- true
 says "--user applies to the commands" 125 "*user 'anna' doesn't exist*" bench --out one --user anna -- true
-says "a failed boot shows the console" 125 "*start boot=*unknown result=fail*boot*cpus=1 failed*" \
+says "a failed boot shows the console" 125 "*start boot=*unknown result=fail*boot*'cpus=1' failed*" \
     ferry bench tiny --kernel "$root/$GUEST" --append test=none --memory 32M --disk-size 1M --net none --out one -L cpus 1,2 -- true
 check "failures leave nothing" is_clean
 

@@ -10,7 +10,7 @@ has_line() { grep -q "$3" "$work/$1/$2/console.log"; }
 logs() { grep -q "$3" "$work/$1/$2/log"; }
 maps_file() { grep -q "$3" "/proc/$(pid_of "$1" "$2")/maps"; }
 score() { cat "/proc/$1/oom_score_adj"; }
-short="*enough free memory*available*margin of 60 TiB*--ram-margin*"
+short="*enough free memory*margin of 60 TiB*available*--ram-margin*"
 
 # ---- the margin ----
 require "a machine" at a run web "pattern size=48M rate=50 check=1" --memory 512M --net user
