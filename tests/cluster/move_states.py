@@ -186,9 +186,11 @@ class Move:
         for host in itertools.cycle((self.third, self.source)):
             try:
                 return self.hosts.call(host, method, timeout=2, name=self.name, **params)
-            except HostError:
+            except HostError as error:
                 if self.has_come():
                     break
+                if f"'h{self.target}' is dead" in str(error):  # provoke() stopped it, and its lease expired before the request
+                    self.hosts.signal_ferryd(self.target, signal.SIGCONT)
                 if time.monotonic() > end:
                     raise
             time.sleep(0.05)
