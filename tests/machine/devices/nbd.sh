@@ -71,7 +71,7 @@ inserted() { ferry logs plugged | grep -q "hotplug inserted"; }
 check "which works" await inserted
 check "and is taken away" ferry set plugged --remove disk0
 end_server
-socat "UNIX-LISTEN:$work/silent,fork" SYSTEM:'cat >/dev/null' &
+socat "UNIX-LISTEN:$work/silent,fork" SYSTEM:"cat >$work/connected" &
 helpers="$helpers $!"
 await [ -S "$work/silent" ]
 says "a silent server isn't waited for for ever" 1 "*no response from the server*" \
@@ -79,8 +79,10 @@ says "a silent server isn't waited for for ever" 1 "*no response from the server
 without() { ferry info plugged --format json | jq -e '[.devices[] | select(.disk)] == []'; }
 check "nothing of it is left" without
 # The machine's end doesn't wait for it either.
+rm "$work/connected"
 ferry set plugged --disk "nbd+unix:///?socket=$work/silent" >"$work/said" 2>&1 &
 adds=$!
+await [ -e "$work/connected" ]
 check "a machine that waits for one can be ended" ferry kill plugged
 wait $adds
 check "of which the command hears" [ $? = 1 ]
