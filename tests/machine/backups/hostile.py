@@ -47,8 +47,11 @@ def says(what, status, pattern, command):
 
 
 def files(folder):
-    """The smallest first."""
-    return sorted((path for path in (REPOSITORY / folder).rglob("*") if path.is_file()), key=lambda path: path.stat().st_size)
+    return sorted(path for path in (REPOSITORY / folder).rglob("*") if path.is_file())
+
+
+def largest_pack():
+    return max(files("data"), key=lambda path: path.stat().st_size)
 
 
 def reset():
@@ -71,13 +74,13 @@ def damage_each_file():
             path.unlink(missing_ok=True)
             path.write_bytes(data)
     says("and succeeds without damage", 0, "is intact", VERIFY)
-    os.truncate(files("data")[-1], 1 << 20)
+    os.truncate(largest_pack(), 1 << 20)
     says("a restore fails, too", 1, "corrupt|truncated", "backup restore web --name copy")
     check("and leaves no machine", not Path("run/.machines/copy").exists())
 
 
 def back_up_after_damage():
-    pack = files("data")[-1]
+    pack = largest_pack()
     os.truncate(pack, 1 << 20)
     says("a backup doesn't build on a pack that is cut off", 0, "needs repair.*truncated", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
@@ -92,7 +95,7 @@ def back_up_after_damage():
 
 def back_up_after_losses():
     says("a second backup", 0, "0 B read", BACKUP)
-    files("data")[-1].unlink()
+    largest_pack().unlink()
     says("a backup doesn't build on a lost pack", 0, "needs repair.*previous backup are missing", BACKUP)
     says("so it is intact", 0, "is intact", VERIFY)
     for folder in "index", "snapshots":
