@@ -1,75 +1,133 @@
-"""What benchmark cases are made of: cases, processes and their memory.
+"""The building blocks of a benchmark: cases, metrics, and the processes that they measure.
 
-Rounds, statistics and plots are in programs/ferry-bench/measuring/, which importing this module makes available.
+Importing this module also makes programs/ferry-bench/measuring/ (rounds, statistics and plots) and tests/lib/ importable.
 """
 
+import contextlib
+import dataclasses
 import os
 import re
-import resource  # not used by name: os.wait4 imports it, and the lab has only what is loaded beforehand
+import resource  # os.wait4 imports it lazily, and the lab only receives the modules that are already loaded
 import select
 import signal
 import subprocess
 import sys
 import time
+import traceback
 
 ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
-sys.path.append(os.path.join(ROOT, "programs/ferry-bench"))
+sys.path += [os.path.join(ROOT, "programs/ferry-bench"), os.path.join(ROOT, "tests/lib")]
 
+import stand_in
 from measuring.rounds import interleave
 
 BUILD = os.environ.get("FERRY_BUILD", os.path.join(ROOT, "build"))
 FERRY = os.path.join(BUILD, "ferry")
 GUEST = os.path.join(BUILD, "guest/testguest-pvh.elf")
-LIMIT = 60  # seconds of silence from a guest after which it has failed
+LIMIT = 60  # seconds without output after which a guest has failed
+QUICK = bool(os.environ.get("BENCH_QUICK"))  # set by `run --quick`
+CONTROL = "control"  # the name under which a case's first subject is measured a second time
+
+# What a case needs to run its guests. If this host can't provide that, the case runs in the lab.
+NO_GUEST = "none"
+ANY_GUEST = "any"  # the guest's speed doesn't matter, so without KVM, ferry uses the stand-in and QEMU uses TCG
+KVM = "kvm"
+FULL_KVM = "full"  # a KVM that can run a stock kernel
+
+
+def sized(full, quick):
+    """Picks a size or duration. A quick run only checks that the case works, so it uses the small one."""
+    return quick if QUICK else full
 
 
 class Unavailable(Exception):
-    """A case or subject that can't run here, with the reason."""
+    """A case or subject can't run on this host. The message says why."""
 
 
+@dataclasses.dataclass
 class Metric:
-    """`goal` is the most that ferry may have: a number, or (factor, subject) of what that subject has. With
-    `at_least`, the least."""
+    """`goal` is ferry's upper limit, or its lower limit with `at_least`. It's either a number or (factor, subject).
+    The subject can be a pattern such as "qemu*", which selects the best of the matching subjects."""
 
-    def __init__(self, name, unit, goal=None, at_least=False):
-        self.name, self.unit, self.goal, self.at_least = name, unit, goal, at_least
+    name: str
+    unit: str
+    goal: object = None
+    at_least: bool = False
 
 
+@dataclasses.dataclass
 class Case:
-    """One comparison. `subjects` maps a name to a function that measures once and returns {metric name: number}.
-    `needs_ring0`: KVM must run a guest's kernel natively, or the case is one for the lab. `lab_options` makes the options
-    of scripts/lab that the case needs there; its argument is a folder for files."""
+    """One comparison. `subjects` maps each name to a function that measures once and returns {metric name: number}.
 
-    def __init__(self, name, title, metrics, subjects, needs_kvm=True, needs_ring0=False, rounds=None, begin=None,
-                 end=None, lab_options=None):
-        self.name, self.title, self.metrics, self.subjects = name, title, metrics, subjects
-        self.needs_ring0, self.lab_options = needs_ring0, lab_options
-        self.needs_kvm, self.rounds, self.begin, self.end = needs_kvm, rounds, begin, end
+    Every subject is compared with the first one, except that "qemu, VARIANT" is compared with "ferry, VARIANT".
+    `begin` and `end` run once, and `end` also runs if `begin` failed halfway. `lab_options` takes a scratch directory and
+    returns additional options for scripts/lab."""
 
-    def run(self, rounds, say):
-        """The first round only warms up: file caches, and the loads of programs."""
-        values, missing = {name: [] for name in self.subjects}, {}
-        rounds = min(self.rounds or rounds, rounds)
-        if self.begin:
-            self.begin()
-        try:
-            for number, name in interleave(self.subjects, rounds + 1 if rounds > 1 else 1):
-                if name in missing:
-                    continue
-                try:
-                    measured = self.subjects[name]()
-                except Unavailable as why:
-                    missing[name] = f"left out: {why}"
-                except (RuntimeError, OSError, subprocess.SubprocessError) as why:
-                    missing[name] = f"FAILED: {why}"
-                if name in missing:
-                    say(f"{self.name}: {name} {missing[name]}")
-                elif number or rounds == 1:
-                    values[name].append(measured)
-        finally:
-            if self.end:
-                self.end()
-        return {"case": self.name, "title": self.title, "rounds": rounds, "values": values, "missing": missing}
+    name: str
+    title: str
+    metrics: list
+    subjects: dict
+    guest: str = KVM
+    rounds: int = 9
+    begin: object = None
+    end: object = None
+    lab_options: object = None
+
+    def empty_result(self):
+        return {"case": self.name, "title": self.title, "units": {metric.name: metric.unit for metric in self.metrics},
+                "values": {name: [] for name in [*self.subjects, CONTROL]}, "skipped": {}, "failed": {}}
+
+    def run(self, rounds=None):
+        """Measures the subjects and the control in turns, after a warm-up round. A quick run has only the warm-up round."""
+        subjects = {**self.subjects, CONTROL: next(iter(self.subjects.values()))}
+        result = self.empty_result()
+
+        def measure(name, keep):
+            if name in result["skipped"] or name in result["failed"]:
+                return
+            with recording_errors(result, name):
+                measured = subjects[name]()
+                if keep:
+                    result["values"][name].append(measured)
+
+        with environment(stand_in.environment() if self.guest == ANY_GUEST else {}):
+            try:
+                with recording_errors(result, "setup"):
+                    if self.begin:
+                        self.begin()
+                    for name in self.subjects:
+                        measure(name, keep=QUICK)
+                    for _, name in interleave(subjects, sized(rounds or self.rounds, 0)):
+                        measure(name, keep=True)
+            finally:
+                with recording_errors(result, "cleanup"):
+                    if self.end:
+                        self.end()
+        return result
+
+
+@contextlib.contextmanager
+def recording_errors(result, name):
+    """Records an exception in the result, so that one broken subject doesn't discard hours of other measurements."""
+    try:
+        yield
+    except Unavailable as error:
+        result["skipped"][name] = str(error)
+    except Exception as error:  # pylint: disable=broad-exception-caught
+        traceback.print_exc()
+        result["failed"][name] = str(error) or repr(error)
+
+
+@contextlib.contextmanager
+def environment(variables):
+    """Sets environment variables, and restores the whole environment afterward."""
+    saved = dict(os.environ)
+    os.environ.update(variables)
+    try:
+        yield
+    finally:
+        os.environ.clear()
+        os.environ.update(saved)
 
 
 # ---- processes ----

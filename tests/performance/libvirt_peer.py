@@ -70,7 +70,7 @@ class Daemons:
     """One on each of the two hosts; `tls`: with the certificates in the hosts' folder."""
 
     def __init__(self, hosts, tls=False):
-        if not peers.QEMU or not shutil.which("libvirtd"):
+        if not shutil.which("libvirtd"):
             raise Unavailable("libvirtd or QEMU is not installed (scripts/setup bench)")
         if not os.path.exists(CLIENT):
             raise Unavailable("libvirt_machine is not built (needs libvirt-dev: scripts/setup bench)")
@@ -119,7 +119,7 @@ class Daemons:
         machine, _, options = (peers.Q35 if disk else peers.MICROVM).partition(",")
         machine_options = options and f"<qemu:arg value='-machine'/><qemu:arg value='{options}'/>"
         with open(path, "w", encoding="utf-8") as file:
-            file.write(DOMAIN.format(memory=bytes_of(memory) >> 10, kernel=GUEST, append=append, qemu=peers.QEMU,
+            file.write(DOMAIN.format(memory=bytes_of(memory) >> 10, kernel=GUEST, append=append, qemu=peers.qemu_program(),
                                      console=CONSOLE, machine=machine, machine_options=machine_options,
                                      disk=DISK_DEVICE if disk else ""))
         self.client(0, "start", self.connection(0), path)

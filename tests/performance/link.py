@@ -91,14 +91,15 @@ def warm_memory(size):
 
 
 def wait_for(path, pattern, limit=LIMIT):
-    give_up = time.monotonic() + limit
-    while time.monotonic() < give_up:
-        with contextlib.suppress(OSError):
-            with open(path, encoding="utf-8", errors="replace") as file:
-                if found := list(re.finditer(pattern, file.read())):
-                    return found
+    """Waits until a log matches, and returns the matches. Fails immediately if the test guest reports a failure."""
+    give_up, text = time.monotonic() + limit, ""
+    while time.monotonic() < give_up and "result=fail" not in text:
+        with contextlib.suppress(FileNotFoundError), open(path, encoding="utf-8", errors="replace") as file:
+            text = file.read()
+        if found := list(re.finditer(pattern, text)):
+            return found
         time.sleep(0.02)
-    raise RuntimeError(f"{path}: no {pattern!r}")
+    raise RuntimeError(f"expected {pattern!r} in {path}, which ends with {text[-300:]!r}")
 
 
 def certificates(folder):

@@ -11,7 +11,7 @@ import sys
 import time
 
 from cases.snapshot import machine_with_disk
-from harness import BUILD, FERRY, LIMIT, ROOT, Case, Metric
+from harness import BUILD, FERRY, LIMIT, NO_GUEST, ROOT, Case, Metric
 from link import wait_for
 
 sys.path.append(os.path.join(ROOT, "tests/lib"))
@@ -105,7 +105,7 @@ class Backups:
         return {name: int(value) for name, value in re.findall(r"(p50_us|p99_us|max_us)=(\d+)", console.read_text())}
 
     def case(self, name, title, metrics, subjects):
-        return Case(name, title, metrics, subjects, needs_kvm=False, rounds=3, begin=self.begin, end=self.stack.close)
+        return Case(name, title, metrics, subjects, guest=NO_GUEST, rounds=5, begin=self.begin, end=self.stack.close)
 
 
 FULL, EMPTY, DENSE = Backups(100 * GIB_BLOCKS, 16), Backups(0, 0), Backups(GIB_BLOCKS, BLOCK)

@@ -6,7 +6,7 @@ import re
 import time
 
 import image
-from harness import Case, Metric
+from harness import FULL_KVM, Case, Metric
 from link import FILL_LIMIT, wait_for, want_memory
 from snapshot import machine_with_disk
 
@@ -51,9 +51,9 @@ CASES = [
          [*TIMES, Metric("private_kib", "KiB for each clone", goal=1024)], {"ferry": lambda: clones("128M", None)}, rounds=5),
     Case("clone-memory", "The same for a guest that has filled its memory", TIMES, {
         f"ferry, {memory}": lambda memory=memory, size=size: clones(memory, size)
-        for memory, size in (("256M", "200M"), ("4G", "3000M"))}, rounds=3),
+        for memory, size in (("256M", "200M"), ("4G", "3000M"))}, rounds=5),
     Case("second-run", "ferry run debian --rm -- true, twice",
          [Metric("first_s", "s"), Metric("second_s", "s"), Metric("second_percent", "% of the first", goal=5)],
-         {"ferry": second_run}, needs_ring0=True, rounds=3, begin=image.begin_debian, end=image.end,
+         {"ferry": second_run}, guest=FULL_KVM, rounds=5, begin=image.begin_debian, end=image.end,
          lab_options=image.with_lab_files(image.debian_lab)),
 ]

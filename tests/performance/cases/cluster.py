@@ -15,7 +15,7 @@ import time
 
 sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../lib"))
 
-from harness import BUILD, Case, Metric, Unavailable
+from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
 from hosts import SHORT_LEASE, HostError, Hosts, Skipped
 
 LONG_LEASE = ""  # the defaults
@@ -251,16 +251,16 @@ CASES = [
     case("cluster-create", "A machine from its order: answered, in its guest, shown as running",
          [Metric("order_ms", "ms"), Metric("runs_ms", "ms"), Metric("shown_ms", "ms")], create, rounds=15, stores=BOTH),
     case("cluster-decide", f"{DECIDED} machines are ordered at once: placed, running",
-         [Metric("decisions_per_s", "/s"), Metric("running_per_s", "/s")], decide, rounds=3),
+         [Metric("decisions_per_s", "/s"), Metric("running_per_s", "/s")], decide, rounds=5),
     case("cluster-lost", "A host is lost, lease 2 s: until the last of its machines runs elsewhere",
          [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, False), stores=BOTH),
     case("cluster-leader-lost", "The leader's host is lost, lease 2 s: until the last of its machines runs elsewhere",
          [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, True)),
     case("cluster-leader-lost-10s", "The leader's host is lost, lease 10 s",
-         [Metric("from_renewal_ms", "ms", goal=12000), *LOSS], lambda c: lose(c, True), lease=LONG_LEASE, rounds=3),
+         [Metric("from_renewal_ms", "ms", goal=12000), *LOSS], lambda c: lose(c, True), lease=LONG_LEASE, rounds=5),
     case("cluster-drain", f"A host with {DRAINED} machines is drained",
-         [Metric("drain_s", "s"), Metric("a_machine_ms", "ms")], drain, rounds=3),
+         [Metric("drain_s", "s"), Metric("a_machine_ms", "ms")], drain, rounds=5),
     case("cluster-renewals", f"{RENEWING} hosts renew their leases once a second",
          [Metric("per_second", ""), Metric("p50_ms", "ms"), Metric("p99_ms", "ms"), Metric("failed", ""),
-          Metric("cpu_percent", "%")], renew, lease=LONG_LEASE, rounds=5, stores=BOTH, needs_kvm=False),
+          Metric("cpu_percent", "%")], renew, lease=LONG_LEASE, rounds=5, stores=BOTH, guest=NO_GUEST),
 ]

@@ -13,7 +13,7 @@ import tempfile
 import time
 
 import peers
-from harness import BUILD, FERRY, ROOT, Case, Guest, Metric, Unavailable, memory_of
+from harness import BUILD, FERRY, FULL_KVM, ROOT, Case, Guest, Metric, memory_of
 
 MAC = "52:54:00:fe:44:01"
 LIMIT = 1800  # seconds: the lab takes its time
@@ -62,12 +62,10 @@ def memory_and_disk_of_ferry(name, ram):
 
 def q35(work, ram, serial, options):
     """Prepares the machine's files in `work`, and returns its command."""
-    if not peers.QEMU:
-        raise Unavailable("qemu-system-x86_64 is not installed")
     shutil.copy(OVMF % "VARS", f"{work}/vars")
     subprocess.run(["qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", state["image"], f"{work}/disk", "10G"],
                    check=True)
-    return [peers.QEMU, "-no-user-config", "-nodefaults", "-display", "none", "-M", "q35", "-accel", "kvm",
+    return [peers.qemu_program(), "-no-user-config", "-nodefaults", "-display", "none", "-M", "q35", "-accel", "kvm",
             "-cpu", peers.QEMU_CPU, "-m", str(ram >> 20), "-serial", serial,
             "-drive", f"if=pflash,format=raw,readonly=on,file={OVMF % 'CODE'}",
             "-drive", f"if=pflash,format=raw,file={work}/vars",
@@ -209,9 +207,9 @@ CASES = [
     Case("image", "A new machine from Debian's image, 1 vCPU, 1 GiB: from the command to the answer of its SSH server",
          metrics("ssh_s"),
          {"ferry": debian_on_ferry, "by firmware": lambda: debian_on_ferry("--firmware", "uefi"), "q35": debian_on_q35},
-         needs_ring0=True, rounds=5, begin=begin_debian, end=end, lab_options=with_lab_files(debian_lab)),
+         guest=FULL_KVM, rounds=5, begin=begin_debian, end=end, lab_options=with_lab_files(debian_lab)),
     Case("image-kernel", "A new machine from a small image (UEFI, GRUB), 1 vCPU, 256 MiB: to the first word of its init",
          metrics("init_s"),
          {"ferry": small_on_ferry, "by firmware": lambda: small_on_ferry("--firmware", "uefi"), "q35": small_on_q35},
-         needs_ring0=True, rounds=5, begin=begin_small, end=end, lab_options=with_lab_files(small_lab)),
+         guest=FULL_KVM, rounds=5, begin=begin_small, end=end, lab_options=with_lab_files(small_lab)),
 ]

@@ -5,7 +5,7 @@ import os
 import time
 
 import peers
-from harness import BUILD, Case, Guest, Metric, Unavailable
+from harness import BUILD, FULL_KVM, Case, Guest, Metric, Unavailable
 
 KERNEL = os.path.join(BUILD, "linux/vmlinuz")
 INITRD = os.path.join(BUILD, "linux/initramfs.cpio.gz")
@@ -37,5 +37,5 @@ CASES = [
          [Metric("init_ms", "ms", goal=(1.0, "microvm"))],
          {"ferry": lambda: measure(peers.ferry(APPEND, "256M", ["--initrd", INITRD], KERNEL)),
           "microvm": qemu(peers.MICROVM_LINUX), "q35": qemu(peers.Q35)},
-         needs_ring0=True),
+         guest=FULL_KVM),
 ]

@@ -62,8 +62,8 @@ CASES = [
     Case("memory", "Memory of the process without the guest's RAM, 1 vCPU, 128 MiB, blk + net + console",
          [Metric("idle_pss_kib", "KiB", goal=2048), Metric("idle_private_kib", "KiB"), Metric("idle_rss_kib", "KiB"),
           Metric("disk_pss_kib", "KiB", goal=2048), Metric("disk_private_kib", "KiB")],
-         {"ferry": lambda: measure(ferry), "microvm": lambda: measure(microvm)}, rounds=3, begin=begin, end=end),
+         {"ferry": lambda: measure(ferry), "microvm": lambda: measure(microvm)}, rounds=5, begin=begin, end=end),
     Case("memory-screen", "The same with a screen, whose pictures are in the guest's RAM",
          [Metric("idle_pss_kib", "KiB", goal=3072), Metric("idle_private_kib", "KiB")],
-         {"ferry": lambda: measure(lambda append: ferry(append, "--screen"))}, rounds=3, begin=begin, end=end),
+         {"ferry": lambda: measure(lambda append: ferry(append, "--screen"))}, rounds=5, begin=begin, end=end),
 ]

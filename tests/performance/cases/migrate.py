@@ -145,7 +145,7 @@ def under_load(percent):
                  Metric("slowdown_ms_per_gib", "ms more for each GiB written", goal=(1, "qemu"))], {
                      "ferry": lambda: ferry(8 * LINK, work, None),
                      "qemu": lambda: qemu(8 * LINK, work, 1, converge=True),
-                 }, rounds=3)
+                 }, rounds=5)
 
 
 def sizes():

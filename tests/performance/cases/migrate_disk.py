@@ -108,7 +108,7 @@ def case(name, writes, downtime_ms, **more):
                 f"{DATA >> 20} MiB of data", [
                     Metric("total_ms", "ms", goal=(1, "qemu")), Metric("downtime_ms", "ms", goal=downtime_ms),
                     Metric("sent_mb", "MB sent"), Metric("link_share", "of the link")],
-                {"ferry": lambda: ferry(writes), **more, "qemu": lambda: qemu(writes)}, rounds=3)
+                {"ferry": lambda: ferry(writes), **more, "qemu": lambda: qemu(writes)}, rounds=5)
 
 
 CASES = [case("migrate-disk", 0, 20, **{"ferry, back": lambda: ferry(0, back=True)}), case("migrate-disk-25", 25, 50),
@@ -116,4 +116,4 @@ CASES = [case("migrate-disk", 0, 20, **{"ferry, back": lambda: ferry(0, back=Tru
          Case("migrate-disk-fresh", f"The same for a new machine from an image with {DATA >> 21} MiB of data, which the target has",
               [Metric("total_ms", "ms"), Metric("sent_mb", "MB sent")],
               {"ferry": lambda: ferry(0, disk_options=fresh_disk), "without a disk": lambda: ferry(0, disk_options=lambda _: [])},
-              rounds=3)]
+              rounds=5)]

@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from harness import BUILD, Case, Metric, Unavailable
+from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
 
 PROGRAM = os.path.join(BUILD, "performance/placement_sim")
 FIGURES = ("decision_us_mean", "decision_us_p99", "decision_us_max", "imbalance", "full_balanced",
@@ -25,5 +25,5 @@ CASES = [
           Metric("decision_us_max", "us"), Metric("imbalance", ""),
           Metric("full_balanced", "", at_least=True),
           Metric("room_ms", "ms", goal=2000), Metric("room_copy_ms", "ms")],
-         {"ferry": measure}, needs_kvm=False),
+         {"ferry": measure}, guest=NO_GUEST),
 ]

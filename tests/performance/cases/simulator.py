@@ -4,7 +4,7 @@ import json
 import os
 import subprocess
 
-from harness import BUILD, Case, Metric, Unavailable
+from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
 
 PROGRAM = os.path.join(BUILD, "tests/sim/raft_sim")
 
@@ -22,5 +22,5 @@ CASES = [
     Case("simulator", "Simulated cluster-seconds a second, one core",
          [Metric("simulated_seconds_per_second", "", goal=1000, at_least=True), Metric("steps_per_second", ""),
           Metric("operations_per_second", "")],
-         {"ferry": measure}, needs_kvm=False),
+         {"ferry": measure}, guest=NO_GUEST),
 ]

@@ -138,8 +138,8 @@ CASES = [
         Metric("merge_ms", "ms to remove the first one"), Metric("compared_ms", "ms for a third one, when it is stopped")], {
             "ferry, idle": lambda: layers("idle"),
             "ferry, writes 25 MB/s": lambda: layers("blk mode=bench op=write block=64k size=1G rate=25 seconds=3000")},
-         rounds=3),
+         rounds=5),
     Case("snapshot-reads", "Random reads of 4 KiB from a disk that was restored from the last of its snapshots", [
         Metric("reads", "a second"), Metric("restore_ms", "ms")], {
-            f"ferry, {count}": lambda count=count: reads(count) for count in (1, 20)}, rounds=3),
+            f"ferry, {count}": lambda count=count: reads(count) for count in (1, 20)}, rounds=5),
 ]

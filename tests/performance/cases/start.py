@@ -46,5 +46,5 @@ CASES = [
          subjects(measure)),
     Case("start-calls", "System calls from the command to the end",
          [Metric("calls", ""), Metric("files_opened", ""), Metric("maps", ""), Metric("ioctls", "")],
-         subjects(count_calls), rounds=1),
+         subjects(count_calls), rounds=5),
 ]

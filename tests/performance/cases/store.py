@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 
-from harness import BUILD, Case, Metric, Unavailable
+from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
 
 LOAD = os.path.join(BUILD, "performance/store_load")
 FERRYD = os.path.join(BUILD, "ferryd")
@@ -151,7 +151,7 @@ def load_case(work, clients, count, title, goals=True):
                Metric("p50_us", "us", goal=(0.5, "etcd") if goals else None), Metric("p99_us", "us"), Metric("p999_us", "us")]
     name = f"store-{work}-{clients}" + ("" if count == 1 else f"-of-{count}")
     return Case(name, title, metrics, {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                needs_kvm=False, rounds=5, begin=field.begin, end=field.end)
+                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
 
 
 def million_case():
@@ -168,7 +168,7 @@ def million_case():
     return Case("store-million", "Durable puts of 256 bytes with a million keys, 32 clients, one member",
                 [Metric("per_second", ""), Metric("p50_us", "us"), Metric("p999_us", "us", goal=(1, "etcd"))],
                 {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                needs_kvm=False, rounds=3, begin=field.begin, end=field.end)
+                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
 
 
 def memory_case():
@@ -180,7 +180,7 @@ def memory_case():
 
     return Case("store-memory", "Memory of a member, PSS, growing with 32 clients that put 256 bytes for a second a round",
                 [Metric("pss", "KiB")], {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                needs_kvm=False, rounds=5, begin=field.begin, end=field.end)
+                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
 
 
 def failover_case():
@@ -203,7 +203,7 @@ def failover_case():
     return Case("store-failover", "Leader of three killed: longest time between two committed writes of one client",
                 [Metric("gap", "ms", goal=500)],
                 {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                needs_kvm=False, rounds=5, begin=field.begin, end=field.end)
+                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
 
 
 CASES = [

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 
 import peers
-from harness import Case, Metric, Unavailable
+from harness import NO_GUEST, Case, Metric, Unavailable
 
 sys.path.append(str(Path(__file__).parents[2] / "lib"))
 from user_network import PUBLIC, Guest, echo, make_host_and_lan  # pylint: disable=wrong-import-position
@@ -111,4 +111,4 @@ CASES = [Case("user-net", "The default network: one TCP connection in each direc
     Metric("download", "Gbit/s", goal=(1, "passt"), at_least=True), Metric("upload", "Gbit/s", goal=(0.4, "passt"), at_least=True),
     Metric("round_trip_us", "us"), Metric("round_trip_with_1000_us", "us"),
     Metric("idle_kib", "KiB", goal=1536), Metric("kib_with_1000", "KiB", goal=32768),
-], {"ferry": ferry, "passt": passt}, needs_kvm=False, rounds=3)]
+], {"ferry": ferry, "passt": passt}, guest=NO_GUEST, rounds=5)]

@@ -11,7 +11,7 @@ import subprocess
 import tempfile
 import time
 
-from harness import BUILD, Case, Metric
+from harness import BUILD, NO_GUEST, Case, Metric
 
 FERRY, FERRYD = os.path.join(BUILD, "ferry"), os.path.join(BUILD, "ferryd")
 PEER, CLIENT, WEB = 23700, 23701, 23702
@@ -112,7 +112,7 @@ def compare(host, method, path):
 def case(name, title, method, path):
     host = Host()
     metrics = [Metric("socket_ms", "ms"), Metric("https_ms", "ms"), Metric("more_ms", "ms", 0.3)]
-    return Case(name, title, metrics, {"ferry": lambda: compare(host, method, path)}, needs_kvm=False, rounds=5,
+    return Case(name, title, metrics, {"ferry": lambda: compare(host, method, path)}, guest=NO_GUEST, rounds=5,
                 begin=host.begin, end=host.end)
 
 
