@@ -241,6 +241,13 @@ class Guest:
         return (self.output[-1000:] + self.complaint[-1000:]).decode("utf-8", "replace").strip() or "nothing"
 
 
+def host_cpu_seconds():
+    """Returns the CPU time that the whole host has used, including interrupts, which no process is charged for."""
+    with open("/proc/stat", encoding="ascii") as file:
+        user, nice, system, _, _, irq, softirq = map(int, file.readline().split()[1:8])
+    return (user + nice + system + irq + softirq) / os.sysconf("SC_CLK_TCK")
+
+
 def descendants(pid):
     found = [pid]
     for parent in found:

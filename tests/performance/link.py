@@ -1,7 +1,8 @@
-"""Two hosts with a cable between them, on this one: network namespaces, and what moves and their peers need there."""
+"""Two hosts joined by a link, built from network namespaces, for the migration benchmarks."""
 
 import contextlib
-import mmap
+import functools
+import json
 import os
 import re
 import shutil
@@ -9,58 +10,93 @@ import subprocess
 import tempfile
 import time
 
-import peers
-from harness import LIMIT, Unavailable
+from harness import FERRY, GUEST, LIMIT, Unavailable
+from host_memory import want_memory
+from user_network import Namespace
 
-FILL_LIMIT = 300  # seconds until a guest has written all of its memory, on a busy host
+FILL_LIMIT = 300  # seconds for a guest to write all of its memory on a busy host
+MIGRATION_LIMIT = 600  # seconds
 ADDRESSES = ("10.98.0.1", "10.98.0.2")
 
 
 class Hosts:
-    """Two network namespaces with a cable between them; `rate` (bits a second) shapes both directions."""
+    """A context manager for hosts 0 and 1. `rate` limits each direction of their link, in bit/s, unless it's 0."""
 
     def __init__(self, rate):
         if os.geteuid() != 0:
-            raise Unavailable("network namespaces want root")
-        self.folder = tempfile.mkdtemp(prefix="ferry-bench.")
-        os.environ.pop("FERRY_DATA_DIR", None)  # both sides would share it, as only one host can
-        self.processes = []
-        self.pids = [self.new_namespace() for _ in "ab"]
-        run("ip", "link", "add", "ferrybench0", "netns", str(self.pids[0]), "type", "veth", "peer", "name", "ferrybench1",
-            "netns", str(self.pids[1]))
-        for index, pid in enumerate(self.pids):
-            device = f"ferrybench{index}"
-            self.run(index, "ip", "link", "set", "lo", "up")
-            self.run(index, "ip", "address", "add", f"{ADDRESSES[index]}/24", "dev", device)
-            self.run(index, "ip", "link", "set", device, "up")
+            raise Unavailable("network namespaces require root")
+        self.networks, self.processes = [Namespace(), Namespace()], []
+        self.networks[0].shell(f"ip link add link0 type veth peer name link1 netns /proc/{os.getpid()}/fd/{self.networks[1].fd}")
+        for index, network in enumerate(self.networks):
+            network.shell(f"ip address add {ADDRESSES[index]}/24 dev link{index}; ip link set link{index} up")
             if rate:
-                self.run(index, "tc", "qdisc", "add", "dev", device, "root", "tbf", "rate", f"{rate}bit", "burst", "1mb",
-                         "latency", "20ms")
+                network.shell(f"tc qdisc add dev link{index} root tbf rate {rate}bit burst 1mb latency 20ms")
+        self.folder = tempfile.mkdtemp(prefix="ferry-bench.")
         self.sides = [os.path.join(self.folder, side) for side in "ab"]
         for side in self.sides:
             os.mkdir(side)
 
-    def new_namespace(self):
-        process = peers.network_holder()
-        self.processes.append(process)
-        return process.pid
+    def __enter__(self):
+        return self
 
-    def command(self, index, *command):
-        return [*peers.inside_network(self.pids[index]), *command]
-
-    def run(self, index, *command):
-        return run(*self.command(index, *command))
-
-    def start(self, index, *command, **options):
-        process = subprocess.Popen(self.command(index, *command), stdin=subprocess.DEVNULL, **options)
-        self.processes.append(process)
-        return process
-
-    def close(self):
+    def __exit__(self, *_):
+        for index in (0, 1):
+            with contextlib.suppress(RuntimeError):  # at most one host has the machine
+                self.ferry(index, "kill", "bench")
         for process in reversed(self.processes):
             process.kill()
             process.wait()
+        for network in self.networks:
+            os.close(network.fd)
         shutil.rmtree(self.folder, ignore_errors=True)
+
+    def start(self, index, *command, **options):
+        """Starts a process that is killed along with the hosts. The options are those of subprocess.Popen."""
+        with self.networks[index].entered():
+            self.processes.append(subprocess.Popen(command, stdin=subprocess.DEVNULL, **options))
+        return self.processes[-1]
+
+    @functools.cached_property
+    def certificates(self):
+        """A directory with a CA and one certificate for both hosts, under the file names that QEMU expects."""
+        folder = os.path.join(self.folder, "tls")
+        os.mkdir(folder)
+        request = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "2"]
+        run(*request, "-subj", "/CN=ca", "-keyout", f"{folder}/ca-key.pem", "-out", f"{folder}/ca-cert.pem")
+        run(*request, "-subj", "/CN=host", "-keyout", f"{folder}/server-key.pem", "-out", f"{folder}/server-cert.pem",
+            "-CA", f"{folder}/ca-cert.pem", "-CAkey", f"{folder}/ca-key.pem", "-addext", "basicConstraints=CA:FALSE")
+        for part in ("key", "cert"):
+            os.link(f"{folder}/server-{part}.pem", f"{folder}/client-{part}.pem")
+        return folder
+
+    def ferry_command(self, index):
+        """Gives each host its own machines and images."""
+        return ["env", "-u", "FERRY_DATA_DIR", f"FERRY_RUNTIME_DIR={self.sides[index]}",
+                f"FERRY_IMAGE_DIR={self.folder}/images-{index}", FERRY]
+
+    def ferry(self, index, *arguments):
+        with self.networks[index].entered():
+            return run(*self.ferry_command(index), *arguments, limit=MIGRATION_LIMIT)
+
+    def start_machine(self, append, memory, *options):
+        """Starts the machine "bench" on host 0."""
+        self.ferry(0, "run", "--name", "bench", "--detach", "--kernel", GUEST, "--append", append, "--memory", memory, *options)
+
+    def machine_pid(self, index):
+        return json.loads(self.ferry(index, "ps", "--format", "json"))[0]["pid"]
+
+    def console(self, index):
+        return os.path.join(self.sides[index], "bench/console.log")
+
+    def receive(self, index, *receiver_options, tls):
+        """Starts a receiver. Returns a function that takes options, migrates the machine there, and returns its statistics."""
+        keys = [f"--tls-{option}={self.certificates}/{name}.pem"
+                for option, name in (("cert", "server-cert"), ("key", "server-key"), ("ca", "ca-cert")) if tls]
+        with open(os.path.join(self.folder, f"receiver-{index}"), "w", encoding="utf-8") as log:
+            self.start(index, *self.ferry_command(index), "receive", *receiver_options, *(keys or ["--insecure"]),
+                       "--listen", f"{'tls' if tls else 'tcp'}://{ADDRESSES[index]}:0", stdout=log, stderr=log)
+        address = wait_for(log.name, r"listening at (\S+)\n")[0][1]
+        return lambda *options: json.loads(self.ferry(1 - index, "migrate", "bench", address, "--format", "json", *keys, *options))
 
 
 def run(*command, limit=LIMIT):
@@ -68,26 +104,6 @@ def run(*command, limit=LIMIT):
     if done.returncode != 0:
         raise RuntimeError(f"{' '.join(command)}: {done.stderr.strip() or done.stdout.strip()}")
     return done.stdout
-
-
-def want_memory(size, machines):
-    """`size` as for --memory; each machine's RAM is written to in full."""
-    with open("/proc/meminfo", encoding="ascii") as file:
-        available = int(re.search(r"MemAvailable:\s+(\d+)", file.read()).group(1)) << 10
-    wanted = machines * (int(size[:-1]) << {"M": 20, "G": 30}[size[-1]]) + (256 << 20)
-    if available < wanted:
-        raise Unavailable(f"{wanted >> 20} MiB of memory are wanted, {available >> 20} are there")
-
-
-def warm_memory(size):
-    """A host that is itself a guest may have given its free memory back to its own host, which returns it page by page,
-    many times slower than the move that is measured. So what the target will need is touched, and free again, right
-    before: for each subject alike."""
-    length = (int(size[:-1]) << {"M": 20, "G": 30}[size[-1]]) + (64 << 20)
-    with mmap.mmap(-1, length, mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS) as memory:
-        memory.madvise(mmap.MADV_HUGEPAGE)
-        for at in range(0, length, mmap.PAGESIZE):
-            memory[at] = 1
 
 
 def wait_for(path, pattern, limit=LIMIT):
@@ -100,16 +116,3 @@ def wait_for(path, pattern, limit=LIMIT):
             return found
         time.sleep(0.02)
     raise RuntimeError(f"expected {pattern!r} in {path}, which ends with {text[-300:]!r}")
-
-
-def certificates(folder):
-    """A CA and a certificate of it, for both sides."""
-    if not shutil.which("openssl"):
-        raise Unavailable("no openssl to make certificates with")
-    path = {name: os.path.join(folder, name) for name in ("ca.key", "ca.pem", "key", "csr", "pem")}
-    key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    run("openssl", "req", "-x509", *key, "-days", "2", "-subj", "/CN=ca", "-keyout", path["ca.key"], "-out", path["ca.pem"])
-    run("openssl", "req", *key, "-subj", "/CN=host", "-keyout", path["key"], "-out", path["csr"])
-    run("openssl", "x509", "-req", "-in", path["csr"], "-CA", path["ca.pem"], "-CAkey", path["ca.key"], "-CAcreateserial",
-        "-days", "2", "-out", path["pem"])
-    return ["--tls-cert", path["pem"], "--tls-key", path["key"], "--tls-ca", path["ca.pem"]]

@@ -1,168 +1,178 @@
-"""Moves between two network namespaces, over a link of 1 Gbit/s (TBF) and over one that nothing shapes, beside QEMU."""
+"""Live migration of RAM between two network namespaces, compared with QEMU and with bare TCP."""
 
-import json
+import contextlib
+import dataclasses
 import os
-import re
-import subprocess
+import pathlib
+import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from harness import FERRY, GUEST, LIMIT, Case, Metric
-from libvirt_peer import Daemons
-from link import ADDRESSES, FILL_LIMIT, Hosts, certificates, run, wait_for, want_memory, warm_memory
+import peers
+from harness import ANY_GUEST, Case, Metric, host_cpu_seconds, sized
+from host_memory import GUEST_CODE, GuestData, bytes_of, huge_mapping, want_memory, warm_memory
+from link import ADDRESSES, FILL_LIMIT, Hosts, wait_for
+from qemu_monitor import Qemu
 
-LINK = 125_000_000  # bytes a second
-REPORT = r"dirty ms=(\d+) pages=(\d+) "  # the writer's, each second
+GIGABIT = 1_000_000_000
+PORT = 49200
+RANDOM = os.urandom(1 << 20)
+# Program code and text, which zstd compresses to about half.
+COMPRESSIBLE = (pathlib.Path("/bin/bash").read_bytes() * 2)[:1 << 20]
+WRITER_REPORT = r"dirty ms=(\d+) pages=(\d+) "  # printed every second
 
 
-class Work:
-    """What the guest does: `ready` is what it says when its memory is as wanted; `asked` MB/s are written by it."""
+@dataclasses.dataclass
+class Scenario:
+    """A guest that holds `mib` MiB of data, and the link that it migrates over."""
 
-    def __init__(self, append, memory, ready, downtime_ms=300, asked=0):
-        self.append, self.memory, self.ready, self.downtime_ms, self.asked = append, memory, ready, downtime_ms, asked
+    mib: int
+    block: bytes = RANDOM
+    rate: int = 0  # bit/s, or 0 for no limit
+    tls: bool = False
+    downtime_ms: int = 300
+    writes: int = 0  # MB/s at which the guest dirties its data
 
-    def written(self, before, after):
-        """What the guest wrote from the last line before the move to the first after it, by its console."""
-        lines = [[(int(ms), int(pages)) for ms, pages in re.findall(REPORT, text)] for text in (before, after)]
-        if not self.asked or not lines[0] or not lines[1]:
-            return {}
-        (from_ms, from_pages), (to_ms, to_pages) = lines[0][-1], lines[1][0]
-        result = {"guest_share": (to_pages - from_pages) * 4.096 / max(1, to_ms - from_ms) / self.asked}
-        result["lost_work_ms"] = (to_ms - from_ms) * (1 - result["guest_share"])
-        if len(lines[0]) > 2:  # what a GiB took it before, on this host as busy as it is
-            before_ms, before_pages = lines[0][-3]
-            result["slowdown_ms_per_gib"] = (gib_ms(to_ms - from_ms, to_pages - from_pages) -
-                                             gib_ms(from_ms - before_ms, from_pages - before_pages))
+    def __post_init__(self):
+        self.length = sized(self.mib, 16) << 20
+        # With spare room, because the RAM must be the hypervisor's largest mapping.
+        self.memory = f"{max((self.length + 2 * GUEST_CODE) >> 20, 256)}M"
+        if self.writes:  # this guest generates its own data
+            self.append, self.ready = f"test=dirty fill=random size={self.length} rate={self.writes} seconds=0", WRITER_REPORT
+        else:
+            self.append, self.ready = "test=idle", "idle cpus"
+        self.data = GuestData(self.block, 0 if self.writes else self.length)
+
+    def hosts(self):
+        want_memory(self.memory, 2)
+        return Hosts(self.rate)
+
+    def prepare(self, console, pid):
+        wait_for(console, self.ready, FILL_LIMIT)
+        self.data.write(pid)
+
+    def measure(self, transfer, consoles=None):
+        """Calls `transfer`, which returns total_ms and other metrics, and adds the metrics that all subjects share."""
+        with warm_memory(self.length):
+            before = self.writes and wait_for(consoles[0], WRITER_REPORT)[-1]
+            cpu_before = host_cpu_seconds()
+            result = transfer()
+            result["cpu_ms_per_gib"] = (host_cpu_seconds() - cpu_before) * 1e3 * (1 << 30) / self.length
+        result["mb_per_s"] = self.length / result["total_ms"] / 1000
+        if self.writes:  # from the guest's last report before the migration to its first one afterward
+            after = wait_for(consoles[1], WRITER_REPORT)[0]
+            ms, pages = (int(after[group]) - int(before[group]) for group in (1, 2))
+            working_ms = pages * 4.096 / self.writes
+            result.update(guest_speed=100 * working_ms / ms, lost_work_ms=ms - working_ms)
         return result
 
 
-def gib_ms(took_ms, pages):
-    return took_ms / (max(1, pages) * 4096) * (1 << 30)
+def ferry(scenario, *options):
+    with scenario.hosts() as hosts:
+        hosts.start_machine(scenario.append, scenario.memory)
+        migrate = hosts.receive(1, tls=scenario.tls)
+        scenario.prepare(hosts.console(0), hosts.machine_pid(0))
 
+        def transfer():
+            status = migrate("--downtime", f"{scenario.downtime_ms}ms", *options)
+            return {"total_ms": status["elapsed_ms"], "downtime_ms": status["downtime_us"] / 1000}
 
-def figures(moved, total_ms, downtime_ms, command_ms, rate):
-    result = {"total_ms": total_ms, "downtime_ms": downtime_ms, "command_ms": command_ms,
-              "mb_per_s": moved / total_ms / 1000}
-    if rate:
-        result["link_share"] = moved / (total_ms / 1000) / LINK
-    return result
-
-
-def console_text(path):
-    with open(path, encoding="utf-8", errors="replace") as file:
-        return file.read()
-
-
-def ferry(rate, work, streams, tls=False):
-    want_memory(work.memory, 2)
-    hosts = Hosts(rate)
-    consoles = [os.path.join(side, "bench/console.log") for side in hosts.sides]
-    try:
-        keys = certificates(hosts.folder) if tls else []
-        run(*hosts.command(0, FERRY, "run", "--name", "bench", "--detach", "--runtime-dir", hosts.sides[0], "--kernel", GUEST, "--append",
-                           work.append, "--memory", work.memory))
-        wait_for(consoles[0], work.ready, FILL_LIMIT)
-        said = os.path.join(hosts.folder, "said")
-        with open(said, "w", encoding="utf-8") as out:
-            hosts.start(1, FERRY, "receive", "--runtime-dir", hosts.sides[1], "--listen",
-                        f"{'tls' if tls else 'tcp'}://{ADDRESSES[1]}:0", *(keys or ["--insecure"]), stdout=out, stderr=out)
-        place = wait_for(said, r"listening at (\S+)\n")[0].group(1)
-        warm_memory(work.memory)
-        before, began = console_text(consoles[0]), time.monotonic_ns()
-        status = json.loads(run(*hosts.command(
-            0, FERRY, "migrate", "bench", place, "--runtime-dir", hosts.sides[0], "--downtime",
-            f"{work.downtime_ms}ms", "--timeout", "100s", "--format", "json", *keys,
-            *(["--streams", str(streams)] if streams else [])), limit=10 * LIMIT))
-        result = figures(status["bytes"], status["elapsed_ms"], status["downtime_us"] / 1000,
-                         (time.monotonic_ns() - began) / 1e6, rate)
-        if work.asked:
-            wait_for(consoles[1], REPORT)
-            result.update(work.written(before, console_text(consoles[1])))
+        result = scenario.measure(transfer, [hosts.console(0), hosts.console(1)])
+        scenario.data.check(hosts.machine_pid(1))
         return result
-    finally:
-        for side in hosts.sides:
-            subprocess.run([FERRY, "kill", "bench", "--runtime-dir", side], capture_output=True, timeout=LIMIT, check=False)
-        hosts.close()
 
 
-def qemu(rate, work, streams, tls=False, converge=False):
-    want_memory(work.memory, 2)
-    hosts = Hosts(rate)
-    try:
-        options = {"streams": streams, "converge": int(converge), "downtime_ms": work.downtime_ms}
-        if tls:
-            certificates(hosts.folder)
-            options.update(tls=1, tls_name="host")
-        daemons = Daemons(hosts, tls)
-        daemons.start(work.append, work.memory)
-        wait_for(daemons.consoles[0], work.ready, FILL_LIMIT)
-        warm_memory(work.memory)
-        before = console_text(daemons.consoles[0])
-        stats = daemons.move(**options)
-        result = figures(stats["data_processed"], stats["qemu_ms"], stats["downtime"], stats["call_ms"], rate)
-        if work.asked:
-            wait_for(daemons.consoles[1], REPORT)
-            result.update(work.written(before, console_text(daemons.consoles[1])))
+def qemu(scenario, channels=0, **tuning):
+    """`channels` enables multifd. `tuning` holds further migration parameters, with underscores instead of dashes."""
+    capabilities = [name for name, is_on in (("multifd", channels), ("auto-converge", scenario.writes)) if is_on]
+    parameters = {"downtime-limit": scenario.downtime_ms, "multifd-channels": channels or 1,
+                  **{name.replace("_", "-"): value for name, value in tuning.items()}}
+    command = peers.qemu(peers.MICROVM, scenario.append, scenario.memory)
+    with scenario.hosts() as hosts:
+        source, destination = (Qemu(hosts, index, command, scenario.tls, capabilities, parameters) for index in (0, 1))
+        scenario.prepare(source.console, source.pid)
+        result = scenario.measure(lambda: source.migrate(destination), [source.console, destination.console])
+        scenario.data.check(destination.pid)
         return result
-    finally:
-        hosts.close()
+
+
+def bare_tcp(scenario, connections=4):
+    """Copies the same data into newly allocated huge pages, without a machine, a protocol or encryption."""
+    with scenario.hosts() as hosts, contextlib.ExitStack() as stack:
+        source, destination = (stack.enter_context(huge_mapping(scenario.length)) for _ in range(2))
+        while source.tell() < scenario.length:
+            source.write(scenario.block)
+        listener = stack.enter_context(hosts.networks[1].listen(ADDRESSES[1], PORT))
+        share, jobs = scenario.length // connections, []
+        for start in range(0, scenario.length, share):
+            sender = stack.enter_context(hosts.networks[0].connect(ADDRESSES[1], PORT))
+            receiver = stack.enter_context(listener.accept()[0])
+            sender.setblocking(True)
+            sent, received = (stack.enter_context(memoryview(memory)[start:start + share]) for memory in (source, destination))
+            jobs += [partial(sender.sendall, sent), partial(receiver.recv_into, received, share, socket.MSG_WAITALL)]
+
+        def transfer():
+            started = time.monotonic()
+            with ThreadPoolExecutor(len(jobs)) as threads:
+                list(threads.map(lambda job: job(), jobs))
+            return {"total_ms": (time.monotonic() - started) * 1e3}
+
+        return scenario.measure(transfer)
 
 
 # ---- the cases ----
 
-
-def idle(size, memory, downtime_ms=300):
-    """Memory full of noise, and a guest that writes next to nothing."""
-    return Work(f"test=pattern fill=random size={size} rate=1", memory, r"pattern ready", downtime_ms)
+TIMES = [Metric("total_ms", "ms"), Metric("downtime_ms", "ms")]
 
 
-def writer(megabytes_a_second):
-    return Work(f"test=dirty fill=random size=256M rate={megabytes_a_second} seconds=0", "512M",
-                r"(dirty ms=[^\n]*\n[^\n]*){4}",
-                asked=megabytes_a_second)
+def multifd(*counts, **tuning):
+    return {" ".join(["qemu multifd", str(count), *tuning.values()]): partial(qemu, channels=count, **tuning) for count in counts}
 
 
-SHARE = Metric("link_share", "of the link", goal=0.95, at_least=True)
-TIMES = [Metric("total_ms", "ms"), Metric("downtime_ms", "ms"), Metric("command_ms", "ms, the peer's with the target's start")]
+def fixed_streams(*counts):
+    return {f"ferry --streams {count}": lambda scenario, count=count: ferry(scenario, "--streams", str(count)) for count in counts}
 
 
-def beside(rate, work, metrics, name, title):
-    """Each of both with 1 and 4 connections, plain and by TLS."""
-    subjects = {}
-    for suffix, streams, tls in ((", 1", 1, False), (", 4", 4, False), (", TLS, 1", 1, True), (", TLS, 4", 4, True)):
-        for subject, move in (("ferry", ferry), ("qemu", qemu)):
-            subjects[subject + suffix] = lambda move=move, streams=streams, tls=tls: move(rate, work, streams, tls=tls)
-    subjects["ferry, default"] = lambda: ferry(rate, work, None)
-    subjects["ferry, TLS, default"] = lambda: ferry(rate, work, None, tls=True)
-    return Case(name, title, metrics, subjects, rounds=5)
+def case(name, title, scenario, metrics, others, rounds=7):
+    return Case(name, title, metrics, {subject: partial(measure, scenario) for subject, measure in {"ferry": ferry, **others}.items()},
+                guest=ANY_GUEST, rounds=rounds)
 
 
-def under_load(percent):
-    work = writer(LINK * percent // 100 // 1_000_000)
-    return Case(f"migrate-writer-{percent}",
-                f"A move over 1 Gbit/s of a guest that writes {percent} % of that to 256 MiB; 300 ms of downtime allowed",
-                [TIMES[0], Metric("downtime_ms", "ms", goal=300), Metric("guest_share", "of what it wanted to write"),
-                 Metric("lost_work_ms", "ms of its work, over the whole migration", goal=(0.6, "qemu")),
-                 Metric("slowdown_ms_per_gib", "ms more for each GiB written", goal=(1, "qemu"))], {
-                     "ferry": lambda: ferry(8 * LINK, work, None),
-                     "qemu": lambda: qemu(8 * LINK, work, 1, converge=True),
-                 }, rounds=5)
+def throughput(goal):
+    return [Metric("mb_per_s", "MB/s", goal=goal, at_least=True), Metric("cpu_ms_per_gib", "ms per GiB"), *TIMES]
 
 
-def sizes():
-    """Idle guests of several sizes, 10 ms of downtime allowed."""
-    subjects = {}
-    for memory, size in (("256M", "200M"), ("1G", "900M"), ("4G", "3600M")):
-        for subject, move in (("ferry", ferry), ("qemu", qemu)):
-            subjects[f"{subject}, {memory}"] = lambda move=move, memory=memory, size=size: move(
-                0, idle(size, memory, 10), 1)
-    return subjects
+def busy_guest(percent):
+    return case(f"migrate-writer-{percent}", f"Migrating over 1 Gbit/s while the guest dirties 128 MiB at {percent}% of the link speed",
+                Scenario(128, rate=GIGABIT, writes=125 * percent // 100),
+                [TIMES[0], Metric("downtime_ms", "ms", goal=300), Metric("guest_speed", "%"),
+                 Metric("lost_work_ms", "ms", goal=(0.6, "qemu*"))],
+                {"qemu": qemu, "qemu throttling early": partial(qemu, cpu_throttle_initial=80, cpu_throttle_increment=19)}, rounds=5)
 
 
+def downtime():
+    return Case("migrate-downtime", "Migrating idle guests of several sizes, with a 10 ms downtime limit",
+                [Metric("downtime_ms", "ms", goal=10), TIMES[0]],
+                {f"{subject.__name__}, {size}": partial(subject, Scenario(bytes_of(size) >> 20, downtime_ms=10))
+                 for size in ("256M", "1G", "4G") for subject in (ferry, qemu)}, guest=ANY_GUEST, rounds=5)
+
+
+NEAR_TCP, NEAR_FIXED = throughput((0.9, "bare TCP")), throughput((0.95, "ferry --streams *"))
 CASES = [
-    beside(0, idle("400M", "512M"), [Metric("mb_per_s", "MB/s", goal=(1.5, "qemu"), at_least=True), *TIMES],
-           "migrate-unshaped", "A move of 400 MiB of noise over a link that nothing shapes; connections: 1 or 4"),
-    beside(8 * LINK, idle("400M", "512M"), [SHARE, *TIMES], "migrate-1gbit", "A move of 400 MiB of noise over 1 Gbit/s"),
-    Case("migrate-downtime", "A move of an idle guest: how long it stands, 10 ms allowed", [
-        Metric("downtime_ms", "ms", goal=10), Metric("total_ms", "ms"), Metric("mb_per_s", "MB/s")], sizes(), rounds=5),
-    *[under_load(percent) for percent in (25, 50, 100, 200)],
+    case("migrate-unshaped", "Migrating 2 GiB of random data over an unlimited link, without TLS", Scenario(2048), NEAR_TCP,
+         {**multifd(2, 4), "bare TCP": bare_tcp}),
+    case("migrate-small", "Migrating 400 MiB of random data over an unlimited link, without TLS", Scenario(400), NEAR_TCP,
+         {**multifd(2, 4), "bare TCP": bare_tcp}, rounds=9),
+    case("migrate-tls", "Migrating 2 GiB of random data over an unlimited link, with TLS", Scenario(2048, tls=True), NEAR_FIXED,
+         {**fixed_streams(1, 4), **multifd(2)}),
+    case("migrate-tls-compressible", "Migrating 2 GiB of compressible data over an unlimited link, with TLS",
+         Scenario(2048, COMPRESSIBLE, tls=True), NEAR_FIXED, {**fixed_streams(1, 4), **multifd(2)}),
+    case("migrate-1gbit", "Migrating 256 MiB of random data over 1 Gbit/s, with TLS", Scenario(256, rate=GIGABIT, tls=True),
+         NEAR_FIXED, {**fixed_streams(1, 4), **multifd(2), "bare TCP": bare_tcp}, rounds=5),
+    case("migrate-1gbit-compressible", "Migrating 400 MiB of compressible data over 1 Gbit/s, with TLS",
+         Scenario(400, COMPRESSIBLE, rate=GIGABIT, tls=True), NEAR_FIXED,
+         {**fixed_streams(1, 4), **multifd(2, multifd_compression="zstd")}, rounds=5),
+    downtime(),
+    *map(busy_guest, (25, 50, 100, 200)),
 ]
