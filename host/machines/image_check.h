@@ -5,6 +5,9 @@
 #include "vmm/config/machine_config.h"
 #include "vmm/runtime_dir.h"
 
+// Whether the kernel is a small one that runs at CPL 3 and makes no hypercalls, so that it doesn't
+// matter whether KVM emulates ring 0.
+bool image_is_test_guest(const struct machine_config *config, int kernel_fd);
 // If KVM emulates ring 0 on this host, only images that run at CPL 3 are usable. Other images are
 // refused with a message, unless `force` is set. With debug_exit there is only a warning. Returns 0
 // or -errno.

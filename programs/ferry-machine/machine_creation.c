@@ -219,6 +219,24 @@ static bool machine_creation_fills_ram(const struct process *p)
            (!request->is_clone || request->load_whole || p->config->tuning.has_numa_node);
 }
 
+// Hypercalls are only offered if ring 0 is known to run natively. Finding that out takes a test VM
+// and up to 250 ms, so it's skipped for guests that won't use them anyway.
+static bool machine_creation_wants_hypercalls(const struct process *p)
+{
+    const struct start_request *request = p->request;
+    if (request->incoming || request->snapshot) {
+        const struct cpuid_table *cpuid =
+            request->incoming ? &migration_target_description(request->incoming)->cpuid
+                              : snapshot_cpuid(request->snapshot);
+        struct cpuid_table without = *cpuid;
+        cpuid_remove_hypercalls(&without);
+        return memcmp(without.entries, cpuid->entries, sizeof(without.entries)) != 0;
+    }
+    struct cpu_model model;
+    return !image_is_test_guest(p->config, p->files.kernel_fd) ||
+           cpu_model_parse(p->config->cpu_model, &model, NULL) || model.added.words[CPU_KVM_EAX];
+}
+
 // Enters the sandbox. This happens after the last file is opened by name, and before the first
 // thread starts. Returns 1 if a trial can go no further.
 static int enter_sandbox(struct process *p, struct error *err)
@@ -226,7 +244,10 @@ static int enter_sandbox(struct process *p, struct error *err)
     struct sandbox_access allowed = {.machine_dir = p->runtime.fd};
     for (unsigned i = 0; i < p->config->disk_count; i++)
         p->backing_sums[i] = change_stamp_sum_backing(&p->config->disks[i]);
-    int r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
+    int r = 0;
+    p->files.ring0_native = false;
+    if (machine_creation_wants_hypercalls(p))
+        r = doctor_ring0_is_native(p->files.kvm_fd, &p->dir, &p->files.ring0_native, err);
     if (!r)
         r = prepare_cpu_time(p, err);
     if (!r)

@@ -11,7 +11,8 @@ import shutil
 import subprocess
 import sys
 
-SCRIPT = """ferry run build/guest/testguest.elf --rm --cpus 2 --memory 32M --append test=processor
+# Unlike other guests, the test guest is only offered hypercalls if its model asks for one.
+SCRIPT = """ferry run build/guest/testguest.elf --rm --cpu host,+kvm_pv_ipi --cpus 2 --memory 32M --append test=processor
 echo next hypervisor
 /qemu/qemu -L /qemu -bios qboot.rom -nodefaults -display none -serial stdio -no-reboot -accel kvm -cpu host -smp 2 -m 32 \
     -M q35,smm=off -device isa-debug-exit,iobase=0xf4 -kernel build/guest/testguest.elf -append 'test=processor exit=debug'
