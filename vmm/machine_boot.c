@@ -53,6 +53,7 @@ static int image_read(struct image *image, const char *what, struct error *err)
         image->bytes = NULL;
         return error_set_errno(err, errno, "cannot read %s '%s'", what, image->path);
     }
+    madvise(image->bytes, image->size, MADV_HUGEPAGE); // saves thousands of page faults
     int r = file_range_read_all(image->fd, image->bytes, image->size, image->offset);
     return r ? error_set_errno(err, -r, "cannot read %s '%s'", what, image->path) : 0;
 }
