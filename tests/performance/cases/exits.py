@@ -1,16 +1,16 @@
-"""What an access costs that the hypervisor's process answers: out of the guest, to user space and back."""
+"""The cost of a VM exit that the hypervisor handles in user space, timed from inside the guest."""
 
 import os
 import re
 
 import peers
-from harness import Case, Guest, Metric
+from harness import Case, Guest, Metric, sized
 
 MODES = ("port-write", "port-read", "serial", "memory-write", "memory-read")
 
 
 def append():
-    return f"test=exits count={os.environ.get('BENCH_EXITS', '20000')}"
+    return f"test=exits count={sized(os.environ.get('BENCH_EXITS', '20000'), 200)}"
 
 
 def measure(command):
@@ -25,7 +25,7 @@ def measure(command):
 
 
 CASES = [
-    Case("exits", "One exit to user space and back, as the guest sees it",
+    Case("exits", "Round trip of a VM exit to user space, timed by the guest",
          [Metric(f"{mode}_{kind}_ns", "ns", goal=(1.0, "microvm") if kind == "mean" else None)
           for mode in MODES for kind in ("mean", "best")],
          {"ferry": lambda: measure(peers.ferry(append())),

@@ -1,28 +1,28 @@
-"""Stock Linux, from the command to its init. It needs a KVM that runs ring 0 natively: elsewhere it is measured in the
-lab, where only the ratio means something."""
+"""The time that a stock Linux kernel takes to reach init. Without a full KVM, this case runs in the lab, where only the
+ratios are meaningful."""
 
 import os
 import time
 
 import peers
-from harness import BUILD, FULL_KVM, Case, Guest, Metric, Unavailable
+from harness import BUILD, FULL_KVM, Case, Guest, Metric, Unavailable, sized
 
 KERNEL = os.path.join(BUILD, "linux/vmlinuz")
 INITRD = os.path.join(BUILD, "linux/initramfs.cpio.gz")
-SILENCE = 300  # seconds: a kernel in a guest of an emulated host takes its time
-# The init is one that says a word immediately: what else ours does depends on which devices there are.
-APPEND = "console=ttyS0 quiet panic=-1 nokaslr mitigations=off cryptomgr.notests rdinit=/bin/echo here"
+SILENCE = 300  # seconds; a nested guest in the lab can be very slow
+# Use echo as init, because the work that our usual init does depends on the machine's devices.
+APPEND = "console=ttyS0 quiet panic=-1 nokaslr mitigations=off cryptomgr.notests rdinit=/bin/echo init-started"
 
 
 def measure(command):
     for path in (KERNEL, INITRD):
         if not os.path.exists(path):
-            raise Unavailable(f"{path} isn't there (make linux)")
+            raise Unavailable(f"{path} is missing (make linux)")
     guest = Guest(command)
     try:
-        # Until that word, not the first byte: a kernel that misses a device says so before. Its own clock is no help:
-        # where it has to find out how fast the TSC goes, it is wrong on an emulated host.
-        guest.wait_for(b"here", SILENCE)
+        # The first byte of output may be a kernel warning, so wait for init's. The kernel's own timestamps are no
+        # substitute, since they leave out decompression and part of the early boot.
+        guest.wait_for(b"init-started", SILENCE)
         return {"init_ms": (time.monotonic_ns() - guest.start) / 1e6}
     finally:
         guest.kill()
@@ -33,9 +33,9 @@ def qemu(machine):
 
 
 CASES = [
-    Case("linux", "Boot of stock Linux, 1 vCPU, 256 MiB, serial console: to the first word of its init",
-         [Metric("init_ms", "ms", goal=(1.0, "microvm"))],
+    Case("linux", "Booting stock Linux to init (1 vCPU, 256 MiB, serial console)",
+         [Metric("init_ms", "ms", goal=(0.6, "microvm"))],
          {"ferry": lambda: measure(peers.ferry(APPEND, "256M", ["--initrd", INITRD], KERNEL)),
-          "microvm": qemu(peers.MICROVM_LINUX), "q35": qemu(peers.Q35)},
+          "microvm": qemu(peers.MICROVM_LINUX), **sized({"q35": qemu(peers.Q35)}, {})},
          guest=FULL_KVM),
 ]
