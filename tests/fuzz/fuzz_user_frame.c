@@ -1,10 +1,12 @@
 // A frame that a guest sends to its relay, with any contents: what is read from it, and the
 // answers. An address inside the frame never counts for another one than libslirp would use.
 #include <assert.h>
+#include <netinet/in.h>
 #include <stdint.h>
 #include <stdlib.h>
 #include <string.h>
 
+#include "devices/net/user/user_connection.h"
 #include "devices/net/user/user_frame.h"
 
 int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size);
@@ -40,6 +42,8 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
     if (f.kind != USER_FRAME_OTHER)
         user_guest_learn(&(struct user_guest){0}, frame, size);
     user_frame_answer_neighbour(frame, size, refusal);
+    if (f.protocol == IPPROTO_TCP)
+        user_connection_from_guest(&(struct user_connection){0}, &f, frame);
     user_frame_clear_urgent(&f, frame);
     free(frame);
     return 0;

@@ -134,7 +134,7 @@ static void send_packet(const struct user_ends *ends, uint8_t protocol, const ui
     const bool is_ipv4 = net_address_is_ipv4(ends->remote);
     const size_t header = is_ipv4 ? 20 : 40, addresses = is_ipv4 ? 8 : 32;
     const size_t checksum_at = protocol == IPPROTO_TCP ? 16 : 2 + 4 * (protocol == IPPROTO_UDP);
-    user_frame_write_reset(ends, 0, 0, true, frame); // for its headers
+    user_frame_write_segment(ends, 0, 0, 0, true, frame); // for its headers
     ip[is_ipv4 ? 9 : 6] = protocol;
     memcpy(ip + (is_ipv4 ? 2 : 4), &(uint16_t){htons((uint16_t)(length + (is_ipv4 ? header : 0)))},
            2);

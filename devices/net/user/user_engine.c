@@ -13,16 +13,15 @@
 #include <sys/resource.h>
 #include <sys/syscall.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/control/descriptor_message.h"
 #include "base/library.h"
 #include "devices/net/net_backend.h"
 #include "devices/net/user/user_buffers.h"
+#include "devices/net/user/user_connection.h"
 #include "devices/net/user/user_engine_filter.h"
 #include "devices/net/user/user_socket.h"
-#include "devices/net/user/user_stream.h"
 #include "devices/net/user/user_usage.h"
 
 // From GLib, which libslirp loads. Declaring it here avoids a dependency on GLib's headers.
@@ -59,32 +58,6 @@ enum {
     OUTGOING_SHARE = 16,        // one in so many places stays free of clients
 };
 
-// What the engine knows about one of libslirp's descriptors.
-struct user_connection {
-    uint32_t turn;       // of the loop, in which libslirp has asked for `wanted`
-    uint8_t wanted;      // EPOLLIN and EPOLLOUT
-    uint32_t registered; // what epoll reports. It may be more, until such an event comes
-    uint8_t ready;       // what has happened in this turn
-    bool is_open;        // it is a socket from the relay
-    bool is_client;      // accepted on a published port
-    bool is_offered;     // a client's connection that the guest hasn't accepted yet
-    bool is_orphan;      // libslirp has closed its descriptor, but the peer is still owed data
-    bool has_error;      // the socket has reported one, so the end of its data is no orderly end
-    bool must_reset;
-    bool is_cut_off; // the network side closed before the guest's FIN
-    bool has_sent_fin, has_guest_fin;
-    bool is_shut_down; // libslirp writes nothing more
-    bool is_throttled; // libslirp last offered the guest less than a full window
-    bool is_silent;    // no frame has come from the guest since the last round of probes
-    // For each direction: the sequence number after all that was sent, and the last one that was
-    // acknowledged. `guest_end` counts only with `has_guest_fin`.
-    uint32_t sent_end, sent_acknowledged, guest_end, guest_acknowledged;
-    struct user_ends ends;
-    struct user_saved_frame *syn; // the guest's, while the socket connects
-    struct byte_writer rest;      // see user_engine_take_rest()
-    size_t rest_written;
-};
-
 struct user_saved_frame {
     size_t length;
     uint8_t bytes[USER_FRAME_SMALL];
@@ -99,6 +72,7 @@ struct user_engine {
     unsigned count, limit;      // of connections
     int highest;                // of their descriptors
     bool has_clients;           // they wait at the relay
+    bool owes_acks;             // on at least one connection
     unsigned reached, reported; // USER_LIMIT_* bits, since the last round of probes
     int64_t advertise_at_ms;    // the next router advertisement
     int64_t probe_at_ms;
@@ -106,7 +80,7 @@ struct user_engine {
     bool is_draining; // libslirp's time stands still, so that no timer closes a connection
 
     // The guest's frame that libslirp is handling, and what that has led to.
-    const uint8_t *input;
+    uint8_t *input;
     size_t input_length;
     struct user_frame input_frame;
     int outgoing; // the socket for a SYN, until libslirp takes it; otherwise -1
@@ -211,6 +185,7 @@ static int user_engine_hand_over(struct user_engine *e)
 {
     const int fd = e->outgoing;
     struct user_connection *c = user_engine_open(e, fd, &e->input_frame.ends);
+    user_connection_from_guest(c, &e->input_frame, e->input);
     c->syn = e->input_length <= USER_FRAME_SMALL ? malloc(sizeof(*c->syn)) : NULL;
     if (c->syn) {
         c->syn->length = e->input_length;
@@ -261,23 +236,6 @@ static void user_engine_put(struct user_engine *e, const uint8_t *frame, size_t 
         user_stream_put(&e->relay, frame, length);
 }
 
-// Returns false if the guest must not get this segment.
-static bool user_engine_note_segment(struct user_connection *c, const struct user_frame *f)
-{
-    const uint32_t end = f->sequence + f->data_length + f->synchronizes + f->finishes;
-    if (f->resets)
-        return true;
-    c->must_reset |= f->finishes && c->has_error;
-    if (f->finishes && c->must_reset)
-        return false;
-    if (f->synchronizes || (int32_t)(end - c->sent_end) > 0)
-        c->sent_end = end;
-    c->guest_acknowledged = f->acknowledged;
-    c->is_throttled = f->window < UINT16_MAX;
-    c->has_sent_fin |= f->finishes;
-    return true;
-}
-
 // libslirp's questions for the guest's MAC address are answered here, because the guest may be on
 // another host. The relay beside the guest puts the right address into each frame.
 static ssize_t user_engine_send_packet(const void *frame, size_t length, void *opaque)
@@ -290,7 +248,7 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
     struct user_connection *c = user_engine_find(e, &f);
     // libslirp answers a reset for an unknown connection with another one, which TCP forbids.
     const bool answers_reset = f.resets && e->input && e->input_frame.resets;
-    if (answers_reset || (c && !user_engine_note_segment(c, &f)))
+    if (answers_reset || (c && !user_connection_note_segment(c, &f)))
         return (ssize_t)length;
     if (c && !user_buffers_count((int)(c - e->connections), USER_RECEIVE, f.data_length))
         e->reached |= USER_LIMIT_BUFFERS;
@@ -298,6 +256,8 @@ static ssize_t user_engine_send_packet(const void *frame, size_t length, void *o
         e->answers[e->answer_count++] = answer;
     else if (f.protocol == IPPROTO_UDP)
         user_engine_put(e, dhcp, user_frame_add_dhcp_mtu(&f, frame, dhcp));
+    else if (c && user_stream_queued(&e->relay) < QUEUE_LIMIT)
+        user_connection_to_guest(c, &f, frame, length, &e->relay);
     else if (!answer.length)
         user_engine_put(e, frame, length);
     return (ssize_t)length;
@@ -380,7 +340,7 @@ static void user_engine_unregister(int fd, void *opaque)
     if (!c || !c->is_open)
         return;
     if (c->is_offered && !(e->input && e->input_frame.resets)) // this ends the relay's flow
-        user_engine_put(e, reset, user_frame_write_reset(&c->ends, 0, 0, false, reset));
+        user_engine_put(e, reset, user_frame_write_segment(&c->ends, TH_RST, 0, 0, false, reset));
     int queued = 0;
     if (c->is_shut_down && !c->must_reset)
         ioctl(fd, SIOCOUTQ, &queued);
@@ -416,7 +376,7 @@ static void user_engine_drop(struct user_engine *e, struct user_connection *c)
 {
     uint8_t reset[USER_FRAME_SMALL];
     const size_t length =
-        user_frame_write_reset(&c->ends, c->guest_acknowledged, c->sent_end, true, reset);
+        user_frame_write_segment(&c->ends, TH_RST, c->guest_acknowledged, c->sent_end, true, reset);
     library.slirp_input(e->slirp, reset, (int)length);
 }
 
@@ -426,9 +386,9 @@ static void user_engine_reset_if_broken(struct user_engine *e, struct user_conne
     uint8_t reset[USER_FRAME_SMALL];
     if (!c->must_reset)
         return;
-    user_engine_put(
-        e, reset,
-        user_frame_write_reset(&c->ends, c->sent_end, c->guest_acknowledged, false, reset));
+    user_engine_put(e, reset,
+                    user_frame_write_segment(&c->ends, TH_RST, c->sent_end, c->guest_acknowledged,
+                                             false, reset));
     user_engine_drop(e, c);
 }
 
@@ -510,8 +470,8 @@ static void user_engine_probe_guest(struct user_engine *e)
         const bool may_be_lost = e->reached & USER_LIMIT_CONNECTIONS && c->sent_acknowledged;
         if (c->is_silent && (may_be_lost || c->has_sent_fin != c->has_guest_fin))
             user_engine_put(e, probe,
-                            user_frame_write_probe(&c->ends, c->sent_acknowledged - 1,
-                                                   c->guest_acknowledged, false, probe));
+                            user_frame_write_segment(&c->ends, 0, c->sent_acknowledged - 1,
+                                                     c->guest_acknowledged, false, probe));
         c->is_silent = c->is_open;
         if (c->is_orphan)
             user_engine_set_orphan_timeout(e, (int)(c - e->connections));
@@ -538,36 +498,46 @@ static void user_engine_take_event(struct user_engine *e, const struct epoll_eve
     if (c->rest.length)
         user_engine_write_rest(e, fd);
     c->ready = event->events & (EPOLLERR | EPOLLHUP) ? wanted : (uint8_t)(event->events & wanted);
+    // libslirp only announces a window that grew by two segments, which never happens with a large
+    // MTU, so the guest would wait 200 ms to probe it.
+    if (!c->syn && c->library_window < UINT16_MAX && c->ready & EPOLLOUT && !c->is_shut_down)
+        c->owes_ack = e->owes_acks = true;
     if (c->ready != event->events)
         user_engine_register(e, fd, wanted | (c->rest.length ? EPOLLOUT : 0));
 }
 
-// libslirp only announces a window that grew by two segments, which never happens with a large MTU,
-// so the guest would wait 200 ms to probe it. A segment far outside the window forces an update.
-static void user_engine_update_window(struct user_engine *e, const struct user_connection *c)
+// A segment far outside the window makes libslirp send an acknowledgment.
+static void user_engine_force_ack(struct user_engine *e, const struct user_connection *c)
 {
     uint8_t probe[USER_FRAME_SMALL];
-    if (!c->is_throttled || !(c->ready & EPOLLOUT) || c->is_shut_down)
-        return;
-    const size_t length = user_frame_write_probe(&c->ends, c->guest_acknowledged + (1u << 30),
-                                                 c->sent_acknowledged, true, probe);
+    const size_t length = user_frame_write_segment(&c->ends, 0, c->guest_acknowledged + (1u << 30),
+                                                   c->sent_acknowledged, true, probe);
     library.slirp_input(e->slirp, probe, (int)length);
+}
+
+// Runs at the start of a turn, when the events that libslirp wants reveal which buffers are empty.
+static void user_engine_acknowledge(struct user_engine *e)
+{
+    for (struct user_connection *c = e->connections; c <= e->connections + e->highest; c++) {
+        if (!c->owes_ack)
+            continue;
+        c->owes_ack = false;
+        c->is_drained = c->turn != e->turn || !(c->wanted & EPOLLOUT);
+        user_engine_force_ack(e, c);
+        c->is_drained = false;
+    }
+    e->owes_acks = false;
+    user_engine_answer_neighbours(e);
+    user_stream_flush(&e->relay);
 }
 
 // ---- frames of the guest ----
 
-// Runs after libslirp has handled the segment.
-static void user_engine_note_guest_segment(struct user_engine *e, struct user_connection *c,
-                                           const struct user_frame *f)
+static void user_engine_after_guest_segment(struct user_engine *e, struct user_connection *c)
 {
-    if (!user_buffers_count((int)(c - e->connections), USER_SEND, f->data_length))
+    if (!user_buffers_count((int)(c - e->connections), USER_SEND, e->input_frame.data_length))
         e->reached |= USER_LIMIT_BUFFERS;
-    c->is_silent = false;
-    c->sent_acknowledged = f->acknowledged;
-    if (f->finishes) {
-        c->has_guest_fin = true;
-        c->guest_end = f->sequence + f->data_length + 1;
-    }
+    e->owes_acks |= c->owes_ack;
     const bool has_finished = c->has_guest_fin && c->guest_acknowledged == c->guest_end;
     if (has_finished && !c->is_shut_down)
         user_engine_take_rest(e, c);
@@ -608,7 +578,20 @@ static bool user_engine_admit(struct user_engine *e, const uint8_t *frame, size_
     return fd >= 0;
 }
 
-static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, size_t length)
+// Data beyond libslirp's own window would make it miscalculate all later windows, so ask it to
+// extend the window first. That only fails after a loss, or if the guest exceeds our window too.
+static bool user_engine_fit_segment(struct user_engine *e, const struct user_connection *c)
+{
+    const struct user_frame *f = &e->input_frame;
+    const uint32_t end = f->sequence + f->data_length;
+    if (!f->data_length || f->synchronizes ||
+        (int32_t)(end - c->guest_acknowledged) <= c->library_window)
+        return true;
+    user_engine_force_ack(e, c);
+    return (int32_t)(end - c->guest_acknowledged) <= c->library_window;
+}
+
+static void user_engine_take_frame(struct user_engine *e, uint8_t *frame, size_t length)
 {
     uint8_t answer[USER_FRAME_SMALL];
     e->input_frame = user_frame_read(frame, length, true);
@@ -620,20 +603,23 @@ static void user_engine_take_frame(struct user_engine *e, const uint8_t *frame, 
         return;
     e->input = frame;
     e->input_length = length;
-    library.slirp_input(e->slirp, frame, (int)length);
+    struct user_connection *c = user_engine_find(e, &e->input_frame);
+    if (c)
+        user_connection_from_guest(c, &e->input_frame, frame);
+    if (!c || user_engine_fit_segment(e, c))
+        library.slirp_input(e->slirp, frame, (int)length);
     e->input = NULL;
     descriptor_close(&e->outgoing); // still open if libslirp discarded a malformed SYN
     user_engine_answer_neighbours(e);
-    struct user_connection *c = user_engine_find(e, &e->input_frame);
-    if (c)
-        user_engine_note_guest_segment(e, c, &e->input_frame);
+    if (c && c->is_open && !c->is_orphan) // libslirp may have closed it
+        user_engine_after_guest_segment(e, c);
 }
 
 static void user_engine_read_frames(struct user_engine *e)
 {
     size_t length;
     user_stream_fill(&e->relay);
-    for (const uint8_t *frame; (frame = user_stream_next(&e->relay, &length));) {
+    for (uint8_t *frame; (frame = user_stream_next(&e->relay, &length));) {
         if (length == USER_ENGINE_NOTICE_SIZE)
             e->has_clients = true;
         else
@@ -702,6 +688,8 @@ static int64_t user_engine_now_ms(void)
 static int user_engine_wait(struct user_engine *e, const int polls[2], struct epoll_event *events)
 {
     const uint32_t asked_ms = user_engine_begin_turn(e);
+    if (e->owes_acks)
+        user_engine_acknowledge(e);
     int64_t timeout_ms = MAX(e->advertise_at_ms - user_engine_now_ms(), 0);
     if (e->count || e->has_clients) // no event covers orphans or other engines
         timeout_ms = MIN(timeout_ms, PROBE_INTERVAL_MS);
@@ -733,7 +721,6 @@ static void user_engine_serve(struct user_engine *e, const int polls[2])
     }
     library.slirp_pollfds_poll(e->slirp, !has_sockets, user_engine_get_revents, e);
     for (int i = 0; i < count; i++) {
-        user_engine_update_window(e, &e->connections[events[i].data.fd]);
         user_engine_repeat_syn(e, &e->connections[events[i].data.fd]);
         user_engine_reset_if_broken(e, &e->connections[events[i].data.fd]);
     }

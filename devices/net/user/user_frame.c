@@ -2,7 +2,9 @@
 
 #include <errno.h>
 #include <linux/if_ether.h>
+#include <netinet/icmp6.h>
 #include <netinet/in.h>
+#include <netinet/tcp.h>
 #include <string.h>
 #include <sys/param.h>
 
@@ -14,16 +16,7 @@ enum {
     ARP_SIZE = 28,
     TCP_FLAGS = 13, // offset in the TCP header
     TCP_HEADER = 20,
-    TCP_FIN = 1,
-    TCP_SYN = 2,
-    TCP_RST = 4,
-    TCP_ACK = 16,
-    TCP_URG = 32,
     ECHO_REQUEST = 8,
-    ECHO_REQUEST_IPV6 = 128,
-    ROUTER_SOLICITATION = 133, // the first message of neighbor discovery
-    NEIGHBOUR_SOLICITATION = 135,
-    NEIGHBOUR_ADVERTISEMENT = 136,
     NEIGHBOUR_SIZE = ICMP_HEADER + NET_ADDRESS_SIZE, // of both messages, without options
     QUOTED = 120,                                    // bytes of a refused packet that come back
     HOP_LIMIT = 255,                                 // neighbor discovery requires this value
@@ -77,10 +70,10 @@ static void user_frame_read_ports(struct user_frame *f, const uint8_t *at, size_
         if (header < TCP_HEADER || header > size)
             return;
         f->data_length = (uint32_t)(size - header);
-        f->opens = (flags & (TCP_SYN | TCP_ACK)) == TCP_SYN;
-        f->synchronizes = flags & TCP_SYN;
-        f->finishes = flags & TCP_FIN;
-        f->resets = flags & TCP_RST;
+        f->opens = (flags & (TH_SYN | TH_ACK)) == TH_SYN;
+        f->synchronizes = flags & TH_SYN;
+        f->finishes = flags & TH_FIN;
+        f->resets = flags & TH_RST;
         f->sequence = get_u32(at + 4);
         f->acknowledged = get_u32(at + 8);
         f->window = get_u16(at + 14);
@@ -141,8 +134,8 @@ static void user_frame_read_ipv6(struct user_frame *f, const uint8_t *ip, size_t
     if (ip[6] != IPPROTO_ICMPV6 || size < ICMP_HEADER)
         return;
     if (from_guest)
-        user_frame_read_ping(f, at, size, ECHO_REQUEST_IPV6);
-    if (at[0] >= ROUTER_SOLICITATION && at[0] <= NEIGHBOUR_ADVERTISEMENT)
+        user_frame_read_ping(f, at, size, ICMP6_ECHO_REQUEST);
+    if (at[0] >= ND_ROUTER_SOLICIT && at[0] <= ND_NEIGHBOR_ADVERT)
         f->kind = USER_FRAME_LINK;
 }
 
@@ -171,10 +164,22 @@ static const uint8_t *user_frame_solicited(const uint8_t *frame, size_t length)
     if (length < ETH_HLEN + IPV6_HEADER + NEIGHBOUR_SIZE ||
         user_frame_type(frame, length) != ETH_P_IPV6)
         return NULL;
-    if (ip[6] != IPPROTO_ICMPV6 || ip[IPV6_HEADER] != NEIGHBOUR_SOLICITATION)
+    if (ip[6] != IPPROTO_ICMPV6 || ip[IPV6_HEADER] != ND_NEIGHBOR_SOLICIT)
         return NULL;
     const uint8_t *target = ip + IPV6_HEADER + ICMP_HEADER;
     return net_address_is_ipv4(target) ? NULL : target;
+}
+
+int user_frame_option(const struct user_frame *f, const uint8_t *frame, uint8_t kind, uint8_t size)
+{
+    const uint8_t *tcp = frame + f->header;
+    const int end = (tcp[12] >> 4) * 4;
+    for (int at = TCP_HEADER; at + size <= end && tcp[at] != TCPOPT_EOL;) {
+        if (tcp[at] == kind && tcp[at + 1] == size)
+            return size == 3 ? tcp[at + 2] : get_u16(tcp + at + 2);
+        at += tcp[at] == TCPOPT_NOP ? 1 : MAX(tcp[at + 1], 2);
+    }
+    return -1;
 }
 
 // ---- writing ----
@@ -193,13 +198,24 @@ static uint16_t fold(uint32_t sum)
     return (uint16_t)~(sum + (sum >> 16));
 }
 
+// Replaces a word of a TCP header, and updates the checksum (RFC 1624).
+static void user_frame_patch(uint8_t *tcp, size_t offset, uint16_t value)
+{
+    const uint16_t sum = (uint16_t)~get_u16(tcp + 16), old = (uint16_t)~get_u16(tcp + offset);
+    put_u16(tcp + 16, fold((uint32_t)sum + old + value));
+    put_u16(tcp + offset, value);
+}
+
+void user_frame_set_window(const struct user_frame *f, uint8_t *frame, uint32_t window)
+{
+    user_frame_patch(frame + f->header, 14, (uint16_t)MIN(window, UINT16_MAX));
+}
+
 void user_frame_clear_urgent(const struct user_frame *f, uint8_t *frame)
 {
     uint8_t *tcp = frame + f->header;
-    if (f->protocol != IPPROTO_TCP || !(tcp[TCP_FLAGS] & TCP_URG))
-        return;
-    tcp[TCP_FLAGS] &= (uint8_t)~TCP_URG;
-    put_u16(tcp + 16, (uint16_t)~fold(get_u16(tcp + 16) + TCP_URG)); // RFC 1624
+    if (f->protocol == IPPROTO_TCP && tcp[TCP_FLAGS] & TH_URG)
+        user_frame_patch(tcp, TCP_FLAGS - 1, get_u16(tcp + TCP_FLAGS - 1) ^ TH_URG);
 }
 
 static void user_frame_write_ethernet(uint16_t type, uint8_t *out)
@@ -302,39 +318,39 @@ size_t user_frame_write_echo(const struct user_ends *ends, const void *message, 
         return 0;
     uint8_t *icmp = user_frame_begin(ends, is_ipv4 ? IPPROTO_ICMP : IPPROTO_ICMPV6, length, out);
     memcpy(icmp, message, length);
-    icmp[0] = is_ipv4 ? 0 : ECHO_REQUEST_IPV6 + 1;
+    icmp[0] = is_ipv4 ? 0 : ICMP6_ECHO_REPLY;
     put_u16(icmp + 4, ends->guest_port);
     return user_frame_finish(out, icmp, length, 2);
 }
 
-static size_t user_frame_write_segment(const struct user_ends *ends, uint32_t sequence,
-                                       uint32_t acknowledged, uint8_t flags, uint8_t *out)
+size_t user_frame_write_segment(const struct user_ends *ends, uint8_t flags, uint32_t sequence,
+                                uint32_t acknowledged, bool from_guest,
+                                uint8_t out[USER_FRAME_SMALL])
 {
-    uint8_t *tcp = user_frame_begin(ends, IPPROTO_TCP, TCP_HEADER, out);
+    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
+    uint8_t *tcp = user_frame_begin(&own, IPPROTO_TCP, TCP_HEADER, out);
     memset(tcp, 0, TCP_HEADER);
-    put_u16(tcp, ends->remote_port);
-    put_u16(tcp + 2, ends->guest_port);
+    put_u16(tcp, own.remote_port);
+    put_u16(tcp + 2, own.guest_port);
     put_u16(tcp + 4, sequence >> 16);
     put_u16(tcp + 6, sequence);
     put_u16(tcp + 8, acknowledged >> 16);
     put_u16(tcp + 10, acknowledged);
     tcp[12] = TCP_HEADER / 4 << 4;
-    tcp[TCP_FLAGS] = flags;
+    tcp[TCP_FLAGS] = flags | TH_ACK;
     return user_frame_finish(out, tcp, TCP_HEADER, 16);
 }
 
-size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, bool from_guest, uint8_t out[USER_FRAME_SMALL])
+size_t user_frame_write_syn(const struct user_frame *f, const uint8_t *frame, uint16_t mss,
+                            uint8_t shift, uint8_t out[USER_FRAME_SMALL])
 {
-    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
-    return user_frame_write_segment(&own, sequence, acknowledged, TCP_RST | TCP_ACK, out);
-}
-
-size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, bool from_guest, uint8_t out[USER_FRAME_SMALL])
-{
-    const struct user_ends own = from_guest ? user_ends_reverse(ends) : *ends;
-    return user_frame_write_segment(&own, sequence, acknowledged, TCP_ACK, out);
+    uint8_t options[] = {TCPOPT_MAXSEG, 4, 0, 0, TCPOPT_NOP, TCPOPT_WINDOW, 3, shift};
+    put_u16(options + 2, mss);
+    uint8_t *tcp = user_frame_begin(&f->ends, IPPROTO_TCP, TCP_HEADER + sizeof(options), out);
+    memcpy(tcp, frame + f->header, TCP_HEADER);
+    memcpy(tcp + TCP_HEADER, options, sizeof(options));
+    tcp[12] = (TCP_HEADER + sizeof(options)) / 4 << 4;
+    return user_frame_finish(out, tcp, TCP_HEADER + sizeof(options), 16);
 }
 
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL])
@@ -342,8 +358,8 @@ size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FR
     const struct user_frame f = user_frame_read(frame, length, true);
     if (f.protocol != IPPROTO_TCP || f.resets)
         return 0;
-    return user_frame_write_reset(&f.ends, f.acknowledged,
-                                  f.sequence + f.data_length + f.synchronizes, false, out);
+    return user_frame_write_segment(&f.ends, TH_RST, f.acknowledged,
+                                    f.sequence + f.data_length + f.synchronizes, false, out);
 }
 
 size_t user_frame_write_error(const struct user_ends *ends, int code, const uint8_t *frame,
@@ -416,7 +432,7 @@ size_t user_frame_answer_neighbour(const uint8_t *frame, size_t length,
     memcpy(ends.guest, frame + ETH_HLEN + 8, NET_ADDRESS_SIZE);
     uint8_t *icmp = user_frame_begin(&ends, IPPROTO_ICMPV6, SIZE, out);
     memset(icmp, 0, ICMP_HEADER);
-    icmp[0] = NEIGHBOUR_ADVERTISEMENT;
+    icmp[0] = ND_NEIGHBOR_ADVERT;
     icmp[4] = ROUTER_SOLICITED_OVERRIDE;
     memcpy(icmp + ICMP_HEADER, target, NET_ADDRESS_SIZE);
     icmp[NEIGHBOUR_SIZE] = TARGET_MAC;

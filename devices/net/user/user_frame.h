@@ -54,7 +54,7 @@ struct user_frame {
     bool opens;                          // the first packet of a TCP connection
     bool synchronizes, finishes, resets; // TCP's flags SYN, FIN and RST
     uint32_t sequence, acknowledged;     // of a TCP segment
-    uint16_t window;                     // of a TCP segment; libslirp never scales it
+    uint16_t window;                     // of a TCP segment, before scaling
     size_t header;                       // where the header of TCP, UDP or ICMP starts
     uint32_t data_length;                // after that header. The frame contains these bytes
 };
@@ -63,6 +63,10 @@ struct user_frame {
 struct user_frame user_frame_read(const uint8_t *frame, size_t length, bool from_guest);
 // Turns the urgent data of a TCP segment into ordinary data. `f` describes `frame`.
 void user_frame_clear_urgent(const struct user_frame *f, uint8_t *frame);
+// Replaces a TCP segment's window, up to the field's maximum.
+void user_frame_set_window(const struct user_frame *f, uint8_t *frame, uint32_t window);
+// Returns the value of a TCP option whose total `size` is 3 or 4 bytes, or -1 if it's missing.
+int user_frame_option(const struct user_frame *f, const uint8_t *frame, uint8_t kind, uint8_t size);
 
 // These write a frame for the guest, and return its length, or 0 if there is no such frame. The
 // destination is USER_GATEWAY_MAC, which the relay replaces with the guest's MAC address.
@@ -77,15 +81,13 @@ size_t user_frame_add_dhcp_mtu(const struct user_frame *f, const uint8_t *frame,
 // The reply to a ping. `message` is an ICMP echo request or reply. `out` is as for a datagram.
 size_t user_frame_write_echo(const struct user_ends *ends, const void *message, size_t length,
                              uint8_t *out);
-// A TCP reset that acknowledges all before `acknowledged`. With `from_guest`, it goes the other
-// way.
-size_t user_frame_write_reset(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, bool from_guest,
-                              uint8_t out[USER_FRAME_SMALL]);
-// An empty TCP segment, which the receiver acknowledges if `sequence` is outside its window.
-size_t user_frame_write_probe(const struct user_ends *ends, uint32_t sequence,
-                              uint32_t acknowledged, bool from_guest,
-                              uint8_t out[USER_FRAME_SMALL]);
+// An empty TCP segment with TH_ACK and `flags`. With `from_guest`, it goes the other way.
+size_t user_frame_write_segment(const struct user_ends *ends, uint8_t flags, uint32_t sequence,
+                                uint32_t acknowledged, bool from_guest,
+                                uint8_t out[USER_FRAME_SMALL]);
+// A copy of libslirp's SYN, without any data, that offers this MSS and window scale.
+size_t user_frame_write_syn(const struct user_frame *f, const uint8_t *frame, uint16_t mss,
+                            uint8_t shift, uint8_t out[USER_FRAME_SMALL]);
 // The reset that answers a TCP segment of the guest.
 size_t user_frame_reset(const uint8_t *frame, size_t length, uint8_t out[USER_FRAME_SMALL]);
 // The ICMP "destination unreachable" for the errno `code`, about the guest's packet in `frame`.

@@ -21,6 +21,7 @@ from user_network import HOST4, HOST6, PEER4, PEER6, PUBLIC, STRANGER, WAIT_SECO
 
 WIRE = [sys.argv[1]]
 DNS = ("169.254.0.53", 53)
+SIOCOUTQNSD = 0x894B  # the bytes that a socket hasn't sent yet
 ABORT = (socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
 host, lan = make_host_and_lan()
@@ -469,6 +470,32 @@ def window_updates():
             expect("a stalled upload resumes as soon as the peer reads", failure_of(read_to_end, served), None)
 
 
+def window_scaling():
+    def send_window(connection):
+        return struct.unpack_from("I", connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 232), 228)[0]
+
+    data = os.urandom(2 << 20)
+    for mtu, scales in (65520, True), (1500, True), (65520, False):
+        with Guest(host, WIRE, "tcp=8080:80", mtu=mtu) as guest, guest.listen("0.0.0.0", 80) as inner, lan.listen("::", 101) as outer:
+            guest.shell(f"echo {scales:d} >/proc/sys/net/ipv4/tcp_window_scaling")
+            eventually(lambda: "fd66" in guest.shell("ip -6 address"))
+            pairs = {address: (guest.connect(address, 101), outer.accept()[0]) for address in (PUBLIC, PEER6)}
+            pairs["a client"] = (lan.connect(HOST4, 8080), inner.accept()[0])[::-1]
+            for name, (own, peer) in pairs.items():
+                with own, peer:
+                    transfer(own, peer, data[:1200])
+                    expect(f"the window to {name} is {'scaled' if scales else 'unscaled'} with the MTU {mtu}",
+                           eventually(lambda: send_window(own) > 65535 if scales else send_window(own) == 65535))
+                    expect("data arrives intact in both directions", transfer(own, peer, data) and transfer(peer, own, data))
+                    if name != PUBLIC:
+                        continue
+                    fill(peer)  # makes libslirp delay its acknowledgments, and with them its window updates
+                    expect("an upload arrives intact while the download is stalled", transfer(own, peer, data))
+                    fill(own)
+                    expect("the engine accepts everything within its window, even if the peer doesn't read",
+                           eventually(lambda: fcntl.ioctl(own, SIOCOUTQNSD, bytes(4)) == struct.pack("i", count_unacknowledged(own))))
+
+
 def chatty_connections():
     with Guest(host, WIRE) as guest, lan.listen(PUBLIC, 95) as server:
         pairs = [(guest.connect(PUBLIC, 95), server.accept()[0]) for _ in range(500)]
@@ -741,7 +768,7 @@ def long_pause():
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
          odd_addresses, transfers, limit_of_connections, limit_in_every_state, limit_of_machine, socket_buffers, window_updates,
-         limit_of_ports, limit_of_conntrack, names, confinement)
+         window_scaling, limit_of_ports, limit_of_conntrack, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
