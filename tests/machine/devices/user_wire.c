@@ -77,6 +77,7 @@ int main(int argc, char **argv)
     }
     if (argc > 3) {
         tap = (int)strtol(argv[3], NULL, 10);
+        setsockopt(wire, SOL_SOCKET, SO_SNDBUF, &(int){1 << 20}, sizeof(int)); // as a machine does
         pthread_create(&thread, NULL, carry_from_tap, NULL);
         pthread_create(&thread, NULL, carry_to_tap, NULL);
         (void)!write(STDOUT_FILENO, "ready\n", 6);
