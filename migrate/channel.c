@@ -455,6 +455,11 @@ uint64_t channel_acknowledged_bytes(const struct channel *c)
     return channel_tcp_info(c->fd).tcpi_bytes_acked;
 }
 
+uint64_t channel_receiver_limited_ns(const struct channel *c)
+{
+    return channel_tcp_info(c->fd).tcpi_rwnd_limited * NSEC_PER_USEC;
+}
+
 bool channel_has_backlog(const struct channel *c)
 {
     return channel_tcp_info(c->fd).tcpi_notsent_bytes > 0;

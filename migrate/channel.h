@@ -91,6 +91,9 @@ uint64_t channel_round_trip_ns(const struct channel *channel);
 // How many bytes the peer's kernel has acknowledged so far; 0 if unknown.
 uint64_t channel_acknowledged_bytes(const struct channel *channel);
 
+// The total time for which a full receive window has held up sending, or 0 if that is unknown.
+uint64_t channel_receiver_limited_ns(const struct channel *channel);
+
 // Whether the kernel has data that the link hasn't taken yet. False if that is unknown.
 bool channel_has_backlog(const struct channel *channel);
 

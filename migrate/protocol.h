@@ -25,8 +25,7 @@
 //   DISK_COMPARE...             ->                              of new disks that don't start empty
 //                               <-      DISK_MISSING
 //   CHANGES...                  ->                              before each round, also the last
-//   data: PAGES, ZERO, ROUND n  ->                              in the first round COMING as well;
-//                                                               DISK_DATA, DISK_ZERO of new disks;
+//   data: PAGES, ZERO, ROUND n  ->                              DISK_DATA, DISK_ZERO of new disks;
 //                                                               PACKED has several of these
 //   HELLO (data) each           ->                              more connections, during a round
 //                               <-      WELCOME                 on that connection
@@ -76,7 +75,6 @@ enum {
     MIGRATE_STATE_LIMIT = 64 << 20,
     MIGRATE_IMAGE_CHUNK = 1 << 20,
     MIGRATE_RUN_LIMIT = 256,            // pages in one PAGES frame
-    MIGRATE_COMING_LIMIT = 512,         // pages in one COMING frame
     MIGRATE_DISK_POSITION_SIZE = 12,    // of disk and offset
     MIGRATE_DISK_DATA_LIMIT = 64 << 10, // bytes of a disk in one DISK_DATA or DISK_ZERO frame
     MIGRATE_DISK_ZERO_SIZE = 20,
@@ -108,10 +106,10 @@ enum migrate_frame {
     MIGRATE_LOADED = 12,
     MIGRATE_COMMIT = 13,
     MIGRATE_STARTED = 14,
-    MIGRATE_NOT_STARTED = 15, // string reason
-    MIGRATE_ABORT = 16,       // string reason
-    MIGRATE_COMING = 17,      // u64 gpa, u64 pages: most of these follow soon on this connection
-    MIGRATE_DISK_PROBES = 18, // u32 disks, each: u64 probe, 0 for none
+    MIGRATE_NOT_STARTED = 15,      // string reason
+    MIGRATE_ABORT = 16,            // string reason
+    MIGRATE_COMING = 17,           // u64 gpa, u64 pages: a hint that only ferry 0.4.0 sends
+    MIGRATE_DISK_PROBES = 18,      // u32 disks, each: u64 probe, 0 for none
     MIGRATE_DISK_PROBES_SEEN = 19, // u32 disks, each: u8, enum migrate_disk_state
     MIGRATE_DISK_CHECK = 20,       // u32 disk, u32 ranges, each: u64 offset, u32 length
     MIGRATE_DISK_SUMS = 21,        // u32 ranges, each: u32 CRC-32C

@@ -20,6 +20,8 @@ enum {
 _Static_assert((size_t)CAPACITY <= (size_t)MIGRATE_PACKED_LIMIT, "a target accepts each batch");
 // Holes of a slow disk fill a batch so slowly that the target would consider the source dead.
 #define BATCH_AGE_LIMIT (100 * NSEC_PER_MSEC)
+// Faster sends aren't worth the system calls that would explain them.
+#define SLOW_SEND NSEC_PER_MSEC
 
 // Without the library or the memory, the migration continues uncompressed.
 static bool packer_prepare(struct packer *p)
@@ -54,14 +56,27 @@ static void packer_count(struct packer *p, const struct packing_work *work)
                   p->policy.level, p->policy.plain_cost, p->policy.packed_cost);
 }
 
+// Returns how much of a send that took `ns` was due to this host's CPU or to a slow receiver.
+static uint64_t packer_host_time(struct packer *p, uint64_t ns)
+{
+    if (ns < SLOW_SEND || !p->policy.siblings)
+        return 0;
+    const uint64_t before = p->receiver_ns;
+    p->receiver_ns = channel_receiver_limited_ns(p->channel);
+    return channel_has_backlog(p->channel) ? p->receiver_ns - before : ns;
+}
+
 static int packer_write(struct packer *p, struct iovec iov[2], struct packing_work *work)
 {
     const uint64_t start = clock_monotonic_ns();
     work->wire_bytes = iov[0].iov_len + iov[1].iov_len;
     send_rate_take(p->rate, work->wire_bytes);
     atomic_fetch_add_explicit(&p->rate->plain_bytes, work->plain_bytes, memory_order_relaxed);
+    const uint64_t admitted = clock_monotonic_ns();
     int rc = channel_send(p->channel, iov, iov[1].iov_len ? 2 : 1);
-    work->sending_ns = clock_monotonic_ns() - start;
+    const uint64_t end = clock_monotonic_ns();
+    work->sending_ns = end - start;
+    work->host_ns = packer_host_time(p, end - admitted);
     packer_count(p, work);
     return rc;
 }

@@ -24,8 +24,9 @@ struct packer {
     int used_level;     // the last one in this round; 0: none
     ZSTD_CCtx *context; // NULL until the first compression, like the buffers
     uint8_t *plain, *packed;
-    size_t length;     // of the collected frames in `plain`
-    uint64_t since_ns; // when the first of them was collected
+    size_t length;        // of the collected frames in `plain`
+    uint64_t since_ns;    // when the first of them was collected
+    uint64_t receiver_ns; // the last reading of channel_receiver_limited_ns()
 };
 
 // Call it before the first frame of each round.

@@ -1,6 +1,7 @@
 #include "migrate/packing/packing_policy.h"
 
 #include <stdbool.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 
@@ -33,6 +34,10 @@ static void packing_policy_judge_plain(struct packing_policy *p, const struct pa
     p->unchecked_ns += w->sending_ns;
     bool is_known = p->packed_cost && p->unchecked_ns < RETRY_PACKED << p->failures;
     uint64_t packed_cost = is_known ? p->packed_cost : ASSUMED_PACKED_COST;
+    // Connections that compete for the hosts' CPUs slow each other down. That looks like a slow
+    // link, but their compressors would be slowed just as much.
+    if (w->host_ns > w->sending_ns / 4)
+        packed_cost = MAX(packed_cost, ASSUMED_PACKED_COST * (p->siblings + 1));
     if (p->plain_cost <= packed_cost + packed_cost / 4)
         return;
     p->level = levels[FIRST_LEVEL + p->effort];
@@ -79,6 +84,7 @@ void packing_policy_add(struct packing_policy *p, const struct packing_work *wor
     w->wire_bytes += work->wire_bytes;
     w->packing_ns += work->packing_ns;
     w->sending_ns += work->sending_ns;
+    w->host_ns += work->host_ns;
     w->idle_ns += work->idle_ns;
     if (w->packing_ns + w->sending_ns < WINDOW && w->idle_ns < IDLE_WINDOW)
         return;

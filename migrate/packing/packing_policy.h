@@ -15,11 +15,13 @@ struct packing_work {
     uint64_t packing_ns;  // spent on compression
     uint64_t idle_ns;     // the part of that time in which the link may have had nothing to send
     uint64_t sending_ns;  // spent on sending, and on waiting for the link
+    uint64_t host_ns;     // roughly the part of that time in which either host was the limit
 };
 
 // Initialize with zeros.
 struct packing_policy {
-    int level; // of zstd, for the next data; 0: no compression
+    int level;         // of zstd, for the next data; 0: no compression
+    unsigned siblings; // the migration's other active connections; set by the caller
     // The policy's internal state. Costs are in ns for each KiB before compression.
     int effort;                 // by how many steps the level is above or below the first one
     unsigned failures;          // how often in a row compression was given up

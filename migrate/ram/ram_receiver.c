@@ -9,17 +9,14 @@
 
 #include "base/filter/thread_filter.h"
 #include "migrate/protocol.h"
-#include "migrate/ram/ram_prefault.h"
 
 struct stream {
     struct ram_receiver *receiver;
     struct unpacker unpacker;
     pthread_t thread;
     bool started;
-    bool is_used;                  // it was there from the start, or has carried a frame
-    bool later;                    // beyond the first round
-    struct ram_prefault *prefault; // from the first COMING to the first barrier
-    uint8_t *buffer;               // for disks; NULL without any
+    bool is_used;    // it was there from the start, or has carried a frame
+    uint8_t *buffer; // for disks; NULL without any
 };
 
 struct ram_receiver {
@@ -65,7 +62,6 @@ static int ram_receiver_fill(const struct stream *t, uint8_t *hva, size_t length
 {
     if (t->receiver->memory->is_preallocated)
         return 0;
-    ram_prefault_finish(t->prefault, hva, length);
     return host_memory_fill(t->receiver->host, hva, length, err);
 }
 
@@ -90,26 +86,15 @@ static int receive_pages(struct stream *t, uint32_t length, struct error *err)
     return rc < 0 ? receive_failed(rc, err) : 0;
 }
 
-// Handles the announcement of the next pages. Later rounds do not need it.
+// Ignores a hint from ferry 0.4.0. Allocating pages that far ahead is slower, because they drop out
+// of the CPU's cache before their data arrives.
 static int receive_coming(struct stream *t, uint32_t length, struct error *err)
 {
     uint8_t range[16];
     if (length != sizeof(range))
         return bad(err, "invalid page announcement length");
     int rc = unpacker_receive(&t->unpacker, range, sizeof(range));
-    if (rc < 0)
-        return receive_failed(rc, err);
-    uint64_t pages = bytes_get_u64(range + 8);
-    uint8_t *hva = find_pages(t->receiver, bytes_get_u64(range), pages);
-    if (!hva || pages > MIGRATE_COMING_LIMIT)
-        return bad(err, "announced page range is too large or out of bounds");
-    if (t->later || t->receiver->memory->is_preallocated)
-        return 0;
-    if (!t->prefault)
-        t->prefault = ram_prefault_start(t->receiver->host);
-    if (t->prefault)
-        ram_prefault_ask(t->prefault, hva, pages * GUEST_PAGE_SIZE);
-    return 0;
+    return rc < 0 ? receive_failed(rc, err) : 0;
 }
 
 static int receive_zero(struct stream *t, uint32_t length, struct error *err)
@@ -172,9 +157,6 @@ static int receive_round(struct stream *t, uint32_t length, struct error *err)
     int rc = unpacker_receive(&t->unpacker, barrier, length);
     if (rc < 0)
         return receive_failed(rc, err);
-    ram_prefault_stop(t->prefault);
-    t->prefault = NULL;
-    t->later = true;
     return pass_round(t, bytes_get_u32(barrier), bytes_get_u32(barrier + 4), err);
 }
 
@@ -213,8 +195,6 @@ static void *ram_receiver_stream_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     while (receive_one(t, &err) == 0)
         continue;
-    ram_prefault_stop(t->prefault);
-    t->prefault = NULL;
     if (!t->is_used) // the source has given this connection up, and no barrier counts it
         return NULL;
     pthread_mutex_lock(&r->lock);

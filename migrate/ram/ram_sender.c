@@ -19,8 +19,6 @@
 enum {
     PIECE_PAGES = 512, // whole words of the bitmap, so that no two pieces share one
     PIECE_WORDS = PIECE_PAGES / 64,
-    AHEAD = 3,          // pieces that a connection announces to the target in advance
-    SAMPLE_STEP = 64,   // distance between the pages that are sampled for that
     CLEAR_PIECES = 128, // the most pieces whose dirty bits are cleared at a time
 };
 
@@ -91,7 +89,6 @@ struct piece {
     const uint64_t *words; // of the round's set
     uint64_t *nonzero;     // of the same pages
     uint64_t touched[PIECE_WORDS];
-    bool is_announced;
 };
 
 static uint8_t *piece_hva(const struct ram_sender *s, const struct piece *p)
@@ -165,19 +162,12 @@ static int send_full(struct stream *t, uint64_t gpa, const uint8_t *hva, unsigne
                        (size_t)count * GUEST_PAGE_SIZE);
 }
 
-// Sends a frame that only names pages.
-static int send_range(struct stream *t, uint32_t type, uint64_t gpa, unsigned count)
+static int send_zero(struct stream *t, uint64_t gpa, unsigned count)
 {
     uint8_t range[16];
     bytes_put_u64(range, gpa);
     bytes_put_u64(range + 8, count);
-    return packer_send(&t->packer, type, range, sizeof(range), NULL, 0);
-}
-
-static int send_zero(struct stream *t, uint64_t gpa, unsigned count)
-{
-    atomic_fetch_add_explicit(&t->sender->zero_total, count, memory_order_relaxed);
-    return send_range(t, MIGRATE_ZERO, gpa, count);
+    return packer_send(&t->packer, MIGRATE_ZERO, range, sizeof(range), NULL, 0);
 }
 
 // Whether the balloon may have taken a part of the piece. The target must learn that before the
@@ -196,7 +186,7 @@ static int send_piece(struct stream *t, const struct piece *p)
     uint8_t *hva = piece_hva(s, p);
     uint64_t gpa = piece_gpa(s, p);
     unsigned limit = run_limit(s);
-    int r = piece_has_holes(s, p) ? send_range(t, MIGRATE_ZERO, gpa, p->pages) : 0;
+    int r = piece_has_holes(s, p) ? send_zero(t, gpa, p->pages) : 0;
     if (r)
         return r;
     for (unsigned i = 0; i < p->pages;) {
@@ -206,10 +196,12 @@ static int send_piece(struct stream *t, const struct piece *p)
             run++;
         uint64_t at = gpa + (uint64_t)i * GUEST_PAGE_SIZE;
         int rc = 0;
-        if (kind == PAGE_FULL)
+        if (kind == PAGE_FULL) {
             rc = send_full(t, at, hva + (size_t)i * GUEST_PAGE_SIZE, run);
-        else if (kind == PAGE_ZERO)
+        } else if (kind == PAGE_ZERO) {
+            atomic_fetch_add_explicit(&t->sender->zero_total, run, memory_order_relaxed);
             rc = send_zero(t, at, run);
+        }
         if (rc < 0)
             return rc;
         for (unsigned k = i; k < i + run && kind != PAGE_SKIP; k++) {
@@ -224,38 +216,6 @@ static int send_piece(struct stream *t, const struct piece *p)
         i += run;
     }
     return 0;
-}
-
-// Whether most pages of the piece will be sent, judged by a few samples.
-static bool is_full(const struct ram_sender *s, const struct piece *p)
-{
-    const uint8_t *hva = piece_hva(s, p);
-    for (unsigned i = 0; i < p->pages; i += SAMPLE_STEP)
-        if (classify(p, hva, i) != PAGE_FULL)
-            return false;
-    return true;
-}
-
-// Announces a piece, so that the target can allocate its memory in advance.
-static int announce(struct stream *t, struct piece *p)
-{
-    struct ram_sender *s = t->sender;
-    read_touched(s, p);
-    if (!is_full(s, p) || piece_has_holes(s, p))
-        return 0;
-    p->is_announced = true;
-    return send_range(t, MIGRATE_COMING, piece_gpa(s, p), p->pages);
-}
-
-// A balloon can empty a piece after its announcement. The target then has memory for pages that
-// were skipped. They count as sent, so that the next round releases them.
-static void note_emptied_piece(const struct ram_sender *s, const struct piece *p)
-{
-    if (!p->is_announced || is_full(s, p))
-        return;
-    for (unsigned i = 0; i < p->pages; i++)
-        p->nonzero[i / 64] |= UINT64_C(1) << i % 64;
-    guest_memory_written(s->memory, piece_gpa(s, p), (uint64_t)p->pages * GUEST_PAGE_SIZE);
 }
 
 // ---- the dirty log ----
@@ -295,16 +255,18 @@ static int ram_sender_clear(struct ram_sender *s, const struct piece *p)
 
 // ---- rounds ----
 
-// Whether the stream may take more work. With `waits`, false means that its round has finished.
-static bool ram_sender_is_active(struct stream *t, bool waits)
+// Waits until the policy wants this stream to take more work. Returns false if the round ends
+// first.
+static bool ram_sender_await_turn(struct stream *t)
 {
     struct ram_sender *s = t->sender;
     const unsigned index = (unsigned)(t - s->streams);
     pthread_mutex_lock(&s->lock);
     s->parked++;
-    while (waits && index >= s->policy.active && !s->is_settled)
+    while (index >= s->policy.active && !s->is_settled)
         pthread_cond_wait(&s->changed, &s->lock);
     s->parked--;
+    t->packer.policy.siblings = s->policy.active - 1;
     const bool is_active = index < s->policy.active;
     pthread_mutex_unlock(&s->lock);
     return is_active;
@@ -328,31 +290,18 @@ static bool ram_sender_claim(struct ram_sender *s, struct piece *piece)
 static int send_pages(struct stream *t)
 {
     struct ram_sender *s = t->sender;
-    struct piece pieces[AHEAD + 1]; // ring of the pieces that are claimed and not sent yet
-    unsigned claimed = 0, sent = 0, ahead = s->first_round ? AHEAD : 0;
-    for (;;) {
-        int rc = 0;
-        while (rc == 0 && claimed - sent <= ahead && ram_sender_is_active(t, claimed == sent) &&
-               ram_sender_claim(s, &pieces[claimed % (AHEAD + 1)])) {
-            struct piece *piece = &pieces[claimed++ % (AHEAD + 1)];
-            rc = ahead ? announce(t, piece) : 0;
-        }
-        if (claimed == sent)
-            return rc;
-        if (atomic_load(&s->rate.cancelled))
-            return -ECANCELED;
-        struct piece *next = &pieces[sent++ % (AHEAD + 1)];
-        if (rc == 0)
-            rc = ram_sender_clear(s, next);
+    struct piece piece;
+    while (ram_sender_await_turn(t) && ram_sender_claim(s, &piece)) {
+        int rc = atomic_load(&s->rate.cancelled) ? -ECANCELED : ram_sender_clear(s, &piece);
         if (rc < 0)
             return rc;
-        // Only now: a page that was first used after the announcement has just lost its dirty bit.
-        read_touched(s, next);
-        rc = send_piece(t, next);
+        // This must follow the clearing, or a page that is first used in between would be lost.
+        read_touched(s, &piece);
+        rc = send_piece(t, &piece);
         if (rc < 0)
             return rc;
-        note_emptied_piece(s, next);
     }
+    return 0;
 }
 
 // Nothing is left for parked or new streams. Returns how many streams send the round's barrier.
@@ -373,7 +322,7 @@ static int ram_sender_send_round(struct stream *t, uint32_t round, struct error 
     struct ram_sender *s = t->sender;
     packer_begin_round(&t->packer);
     int rc = s->disks ? 1 : 0;
-    while (rc > 0 && ram_sender_is_active(t, true))
+    while (rc > 0 && ram_sender_await_turn(t))
         rc = disk_sender_send_next(s->disks, &t->packer, t->buffer, err);
     if (rc < 0) {
         ram_sender_settle(s);

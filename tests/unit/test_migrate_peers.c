@@ -311,12 +311,6 @@ static void hostile_zero(struct script *s)
     bytes_put_u64(run + 8, UINT64_MAX);
     send_bytes(&s->data, MIGRATE_ZERO, run, sizeof(run));
 }
-static void hostile_coming(struct script *s)
-{
-    uint8_t range[16] = {0};
-    bytes_put_u64(range + 8, PAGES + 1);
-    send_bytes(&s->data, MIGRATE_COMING, range, sizeof(range));
-}
 static void hostile_short_coming(struct script *s)
 {
     send_bytes(&s->data, MIGRATE_COMING, "12345678", 8);
@@ -373,7 +367,6 @@ static const struct {
     {hostile_wrap, ""},
     {hostile_misaligned, ""},
     {hostile_length, ""},
-    {hostile_coming, ""},
     {hostile_short_coming, ""},
     {hostile_zero, ""},
     {hostile_round, ""},
@@ -607,7 +600,7 @@ struct recorder {
     pthread_t thread;
     int listen_fd;
     uint16_t minor;
-    unsigned pages, announced;
+    unsigned pages;
 };
 
 // One round on the data connection, confirmed.
@@ -619,9 +612,7 @@ static void record_round(struct recorder *r, struct channel *control, struct cha
     while (type != MIGRATE_ROUND) {
         ck_assert_int_eq(channel_receive_frame(data, 2 << 20, &type, &frame), 0);
         r->pages += type == MIGRATE_PAGES;
-        r->announced += type == MIGRATE_COMING;
-        ck_assert(type == MIGRATE_PAGES || type == MIGRATE_ZERO || type == MIGRATE_COMING ||
-                  type == MIGRATE_ROUND);
+        ck_assert(type == MIGRATE_PAGES || type == MIGRATE_ZERO || type == MIGRATE_ROUND);
     }
     send_number(control, MIGRATE_ROUND_DONE, bytes_get_u32(frame.data));
     byte_writer_free(&frame);
@@ -696,7 +687,6 @@ START_TEST(test_target_of_other_version)
     ck_assert_msg(source.result == 0, "%s", source.err.message);
     ck_assert(source.machine->migrated);
     ck_assert_uint_gt(r.pages, 0);
-    ck_assert(r.announced > 0);
     end_source(&source);
     close(r.listen_fd);
     no_zero_pages = false;

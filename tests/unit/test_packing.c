@@ -89,6 +89,30 @@ START_TEST(test_a_fast_link_loses_nothing)
 }
 END_TEST
 
+// Each of four connections sends 160 MB/s. `_i`: they are waiting for CPUs rather than for the
+// link.
+START_TEST(test_busy_cpus_are_not_a_slow_link)
+{
+    const uint64_t bytes = 160000000;
+    const struct packing_work work = {bytes, bytes, .sending_ns = NSEC_PER_SEC,
+                                      .host_ns = _i ? NSEC_PER_SEC / 2 : 0};
+    struct packing_policy policy = {.siblings = 3};
+    packing_policy_add(&policy, &work);
+    ck_assert(_i ? !policy.level : policy.level);
+}
+END_TEST
+
+// A tunnel over a slow link also looks like a slow receiver.
+START_TEST(test_a_slow_tunnel_is_compressed)
+{
+    const uint64_t bytes = 30000000;
+    struct packing_policy policy = {.siblings = 3};
+    packing_policy_add(&policy, &(struct packing_work){bytes, bytes, .sending_ns = NSEC_PER_SEC,
+                                                       .host_ns = NSEC_PER_SEC});
+    ck_assert(policy.level);
+}
+END_TEST
+
 // ---- frames ----
 
 enum { FRAMES = 8, PAGE = 4096 };
@@ -193,6 +217,8 @@ int main(void)
     tcase_add_loop_test(tc, test_it_decides_again, 0, WORLDS * WORLDS);
     tcase_add_test(tc, test_the_level_follows_the_limit);
     tcase_add_test(tc, test_a_fast_link_loses_nothing);
+    tcase_add_loop_test(tc, test_busy_cpus_are_not_a_slow_link, 0, 2);
+    tcase_add_test(tc, test_a_slow_tunnel_is_compressed);
     tcase_add_loop_test(tc, test_frames_arrive, 0, 2);
     tcase_add_loop_test(tc, test_lies_are_refused, 0, sizeof(lies) / sizeof(lies[0]));
     suite_add_tcase(suite, tc);

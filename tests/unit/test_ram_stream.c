@@ -1,7 +1,5 @@
-// RAM from a real sender to a real receiver over connections of this host: all of it arrives, and
-// what comes next is announced.
+// RAM from a real sender to a real receiver over connections of this host: all of it arrives.
 #include <check.h>
-#include <pthread.h>
 #include <stdatomic.h>
 #include <string.h>
 #include <sys/mman.h>
@@ -111,78 +109,11 @@ START_TEST(test_all_arrives)
 }
 END_TEST
 
-struct wire {
-    struct channel *channel;
-    unsigned announced, unannounced; // pages that came
-    unsigned frames;                 // COMING
-};
-
-// Reads a round as it is on the wire.
-static void *read_wire(void *opaque)
-{
-    struct wire *wire = opaque;
-    struct byte_writer frame;
-    uint32_t type = 0;
-    bool known[PAGES] = {false};
-    byte_writer_init(&frame);
-    while (type != MIGRATE_ROUND &&
-           channel_receive_frame(wire->channel, MIGRATE_RUN_LIMIT * GUEST_PAGE_SIZE + 8, &type,
-                                 &frame) == 0) {
-        uint64_t first = frame.length >= 8 ? bytes_get_u64(frame.data) / GUEST_PAGE_SIZE : 0;
-        uint64_t count = type == MIGRATE_COMING  ? bytes_get_u64(frame.data + 8)
-                         : type == MIGRATE_PAGES ? (frame.length - 8) / GUEST_PAGE_SIZE
-                                                 : 0;
-        wire->frames += type == MIGRATE_COMING;
-        for (uint64_t i = first; i < first + count && i < PAGES; i++) {
-            if (type == MIGRATE_COMING)
-                known[i] = true;
-            else if (known[i])
-                wire->announced++;
-            else
-                wire->unannounced++;
-        }
-    }
-    byte_writer_free(&frame);
-    return NULL;
-}
-
-// Whole pieces are announced in advance; single pages and zero pages aren't.
-START_TEST(test_announcements)
-{
-    struct side from = {0}, to = {0};
-    struct wire wire = {.channel = &to.channels[0]};
-    struct ram_sender *sender;
-    struct page_bitmap pages;
-    struct error err = {0};
-    pthread_t reader;
-    make_side(&from);
-    make_side(&to);
-    connect_sides(&from, &to, 1);
-    fill(from.hva);
-    ck_assert_int_eq(page_bitmap_init(&pages, &from.memory), 0);
-    page_bitmap_fill(&pages, &from.memory);
-    pthread_create(&reader, NULL, read_wire, &wire);
-    ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, 1,
-                                      &(struct ram_sender_options){0}, &err),
-                     0);
-    ck_assert_int_eq(ram_sender_round(sender, &pages, 1, true, &err), 0);
-    AWAIT_CALL(pthread_join(reader, NULL));
-    ck_assert_uint_eq(wire.frames, 3);
-    ck_assert_uint_eq(wire.announced, 3 * 512 - 19);
-    ck_assert_uint_eq(wire.unannounced, 1);
-    ram_sender_stop(sender);
-    page_bitmap_free(&pages);
-    free_side(&from, 1);
-    free_side(&to, 1);
-}
-END_TEST
-
 int main(void)
 {
     Suite *suite = suite_create("ram stream");
     TCase *tc = tcase_create("ram stream");
     tcase_add_loop_test(tc, test_all_arrives, 0, 2);
-    tcase_add_test(tc, test_announcements);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

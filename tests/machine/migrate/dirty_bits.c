@@ -123,7 +123,7 @@ static void run_round(void (*meanwhile)(void))
     byte_writer_free(&frame);
 }
 
-// The sender has looked at the pieces up to number 3 for its announcements.
+// These pages were still unused when the sender counted the round's pages.
 static void write_unused_pages(void)
 {
     vcpu_write(2 * PIECE);
@@ -167,7 +167,7 @@ int main(void)
     run_round(write_unused_pages);
     run_round(NULL);
     report(has_arrived(2 * PIECE) && has_arrived(2 * PIECE + 1),
-           "pages arrive that were first used after their announcement");
+           "pages arrive that were first used during the round");
     report(arrivals[6 * PIECE] == 1 && arrivals[6 * PIECE + 1] == 1,
            "the first round sends a page once that was written before its turn");
 
