@@ -44,6 +44,7 @@ static const struct test tests[] = {
     {"input", "echoes lines from the serial port", test_input},
     {"keyboard", "prints the bytes from the PS/2 keyboard", test_keyboard},
     {"spin", "counts work and steal time of each vCPU", test_spin},
+    {"duty", "measures how long the vCPU really executes", test_duty},
 };
 
 static char summary[1024];

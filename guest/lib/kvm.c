@@ -13,6 +13,7 @@ enum {
 #define LEAF_KVM       0x40000000u
 #define LEAF_FEATURES  0x40000001u
 #define LEAF_TIMING    0x40000010u
+#define MSR_WALL_CLOCK 0x4b564d00
 #define MSR_CLOCK      0x4b564d01
 #define MSR_STEAL_TIME 0x4b564d03
 
@@ -78,6 +79,15 @@ uint64_t kvm_clock_ns(void)
         __asm__ volatile("lfence" : : : "memory");
     } while (version != clock->version);
     return ns;
+}
+
+uint64_t kvm_clock_epoch_ns(void)
+{
+    static volatile struct {
+        uint32_t version, seconds, ns;
+    } epoch;
+    wrmsr(MSR_WALL_CLOCK, (uint64_t)&epoch);
+    return epoch.seconds * UINT64_C(1000000000) + epoch.ns;
 }
 
 uint64_t kvm_clock_tsc_hz(void)

@@ -15,6 +15,8 @@ uint64_t kvm_clock_tsc_hz(void);
 // Enables kvmclock on this vCPU, if it isn't enabled yet. Returns false if KVM doesn't offer it.
 bool kvm_clock_start(void);
 uint64_t kvm_clock_ns(void);
+// Returns the Unix time at which kvm_clock_ns() was 0.
+uint64_t kvm_clock_epoch_ns(void);
 
 // kvm_steal_start() enables the steal-time record of this vCPU, or returns false if KVM doesn't
 // offer it. kvm_steal_ns() returns the steal time since then, in ns.

@@ -37,6 +37,7 @@ bool test_reset(void);
 bool test_rng(void);
 bool test_screen(void);
 bool test_spin(void);
+bool test_duty(void);
 bool test_system(void);
 bool test_touch(void);
 bool test_vsock(void);

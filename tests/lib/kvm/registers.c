@@ -38,6 +38,7 @@ enum {
     MSR_DEADLINE = 0x6e0,
     MSR_X2APIC = 0x800,
     MSR_X2APIC_END = 0x8ff,
+    MSR_KVM_WALL_CLOCK = 0x4b564d00,
     MSR_KVM_CLOCK = 0x4b564d01,
     MSR_KVM_CLOCK_OLD = 0x12,
 };
@@ -167,6 +168,25 @@ bool msr_get(struct vcpu *v, uint32_t index, uint64_t *value)
     return from || (index >= MSR_X2APIC && index <= MSR_X2APIC_END);
 }
 
+// Documentation/virt/kvm/x86/msr.rst: MSR_KVM_WALL_CLOCK_NEW.
+static void wall_clock_write(struct vcpu *v, uint64_t where)
+{
+    struct timespec real;
+    uint64_t now;
+    do { // the thread may be preempted between the two clocks
+        now = host_ns();
+        clock_gettime(CLOCK_REALTIME, &real);
+    } while (host_ns() - now > 100000);
+    uint64_t epoch = (uint64_t)real.tv_sec * 1000000000 + (uint64_t)real.tv_nsec - now -
+                     (uint64_t)v->vm->clock_offset;
+    const uint32_t record[] = {2, (uint32_t)(epoch / 1000000000), (uint32_t)(epoch % 1000000000)};
+    struct slot *slot = memory_slot(v, where, sizeof(record));
+    if (!slot || slot->read_only)
+        return;
+    memcpy(slot->hva + (where - slot->gpa), record, sizeof(record));
+    memory_written(v, slot, where, sizeof(record));
+}
+
 bool msr_set(struct vcpu *v, uint32_t index, uint64_t value)
 {
     uint64_t *to = kept(v, index);
@@ -182,6 +202,8 @@ bool msr_set(struct vcpu *v, uint32_t index, uint64_t value)
         v->tsc_offset = value - tsc_at(host_ns(), v->tsc_khz);
     else
         *to = value;
+    if (index == MSR_KVM_WALL_CLOCK && value)
+        wall_clock_write(v, value);
     if (index == MSR_TSC || index == MSR_KVM_CLOCK)
         atomic_store(&v->clock_is_old, true);
     return true;

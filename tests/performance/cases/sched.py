@@ -1,91 +1,111 @@
-"""Time slicing: ferry's own slicer beside control groups and beside no control, all in one run.
+"""Compares ferry's own CPU scheduler with cgroups and with uncontrolled machines.
 
-Errors are of CPU time, in per cent of the fair shares. `overhead` is the work lost against a machine that has the
-CPUs for itself, measured right before and after: in all, which has what the host's other programs took in it as well, and
-by CPU time alone. Each measurement keeps how CPU time went to whom over the window, which is plotted."""
+A share error is the difference between a machine's CPU time and its fair share, as a percentage of that share.
 
+The overhead is the percentage of a saturated CPU's time during which no guest executes. The guests measure it themselves
+(guest/tests/duty.c), so it includes exits, context switches and needless idling, but not the refilling of caches. Because
+it compares two times, it doesn't depend on the CPU's fluctuating speed. It excludes what a running guest loses to
+timer ticks in a typical millisecond, which varies between 1% and 3% on a virtual host. The subject "none" shows the rest of
+the host's own cost."""
+
+import contextlib
+import functools
 import json
 import os
+import pathlib
 import re
 import shutil
 import signal
+import statistics
 import subprocess
 import tempfile
 import time
 
-from harness import FERRY, GUEST, Case, Guest, Metric, Unavailable
+from harness import ANY_GUEST, FERRY, GUEST, LIMIT, QUICK, Case, Metric, Unavailable, sized
+from link import run, wait_for
 
-WINDOW, STEP = 8.0, 0.25  # seconds
+PERIOD = 0.1  # seconds covered by each figure of test=duty
+STEP = 0.25  # seconds between samples of the machines' CPU time
+SETTLE = sized(0.6, 0)  # ferry's scheduler uses short slices for half a second after a machine starts
+START = sized(0.1, 0)  # seconds allowed for starting each machine
 WEIGHTS = {"w1": 100, "w2": 200, "w4": 400}
 SLICE_US = 3000
-BUSY, SLEEPY = "test=spin seconds=0", "test=spin seconds=0 sleep_us=10000 work=1000 report=4"
-LIGHT = "test=spin seconds=0 sleep_us=10000 work=200 report=4"
-# Keeps the host's other work apart: a control group for all subjects that has nearly all of the CPUs, or a
-# nice value, which says nothing of the groups that machines make.
-GROUP, GROUP_SHARES, NICE = "/sys/fs/cgroup/cpu/ferry-bench", 262144, -15
+SPIN = "test=spin seconds=0"
+BUSY, SLEEPER, LIGHT_SLEEPER = "", "sleep_us=10000 work_us=500", "sleep_us=10000 work_us=100"  # options for test=duty
+BURSTY = "sleep_us=10000 work_us=4000"
 
 
 class Host:
-    """A runtime directory with machines in it, all on the same CPUs."""
+    """A runtime directory whose machines all share the same `cpus` CPUs."""
 
-    def __init__(self, backend, cpus="0"):
-        self.backend, self.cpus = backend, cpus
+    def __init__(self, backend, cpus=1):
+        allowed = sorted(os.sched_getaffinity(0))
+        if len(allowed) < cpus:
+            raise Unavailable(f"this case needs {cpus} CPUs")
+        self.backend, self.cpus = backend, ",".join(map(str, allowed[-cpus:]))
         self.folder = tempfile.mkdtemp(prefix="ferry-bench-")
-        self.environment = dict(os.environ, FERRY_RUNTIME_DIR=self.folder)
-        self.pids = {}
 
     def __enter__(self):
         return self
 
     def __exit__(self, *_):
-        # By their environment: one whose start was interrupted has no name yet that it could be called by.
-        mark, us = f"FERRY_RUNTIME_DIR={self.folder}".encode(), os.getpid()
-        for pid in [int(name) for name in os.listdir("/proc") if name.isdigit() and int(name) != us]:
-            try:
-                with open(f"/proc/{pid}/environ", "rb") as environment:
-                    if mark in environment.read().split(b"\0"):
-                        os.kill(pid, signal.SIGKILL)
-            except OSError:
-                pass  # it has exited, or isn't ours
+        with contextlib.suppress(RuntimeError, subprocess.SubprocessError):
+            self.ferry("kill", *self.pids())
         shutil.rmtree(self.folder, ignore_errors=True)
 
     def ferry(self, *words):
-        done = subprocess.run([FERRY, *words], env=self.environment, capture_output=True, text=True)
-        if done.returncode:
-            raise RuntimeError(f"ferry {' '.join(words)}: {done.stderr.strip()}")
-        return done.stdout
+        return run(FERRY, *words, "--runtime-dir", self.folder)
 
-    def start(self, name, append, *options):
-        command = ["run", "--name", name, "--detach", "--kernel", GUEST, "--memory", "32M", "--append", append]
+    def pids(self):
+        return {machine["name"]: machine["pid"] for machine in json.loads(self.ferry("ps", "--format", "json"))}
+
+    def start(self, name, append, *settings):
+        command = [FERRY, "run", "--name", name, "--detach", "--kernel", GUEST, "--memory", "32M", "--append", append,
+                   "--runtime-dir", self.folder]
         if self.backend == "none":
-            command = ["taskset", "-c", self.cpus, FERRY, *command]
+            run("taskset", "-c", self.cpus, *command)
         else:
-            command = [FERRY, *command, "--cpu-affinity", self.cpus, "--cpu-backend", self.backend, *options]
-        self.pids[name] = None  # from now on there is something to end, even when this is interrupted
-        done = subprocess.run(command, env=self.environment, capture_output=True, text=True)
-        if done.returncode:
-            raise Unavailable(done.stderr.strip()[:200])
-        self.pids.update({m["name"]: m["pid"] for m in json.loads(self.ferry("ps", "--format", "json"))})
+            run(*command, "--cpu-affinity", self.cpus, "--cpu-backend", self.backend, *settings)
 
-    def used(self, name):
-        """ns of CPU of a machine: one system call, so that several are read at the same moment."""
-        return time.clock_gettime_ns((~self.pids[name]) << 3 | 2)
+    def start_together(self, machines, seconds):
+        """Starts {name: (weight, workload)}, and returns at the start of the interval that all the guests measure."""
+        start = time.time() + START * len(machines) + SETTLE
+        for name, (weight, workload) in machines.items():
+            self.start(name, f"test=duty from_ms={start * 1000:.0f} periods={seconds / PERIOD:.0f} {workload} exit=none",
+                       "--cpu-weight", str(weight))
+        time.sleep(max(0, start - time.time()))
 
-    def log(self, name):
-        return self.ferry("logs", name)
+    def report(self, name):
+        """Waits for the figures that a guest prints after its interval."""
+        console = pathlib.Path(self.folder, name, "console.log")
+        line = wait_for(console, r"on_time=.*\n")[0][0]
+        figures = {key: int(value) for key, value in re.findall(r"(\w+)=(\d+)", line)}
+        if not figures["on_time"] and not QUICK:
+            raise RuntimeError(f"'{name}' started too late for the measurement. Try again when the host is idle")
+        return {**figures, "ran_us": [int(us) for us in re.findall(r"ran_us=(\d+)", console.read_text())]}
 
 
-def follow(host, seconds=WINDOW, names=None):
-    """CPU time of each machine, again and again: points {t, name: ns}."""
+@functools.cache
+def require_cgroups(backend):
+    with Host(backend) as host:
+        try:
+            host.start("probe", "test=idle", "--cpu-weight", "100")
+        except RuntimeError as error:
+            raise Unavailable(str(error).partition(": ")[2]) from error
+
+
+def follow(pids, seconds):
+    """Samples the CPU time of {name: PID}, and returns a list of {"t": seconds, name: ns}."""
     points, start = [], time.monotonic()
-    while not points or points[-1]["t"] < seconds:
-        points.append({"t": time.monotonic() - start, **{name: host.used(name) for name in names or host.pids}})
-        time.sleep(STEP)
+    while len(points) < 2 or points[-1]["t"] < seconds:
+        time.sleep(STEP if points else 0)
+        # The clock ID is the one that clock_getcpuclockid(3) would return.
+        points.append({"t": time.monotonic() - start, **{name: time.clock_gettime_ns(~pid << 3 | 2) for name, pid in pids.items()}})
     return points
 
 
 def fair_shares(weights, total, most):
-    """What each should have of `total` by weight, none more than `most`."""
+    """Divides `total` by weight, without letting any share exceed `most`."""
     shares, left = {}, dict(weights)
     while left:
         whole = [name for name in left if left[name] * total > most * sum(left.values())]
@@ -99,227 +119,171 @@ def fair_shares(weights, total, most):
 
 
 def share_error(points, weights, cpus=1):
-    """The largest error of a share, in per cent of it. The others of `points` sleep most of the time and have had what
-    they wanted; what is left is by weight, but none of them, with one vCPU each, can have more than what one CPU gave."""
-    used = {name: points[-1][name] - points[0][name] for name in points[0] if name != "t"}
+    """Returns the largest share error among the busy machines in `weights`, which divide whatever the sleepers leave.
+    Each has a single vCPU, so it can't use more than one CPU."""
+    used = {name: max(points[-1][name] - points[0][name], 1) for name in points[0] if name != "t"}
     shares = fair_shares(weights, sum(used[name] for name in weights), sum(used.values()) / cpus)
     return max(abs(used[name] / shares[name] - 1) * 100 for name in weights)
 
 
-def late(host, names):
-    """Wake-ups' p50 and p99 of the sleeper that has the worst, in us."""
-    found = [re.findall(r"late_p50_us=(\d+) late_p99_us=(\d+)", host.log(name)) for name in names]
-    return {"wake_p50_us": max(int(f[-1][0]) for f in found if f), "wake_p99_us": max(int(f[-1][1]) for f in found if f)}
+def wake_latency(host, machines):
+    """Returns the percentiles of the sleeper that fared worst, or nothing if all machines are busy."""
+    reports = [host.report(name) for name, (_, workload) in machines.items() if workload != BUSY]
+    return {f"wake_{p}_us": max(report[f"late_{p}_us"] for report in reports) for p in ("p50", "p99") if reports}
 
 
-def work(host):
-    """Loops a second of all machines, by the guests' own reports."""
-    reports = {}
-    for name in host.pids:
-        for cpu, loops, ms in re.findall(r"spin cpu=(\d+) loops=(\d+) ms=(\d+)", host.log(name)):
-            reports.setdefault((name, cpu), []).append((int(loops), int(ms)))
-    return sum((r[-1][0] - r[0][0]) / (r[-1][1] - r[0][1]) * 1000 for r in reports.values() if len(r) > 1)
+# ---- measurements ----
 
 
-def work_alone(cpus):
-    """The same of one machine that has the CPUs for itself, and the CPU time it used a second."""
-    with Host("none", cpus) as host:
-        host.start("alone", BUSY, "--cpus", "2" if "-" in cpus else "1")
-        time.sleep(1)
-        points = follow(host, 3)
-        time.sleep(1)
-        return work(host), (points[-1]["alone"] - points[0]["alone"]) / points[-1]["t"]
-
-
-def shared(host, points):
-    """The same of all machines of a host."""
-    return work(host), sum(points[-1][name] - points[0][name] for name in host.pids) / points[-1]["t"]
-
-
-def overhead(before, between, after):
-    work, used = (before[0] + after[0]) / 2, (before[1] + after[1]) / 2
-    return {"overhead": (1 - between[0] / work) * 100,
-            "overhead_of_cpu_time": (1 - between[0] / between[1] / (work / used)) * 100}
-
-
-# ---- what is measured ----
-
-
-def measure_shares(backend, cpus="0"):
-    alone = work_alone(cpus)
+def measure_shares(backend, machines, cpus, seconds):
+    seconds = sized(seconds, STEP)
     with Host(backend, cpus) as host:
-        for name, weight in WEIGHTS.items():
-            host.start(name, BUSY, "--cpu-weight", str(weight))
-        host.start("sleepy", SLEEPY)
-        time.sleep(1)
-        points = follow(host)
-        time.sleep(1)  # for the last reports
-        found = {"share_error": share_error(points, WEIGHTS, 2 if "-" in cpus else 1), **late(host, ["sleepy"]),
-                 "series": points}
-        between = shared(host, points)
-    return found | overhead(alone, between, work_alone(cpus))
+        host.start_together(machines, seconds + 2 * STEP)  # the guests must stay busy until the last sample
+        points = follow(host.pids(), seconds)
+        weights = {name: weight for name, (weight, workload) in machines.items() if workload == BUSY}
+        return {"share_error": share_error(points, weights, cpus), **wake_latency(host, machines), "series": points}
 
 
-def measure_machines(count):
-    def measure(backend):
-        alone = work_alone("0-1")
-        with Host(backend, "0-1") as host:
-            weights, sleepers = {}, []
-            for i in range(count):
-                if i % 4 == 3:
-                    sleepers.append(f"sleepy{i}")
-                    host.start(sleepers[-1], LIGHT, "--cpu-weight", "400")
-                else:
-                    name = f"busy{i}"
-                    weights[name] = (100, 200, 400)[len(weights) % 3]
-                    host.start(name, BUSY, "--cpu-weight", str(weights[name]), "--cpus", "1" if count > 1 else "2")
-            time.sleep(2)
-            points = follow(host, WINDOW if count < 32 else 4 * WINDOW)
-            time.sleep(1)
-            found, between = {"series": points}, shared(host, points)
-            if sleepers:
-                found |= {"share_error": share_error(points, weights, 2), **late(host, sleepers)}
-        return found | overhead(alone, between, work_alone("0-1"))
-    return measure
+def measure_overhead(backend, workloads):
+    seconds, machines = sized(1.5, STEP), {f"m{number}": (100, workload) for number, workload in enumerate(workloads)}
+    with Host(backend) as host:
+        host.start_together(machines, seconds)
+        time.sleep(seconds)  # polling for the reports would add to the overhead
+        periods = [100 - sum(ran_us) / PERIOD / 1e4 for ran_us in zip(*(host.report(name)["ran_us"] for name in machines))]
+        ticks = host.report("m0")["ticks_ns_per_ms"] / 1e4
+        # The median ignores the occasional period in which another program, or the host's own hypervisor, took the CPU.
+        return {"overhead": statistics.median(periods) - ticks, "ticks": ticks, "periods": periods, **wake_latency(host, machines)}
 
 
 def measure_changes(backend):
-    """Machines that come, go, are paused, stopped and killed: the worst error of all the times between."""
-    errors, series = [], []
+    """Returns the worst share error of the phases between the changes."""
+    errors, series, start = [], [], time.monotonic()
     with Host(backend) as host:
-        def phase(weights):
-            time.sleep(0.3)
-            points = follow(host, 3, list(weights))
-            errors.append(share_error(points, weights))
-            begin = time.monotonic() - start - points[-1]["t"] - STEP
-            series.extend({**point, "t": point["t"] + begin} for point in points)
+        def add(*names):
+            for name in names:
+                host.start(name, SPIN, "--cpu-weight", str(WEIGHTS[name]))
+            return host.pids()
 
-        start = time.monotonic()
-        for name in ("w1", "w2"):
-            host.start(name, BUSY, "--cpu-weight", str(WEIGHTS[name]))
-        time.sleep(1)
-        phase({"w1": 100, "w2": 200})
-        host.start("w4", BUSY, "--cpu-weight", "400")
-        time.sleep(0.5)
-        phase(WEIGHTS)
+        def phase(*names):
+            time.sleep(SETTLE / 2)
+            offset = time.monotonic() - start
+            points = follow({name: pids[name] for name in names}, sized(3, 0))
+            errors.append(share_error(points, {name: WEIGHTS[name] for name in names}))
+            series.extend({**point, "t": point["t"] + offset} for point in points)
+
+        pids = add("w1", "w2")
+        phase("w1", "w2")
+        pids = add("w4")
+        phase(*WEIGHTS)
         host.ferry("pause", "w4")
-        phase({"w1": 100, "w2": 200})
+        phase("w1", "w2")
         host.ferry("resume", "w4")
-        phase(WEIGHTS)
-        os.kill(host.pids["w2"], signal.SIGSTOP)
-        phase({"w1": 100, "w4": 400})
-        os.kill(host.pids["w2"], signal.SIGCONT)
-        phase(WEIGHTS)
-        os.kill(host.pids["w1"], signal.SIGKILL)
-        phase({"w2": 200, "w4": 400})
+        os.kill(pids["w2"], signal.SIGSTOP)
+        phase("w1", "w4")
+        os.kill(pids["w2"], signal.SIGCONT)
+        os.kill(pids["w1"], signal.SIGKILL)
+        phase("w2", "w4")
         return {"share_error": max(errors), "errors": errors, "series": series}
 
 
 def measure_caps(backend):
     if backend == "none":
-        raise Unavailable("there is no cap without control")
+        raise Unavailable("uncontrolled machines can't be capped")
     found, series = {}, []
-    for per_cent, cpus in ((25, 1), (50, 1), (150, 2)):
-        with Host(backend, "0" if cpus == 1 else "0-1") as host:
-            host.start(f"cap{per_cent}", BUSY, "--cpu-cap", f"{per_cent}%", "--cpus", str(cpus))
-            time.sleep(1)
-            points = follow(host, WINDOW / 2)
-            used = (points[-1][f"cap{per_cent}"] - points[0][f"cap{per_cent}"]) / 1e7 / points[-1]["t"]
-            found |= {f"used_{per_cent}": used, f"error_{per_cent}": abs(used / per_cent - 1) * 100}
+    for percent, cpus in ((25, 1), (50, 1), (150, 2)):
+        with Host(backend, cpus) as host:
+            name = f"cap{percent}"
+            host.start(name, SPIN, "--cpu-cap", f"{percent}%", "--cpus", str(cpus))
+            time.sleep(SETTLE)
+            points = follow(host.pids(), sized(2, 0))
+            used = (points[-1][name] - points[0][name]) / 1e7 / points[-1]["t"]
+            found |= {f"used_{percent}": used, f"error_{percent}": abs(used / percent - 1) * 100}
             series += points
     return {**found, "series": series}
 
 
-def write(path, value):
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(str(value))
+# ---- cases ----
 
 
-def work_by_cpu_time(guests):
-    loops = seconds = 0
-    for guest in guests:
-        guest.finish()
-        loops += int(re.search(rb"test=spin .*loops=(\d+)", guest.output)[1])
-        seconds += guest.usage.ru_utime + guest.usage.ru_stime
-    return loops / seconds
+def remove_cgroup(group):
+    """Waits for the machines' helpers and exiting threads to leave the group."""
+    (group.parent / "cgroup.procs").write_text(str(os.getpid()))
+    deadline = time.monotonic() + LIMIT
+    while group.exists():
+        try:
+            for folder, _, _ in os.walk(group, topdown=False):
+                os.rmdir(folder)
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.05)
 
 
-def measure_cost(backend):
-    """Work by CPU time of two machines of a backend on one CPU, beside two others on another CPU that nobody controls, so
-    that what the host does to the speed of its CPUs meets both; then with the CPUs changed."""
-    asked = [] if backend == "none" else ["--cpu-backend", backend, "--cpu-weight", "100"]
-    ratios = []
-    with Host(backend) as host:
-        host.start("probe", "test=hello")  # says what this host lacks
-        for place, other in (("0", "1"), ("1", "0")):
-            def run(name, cpu, *options):
-                return Guest(["/usr/bin/env", f"FERRY_RUNTIME_DIR={host.folder}", "taskset", "-c", cpu, FERRY, "run", "--name", f"{name}-{place}",
-                              "--kernel", GUEST, "--memory", "32M", "--debug-exit", "--append",
-                              f"test=spin seconds={WINDOW:.0f} exit=debug", *options])
-
-            controlled = [run(f"controlled{i}", place, *asked) for i in range(2)]
-            free = [run(f"free{i}", other) for i in range(2)]
-            try:
-                ratios.append(work_by_cpu_time(controlled) / work_by_cpu_time(free))
-            finally:
-                for guest in controlled + free:
-                    guest.kill()
-    return {"cost": (1 - (ratios[0] * ratios[1]) ** 0.5) * 100}
+def enter_cgroup(controller, undo):
+    """Moves this process to a new cgroup (v1), which `undo` removes along with the machines' groups. Returns None if it can't."""
+    current = re.search(rf"[:,]{controller}(?:,[^:]*)?:/(.*)", pathlib.Path("/proc/self/cgroup").read_text())
+    if not current or not os.access(parent := pathlib.Path("/sys/fs/cgroup", controller, current[1]), os.W_OK):
+        return None
+    group = pathlib.Path(tempfile.mkdtemp(prefix="bench-", dir=parent))
+    undo.callback(remove_cgroup, group)
+    if controller == "cpuset":
+        for name in ("cpuset.cpus", "cpuset.mems"):
+            (group / name).write_text((parent / name).read_text())
+    (group / "cgroup.procs").write_text(str(os.getpid()))
+    return group
 
 
-def begin():
-    try:
-        write(f"{os.path.dirname(GROUP)}/cpu.shares", 1024)  # version 1, or there's no such file
-        os.makedirs(GROUP, exist_ok=True)
-        write(f"{GROUP}/cpu.shares", GROUP_SHARES)
-        write(f"{GROUP}/cgroup.procs", os.getpid())
-        return
-    except OSError:
-        pass
-    try:
-        os.nice(NICE)
-    except PermissionError:
-        print("bench: no right to a better nice value: other work on this host is in the way", flush=True)
+def take_priority(undo):
+    """Gives the benchmark priority over the host's other work, except in a quick run. A cgroup (v1) is preferable to a
+    nice value, which has no effect on the groups that the machines create."""
+    enter_cgroup("cpuset", undo)
+    if group := enter_cgroup("cpu", undo):
+        (group / "cpu.shares").write_text(sized("262144", "1024"))
+    elif not QUICK:
+        undo.callback(os.setpriority, os.PRIO_PROCESS, 0, os.nice(0))
+        with contextlib.suppress(PermissionError):
+            os.nice(-15)
 
 
-def end():
-    try:
-        write(f"{os.path.dirname(GROUP)}/cgroup.procs", os.getpid())
-        for folder, _, _ in os.walk(GROUP, topdown=False):
-            os.rmdir(folder)
-        return
-    except OSError:
-        pass
-    try:
-        os.nice(-NICE)
-    except OSError:
-        pass
+def case(name, title, metrics, measurement, *arguments, rounds=5):
+    def measure(backend):
+        if backend.startswith("cgroup"):
+            require_cgroups(backend)
+        return measurement(backend, *arguments)
+
+    backends, undo = {"ferry": "own", "cgroup1": "cgroup1", "cgroup2": "cgroup2", "none": "none"}, contextlib.ExitStack()
+    return Case(name, title, metrics, {subject: functools.partial(measure, backend) for subject, backend in backends.items()},
+                guest=ANY_GUEST, rounds=rounds, begin=lambda: take_priority(undo), end=undo.close)
 
 
-def case(name, title, metrics, measurement, rounds):
-    subjects = {subject: lambda backend=backend: measurement(backend) for subject, backend in
-                (("ferry", "own"), ("cgroup1", "cgroup1"), ("cgroup2", "cgroup2"), ("none", "none"))}
-    return Case(name, title, metrics, subjects, rounds=rounds, begin=begin, end=end)
+def crowd(count):
+    kinds = [*((weight, BUSY) for weight in WEIGHTS.values()), (400, LIGHT_SLEEPER)]
+    return {f"m{number}": kinds[number % len(kinds)] for number in range(sized(count, len(kinds)))}
 
 
+FOUR = {**{name: (weight, BUSY) for name, weight in WEIGHTS.items()}, "sleeper": (100, SLEEPER)}
 ERROR = [Metric("share_error", "%", goal=1)]
 WAKES = [Metric("wake_p50_us", "us"), Metric("wake_p99_us", "us", goal=2 * SLICE_US)]
-COST = [Metric("overhead", "%"), Metric("overhead_of_cpu_time", "%")]
+OVERHEAD = [Metric("overhead", "%")]
 
 CASES = [
-    case("sched-shares", "Weights 1:2:4 and a sleeper on one CPU", ERROR + WAKES + COST, measure_shares, 5),
-    case("sched-shares-2", "Weights 1:2:4 and a sleeper on two CPUs", ERROR + WAKES + COST,
-         lambda backend: measure_shares(backend, "0-1"), 3),
-    case("sched-machines-1", "One machine with two vCPUs on two CPUs", COST, measure_machines(1), 3),
-    case("sched-machines-8", "8 machines on two CPUs: weights 1:2:4, every fourth a sleeper", ERROR + WAKES + COST,
-         measure_machines(8), 3),
-    case("sched-machines-32", "32 machines on two CPUs: weights 1:2:4, every fourth a sleeper", ERROR + WAKES + COST,
-         measure_machines(32), 3),
-    case("sched-cost", "Work by CPU time that control costs two machines on one CPU",
-         [Metric("cost", "%", goal=1)], measure_cost, 5),
-    case("sched-changes", "Weights 1:2:4 on one CPU while machines come, are paused, stopped and killed", ERROR,
-         measure_changes, 3),
-    case("sched-caps", "Caps of 25, 50 and 150 % of one machine alone: error of what it used",
+    case("sched-shares", "Three busy machines weighted 1:2:4 and a mostly idle one, on one CPU", ERROR + WAKES,
+         measure_shares, FOUR, 1, 4),
+    case("sched-shares-2", "Three busy machines weighted 1:2:4 and a mostly idle one, on two CPUs", ERROR + WAKES,
+         measure_shares, FOUR, 2, 4),
+    case("sched-machines-8", "Six busy machines weighted 1:2:4 and two mostly idle ones, on two CPUs", ERROR + WAKES,
+         measure_shares, crowd(8), 2, 4),
+    case("sched-machines-32", "24 busy machines weighted 1:2:4 and eight mostly idle ones, on two CPUs", ERROR + WAKES,
+         measure_shares, crowd(32), 2, 12),
+    case("sched-cost", "Time spent outside the guests when two busy machines share a CPU", OVERHEAD,
+         measure_overhead, [BUSY] * 2, rounds=9),
+    case("sched-cost-sleepers", "Time spent outside the guests when two busy machines share a CPU with two that work in 0.5 ms bursts",
+         OVERHEAD + WAKES, measure_overhead, [BUSY, SLEEPER] * 2, rounds=9),
+    case("sched-cost-bursts", "Time spent outside the guests when two busy machines share a CPU with two that work in 4 ms bursts",
+         OVERHEAD + WAKES, measure_overhead, [BUSY, BURSTY] * 2, rounds=9),
+    case("sched-changes", "Shares weighted 1:2:4 on one CPU while machines are started, paused, frozen and killed", ERROR,
+         measure_changes),
+    case("sched-caps", "CPU usage of a machine capped at 25%, 50% and 150%",
          [Metric(f"error_{c}", "%", goal=1) for c in (25, 50, 150)] + [Metric(f"used_{c}", "%") for c in (25, 50, 150)],
-         measure_caps, 3),
+         measure_caps),
 ]
