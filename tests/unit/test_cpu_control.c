@@ -72,7 +72,7 @@ int cpu_cgroup_apply(struct cpu_cgroup *cgroup, const struct cpu_settings *setti
     return 0;
 }
 
-const struct slicer_ops vcpu_slicer_ops = {NULL, NULL, 0};
+const struct slicer_ops vcpu_slicer_ops = {0};
 
 void vcpus_set_slicer(struct vcpus *vcpus, struct slicer *slicer)
 {

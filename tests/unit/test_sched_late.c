@@ -167,7 +167,7 @@ START_TEST(work_in_sleep_is_debt_beyond_the_share)
     sched_policy_wake(p, ids[0], 0);
     sched_policy_wake(p, ids[1], 0);
     // weight 100 beside 300: its share is a quarter of the CPU
-    ck_assert(!sched_policy_charge_since(p, ids[3], 2 * MS, 0, 10 * MS));
+    ck_assert(!sched_policy_charge_since(p, ids[3], 2 * MS, 2 * MS, 10 * MS));
     ck_assert(sched_policy_charge_since(p, ids[3], 3 * MS, 10 * MS, 20 * MS));
     ck_assert_int_lt(sched_policy_lag(p, ids[3], 20 * MS), 0);
     // It pays a debt by using less than its share.
@@ -181,6 +181,18 @@ START_TEST(work_in_sleep_is_debt_beyond_the_share)
 }
 END_TEST
 
+START_TEST(a_sleeper_saves_a_limited_credit_for_bursts)
+{
+    sched_policy_wake(p, ids[0], 0);
+    sched_policy_wake(p, ids[1], 0);
+    uint64_t slice = sched_policy_slice(p, ids[3]), now = 1000 * MS;
+    ck_assert(!sched_policy_charge_since(p, ids[3], MS, 0, now));
+    for (unsigned i = 0; i < SCHED_BURST_SLICES; i++, now += slice)
+        ck_assert(!sched_policy_charge_since(p, ids[3], slice, now, now + slice));
+    ck_assert(sched_policy_charge_since(p, ids[3], slice, now, now + slice));
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("sched_late");
@@ -190,6 +202,7 @@ int main(void)
     tcase_add_test(tc, late_for_long_is_asleep);
     tcase_add_test(tc, late_and_then_anything);
     tcase_add_test(tc, work_in_sleep_is_debt_beyond_the_share);
+    tcase_add_test(tc, a_sleeper_saves_a_limited_credit_for_bursts);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

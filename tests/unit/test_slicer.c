@@ -26,6 +26,7 @@ struct spinner {
     pthread_t thread;
     _Atomic uint64_t used, steal; // ns
     _Atomic bool left;
+    _Atomic bool halted;
 };
 
 struct machine {
@@ -46,8 +47,14 @@ static void on_signal(int number)
 
 static bool is_asleep(void *vcpu)
 {
-    (void)vcpu;
-    return false;
+    const struct spinner *s = vcpu;
+    return atomic_load(&s->halted);
+}
+
+// Pretends that the host's scheduler is so slow that the thread is always waiting for it.
+static uint64_t run_delay_ns(void *vcpu)
+{
+    return clock_monotonic_ns();
 }
 
 static bool must_leave(void *vcpu)
@@ -56,7 +63,7 @@ static bool must_leave(void *vcpu)
     return atomic_load(&s->machine->stop);
 }
 
-static const struct slicer_ops ops = {is_asleep, must_leave, SIGUSR1};
+static const struct slicer_ops ops = {is_asleep, must_leave, run_delay_ns, SIGUSR1};
 
 static void *spin(void *argument)
 {
@@ -70,8 +77,11 @@ static void *spin(void *argument)
             break;
         ck_assert_int_eq(failed, 0);
         atomic_fetch_add(&s->steal, steal);
-        while (!interrupted && !must_leave(s))
+        while (!interrupted && !must_leave(s)) {
+            if (atomic_load(&s->halted))
+                usleep(1000);
             atomic_store(&s->used, clock_read_ns(CLOCK_THREAD_CPUTIME_ID));
+        }
     }
     slicer_leave(s->machine->slicer, s->index);
     slicer_thread_end(s->machine->slicer, s->index);
@@ -155,6 +165,28 @@ START_TEST(turns_by_weight)
              heavy * 10 > light * 33); // weights of 1 to 3
     ck_assert_uint_eq(n.share, 250);
     ck_assert_uint_gt(atomic_load(&m->spinners[0].steal), 0);
+    finish(m);
+}
+END_TEST
+
+static struct slicer_numbers numbers_of(struct machine *m)
+{
+    struct slicer_numbers n;
+    slicer_numbers(m->slicer, 0, &n);
+    return n;
+}
+
+// A vCPU that is alone never exceeds its share, so no debt forces it back into the queue.
+START_TEST(a_sleeper_that_stays_awake_takes_grants_again)
+{
+    struct machine *m = start(1, weights, false);
+    slicer_configure(m->slicer, &(struct cpu_settings){.machine.slice = SCHED_SLICE_MOST});
+    atomic_store(&m->spinners[0].halted, true);
+    AWAIT(numbers_of(m).sleeps > 0);
+    usleep(200000); // saves enough credit that rounding errors can't add up to a debt
+    uint64_t runs = numbers_of(m).runs;
+    atomic_store(&m->spinners[0].halted, false);
+    AWAIT(numbers_of(m).runs > runs);
     finish(m);
 }
 END_TEST
@@ -268,6 +300,7 @@ int main(void)
     tcase_set_timeout(tc, 280);
     tcase_add_checked_fixture(tc, setup, teardown);
     tcase_add_test(tc, turns_by_weight);
+    tcase_add_test(tc, a_sleeper_that_stays_awake_takes_grants_again);
     tcase_add_test(tc, all_leave_when_they_must);
     tcase_add_test(tc, a_throttle_holds_only_whom_it_is_for);
     tcase_add_test(tc, killed_and_stopped_machines_do_not_delay_others);

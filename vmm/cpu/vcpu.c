@@ -471,7 +471,12 @@ static bool must_leave(void *opaque)
     return atomic_load(&v->all->must_park);
 }
 
-const struct slicer_ops vcpu_slicer_ops = {is_asleep, must_leave, KICK_SIGNAL};
+static uint64_t run_delay_ns(void *opaque)
+{
+    return vcpu_run_delay_ns(opaque);
+}
+
+const struct slicer_ops vcpu_slicer_ops = {is_asleep, must_leave, run_delay_ns, KICK_SIGNAL};
 
 void vcpus_set_slicer(struct vcpus *vcpus, struct slicer *slicer)
 {

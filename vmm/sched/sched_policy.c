@@ -438,7 +438,8 @@ bool sched_policy_charge_since(struct sched_policy *p, uint32_t id, uint64_t ran
     e->lag += (int64_t)(due < now - since ? due : now - since);
     if (e->lag < 0 || cap_left(p, e, now) == 0)
         return true;
-    e->lag = 0;
+    if (e->lag > (int64_t)(SCHED_BURST_SLICES * e->slice))
+        e->lag = (int64_t)(SCHED_BURST_SLICES * e->slice);
     return false;
 }
 

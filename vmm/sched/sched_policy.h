@@ -51,6 +51,7 @@ enum {
     SCHED_WEIGHT_LEAST = 1,
     SCHED_WEIGHT_MOST = 10000,
     SCHED_WEIGHT_DEFAULT = 100,
+    SCHED_BURST_SLICES = 2,
 };
 #define SCHED_SLICE_LEAST   UINT64_C(100000)
 #define SCHED_SLICE_MOST    UINT64_C(100000000)
@@ -137,7 +138,8 @@ void sched_policy_suspend(struct sched_policy *p, uint32_t id, uint64_t now);
 void sched_policy_charge(struct sched_policy *p, uint32_t id, int64_t ran, uint64_t now);
 // Charges what an entity used since the time `since`, while it seemed to be asleep. Only what
 // exceeds its fair share of that time becomes a debt. Returns whether it has a debt, and must
-// therefore wait for a grant.
+// therefore wait for a grant. It can save up to SCHED_BURST_SLICES of its unused share, or every
+// burst of work that spans two calls would be a debt, no matter how long it slept before.
 bool sched_policy_charge_since(struct sched_policy *p, uint32_t id, uint64_t ran, uint64_t since,
                                uint64_t now);
 

@@ -44,6 +44,8 @@ struct slot {
     uint64_t awake_after;
     uint64_t began;                   // when the grant or the sleep began
     uint64_t began_cpu;               // CPU time that was charged already
+    uint64_t began_delay;             // the run delay when the sleep began
+    uint64_t burst;                   // CPU time that a sleeper has used since it last halted
     uint64_t checked_at, checked_cpu; // the last check
     uint64_t next_check, interval;
     unsigned slices_to_check; // slices in which checks are still worth their cost
@@ -258,14 +260,28 @@ static void watch_sleeper(struct slot *slot)
 
 // The vCPU stays inside KVM, which wakes it for an interrupt. The timer expires when it has used
 // some CPU time after that.
-static void begin_sleep(struct slot *slot)
+static void begin_sleep(struct slicer *s, struct slot *slot)
 {
     slot->mode = ASLEEP;
     slot->slices_to_check = CHECKED_SLICES;
     disarm(slot->check_timer);
     slot->awake_after = slot->slice / 2 > AWAKE_MIN_NS ? slot->slice / 2 : AWAKE_MIN_NS;
     counter_add(&slot->sleeps, 1);
+    slot->began_delay = s->ops.run_delay_ns(slot->vcpu);
+    slot->burst = 0;
     watch_sleeper(slot);
+}
+
+// Whether a sleeper has now worked for longer than a burst without halting. It then needs grants
+// even if it's within its share, because the host's scheduler ignores its weight.
+static bool stays_awake(struct slicer *s, struct slot *slot, uint64_t used)
+{
+    uint64_t passed = clock_monotonic_ns() - slot->began, delay = s->ops.run_delay_ns(slot->vcpu);
+    uint64_t runnable = used + (delay - slot->began_delay);
+    bool halted = runnable < passed - passed / 8; // the margin is for interrupts and steal time
+    slot->began_delay = delay;
+    slot->burst = halted ? 0 : slot->burst + used;
+    return slot->burst > SCHED_BURST_SLICES * slot->slice;
 }
 
 // Needs the lock. Charges the run and returns the grant, unless the grant was revoked.
@@ -448,7 +464,7 @@ bool slicer_enter(struct slicer *s, unsigned index, uint64_t *steal_ns, int *fai
         end_run(s, p, slot, result == SLICE_IS_OVER);
         if (result == SLEEPS) {
             unlock_in_place(s, p, slot);
-            begin_sleep(slot);
+            begin_sleep(s, slot);
             return true;
         }
     } else if (slot->mode == ASLEEP) {
@@ -456,11 +472,13 @@ bool slicer_enter(struct slicer *s, unsigned index, uint64_t *steal_ns, int *fai
         if (used < slot->awake_after)
             return true; // the timer is still armed
         slot->began_cpu += used;
+        bool is_busy = stays_awake(s, slot, used);
         p = lock(s);
         // Within its share it may continue immediately. It would only wait for CPU time that is due
         // to it.
         if (slot->id != SCHED_NONE &&
-            !sched_policy_charge_since(p, slot->id, used, slot->began, clock_monotonic_ns())) {
+            !sched_policy_charge_since(p, slot->id, used, slot->began, clock_monotonic_ns()) &&
+            !is_busy) {
             unlock_in_place(s, p, slot);
             watch_sleeper(slot);
             return true;

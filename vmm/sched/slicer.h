@@ -31,6 +31,8 @@ struct slicer_ops {
     // Whether the vCPU must stop waiting for a CPU, for example because the machine is paused.
     // Called on its thread.
     bool (*must_leave)(void *vcpu);
+    // The total time that the vCPU's thread has spent waiting for the host's scheduler.
+    uint64_t (*run_delay_ns)(void *vcpu);
     int signal; // ends KVM_RUN; its handler must make sure that the next KVM_RUN ends as well
 };
 
