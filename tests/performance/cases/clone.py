@@ -1,38 +1,30 @@
-"""Clones of the test guest from a template that exists, and a command in Debian with and without a cached boot."""
+"""Cloning the test guest from a snapshot, and running a command in Debian with and without a cached boot."""
 
-import contextlib
-import json
 import re
 import time
 
 import image
-from harness import FULL_KVM, Case, Metric
-from link import FILL_LIMIT, wait_for, want_memory
-from snapshot import machine_with_disk
+from harness import ANY_GUEST, FULL_KVM, Case, Metric, sized
+from snapshot import FILLED, machine_with_disk
 
 
 def private_kib(pid):
-    """With the guest's pages that the clone has written to."""
+    """Includes the guest pages that the clone modified."""
     with open(f"/proc/{pid}/smaps_rollup", encoding="ascii") as smaps:
         return sum(map(int, re.findall(r"^Private_\w+: +(\d+)", smaps.read(), re.M)))
 
 
-def clones(memory, size):
-    want_memory(memory, 2)
+def clones(memory, filled):
+    """The first clone takes longer because it also creates the template."""
     with machine_with_disk(16) as machine:
-        machine.start(f"pattern fill=random size={size} rate=1" if size else "idle", memory)
-        wait_for(machine.file("console.log"), r"pattern ready|idle beat", FILL_LIMIT)
+        machine.start_idle(memory, filled)
         machine.ferry("snapshot", "bench", "ready")
         machine.stop()
-        try:
-            result = {"first_ms": machine.timed("clone", "performance/ready"), "one_ms": machine.timed("clone", "performance/ready"),
-                      "twenty_ms": machine.timed("clone", "performance/ready", "-n", "20")}
-            time.sleep(1)
-            pids = [entry["pid"] for entry in json.loads(machine.ferry("ps", "--format", "json"))]
-            return {**result, "private_kib": sum(map(private_kib, pids)) / len(pids)}
-        finally:
-            with contextlib.suppress(RuntimeError):
-                machine.ferry("kill", *machine.ferry("ps", "-q").split())
+        result = {"first_ms": machine.timed("clone", "bench/ready"), "one_ms": machine.timed("clone", "bench/ready"),
+                  "twenty_ms": machine.timed("clone", "bench/ready", "-n", sized("20", "2"))}
+        time.sleep(sized(1, 0))  # lets the clones touch their working set
+        pids = machine.pids()
+        return {**result, "private_kib": sum(map(private_kib, pids)) / len(pids)}
 
 
 def second_run():
@@ -45,15 +37,14 @@ def second_run():
     return {"first_s": seconds[0], "second_s": seconds[1], "second_percent": 100 * seconds[1] / seconds[0]}
 
 
-TIMES = [Metric("first_ms", "ms, with making the template"), Metric("one_ms", "ms", goal=50), Metric("twenty_ms", "ms", goal=250)]
+TIMES = [Metric("first_ms", "ms"), Metric("one_ms", "ms", goal=50), Metric("twenty_ms", "ms", goal=250)]
 CASES = [
-    Case("clone", "Clones of an idle machine with a disk, until the command has returned",
-         [*TIMES, Metric("private_kib", "KiB for each clone", goal=1024)], {"ferry": lambda: clones("128M", None)}, rounds=5),
-    Case("clone-memory", "The same for a guest that has filled its memory", TIMES, {
-        f"ferry, {memory}": lambda memory=memory, size=size: clones(memory, size)
-        for memory, size in (("256M", "200M"), ("4G", "3000M"))}, rounds=5),
-    Case("second-run", "ferry run debian --rm -- true, twice",
-         [Metric("first_s", "s"), Metric("second_s", "s"), Metric("second_percent", "% of the first", goal=5)],
+    Case("clone", "Cloning an idle machine that has a disk", [*TIMES, Metric("private_kib", "KiB", goal=1024)],
+         {"ferry": lambda: clones("128M", None)}, guest=ANY_GUEST),
+    Case("clone-memory", "Cloning a machine whose RAM is mostly filled with data", TIMES,
+         {f"ferry, {memory}": lambda memory=memory: clones(memory, FILLED[memory]) for memory in FILLED}, guest=ANY_GUEST, rounds=5),
+    Case("second-run", "Running a command in a temporary Debian machine, without and with a cached boot",
+         [Metric("first_s", "s"), Metric("second_s", "s"), Metric("second_percent", "%", goal=5)],
          {"ferry": second_run}, guest=FULL_KVM, rounds=5, begin=image.begin_debian, end=image.end,
          lab_options=image.with_lab_files(image.debian_lab)),
 ]

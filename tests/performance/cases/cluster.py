@@ -1,41 +1,40 @@
-"""The cluster at work, on three hosts in namespaces of this one: a machine from its order to its first instruction,
-decisions a second, machines of a lost host, a drain, the renewals of many hosts.
+"""Cluster operations on three hosts, which are namespaces on this one: creating machines, failover, draining and lease renewals.
 
-No peer does this on one machine in a way that could be set beside it, so these are ferry's own figures. Where the store
-matters, a second cluster of ferry has its data in three members of etcd. Lease times are 2 s and the defaults (10 s). Machines' first instructions are what their execution traces say (devices/execution_trace.h)."""
+No comparable product runs this way, so most cases only measure ferry. Where the store matters, the subject "etcd" is a second
+ferry cluster that keeps its data in etcd. Execution traces (devices/execution_trace.h) show when each guest started running."""
 
 import json
 import os
 import random
 import re
 import subprocess
-import sys
 import threading
 import time
 
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "../../lib"))
+from harness import ANY_GUEST, BUILD, NO_GUEST, Case, Metric, Unavailable, sized
+from hosts import ELECTION, LIMIT, SHORT_LEASE, HostError, Hosts, Skipped
 
-from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
-from hosts import SHORT_LEASE, HostError, Hosts, Skipped
-
-LONG_LEASE = ""  # the defaults
+DEFAULT_LEASE = ""  # 10 s
+# A quick run must survive stalls of a busy host, so its leases are long unless it has to wait for one to expire.
+PATIENT_LEASE, PATIENT_ELECTION = "--lease 70s --deadline 60s --stop 500ms --renew 400ms", "--heartbeat 100ms --election 1s-2s"
 CAPACITY = "--host-memory 16G --host-cpus 64"
-DRAINED, DECIDED, KEPT = 20, 60, 6
-RENEWING, RENEWING_SECONDS = 1000, 10
+DRAINED, DECIDED, LOST = sized((20, 60, 2), (2, 4, 1))  # numbers of machines
+RENEWING, RENEWING_SECONDS = sized((1000, 5), (10, 1))
 
 
 class Cluster:
-    """Begun with the first measurement, and kept for its case."""
+    """A cluster that is started for its first measurement and reused for the rest of the case."""
 
     def __init__(self, lease, store=""):
         self.lease, self.store, self.hosts, self.made = lease, store, None, 0
 
     def begin(self):
         if not os.path.exists(f"{BUILD}/tests/cluster/trace_check"):
-            raise Unavailable("trace_check is not built (make cluster-tests)")
+            raise Unavailable("trace_check isn't built (make cluster-tests)")
         if not self.hosts:
             try:
-                self.hosts = Hosts(3, lease=self.lease, options=CAPACITY, environment={"FERRY_TEST_STORE": self.store})
+                self.hosts = Hosts(3, lease=self.lease, election=sized(ELECTION, PATIENT_ELECTION), options=CAPACITY,
+                                   environment={"FERRY_TEST_STORE": self.store})
             except Skipped as why:
                 raise Unavailable(str(why)) from why
         return self.hosts
@@ -51,7 +50,7 @@ class Cluster:
         return name, self.begin().create(name, "test=idle", *words)
 
     def first_run(self, uuid, after=0):
-        """CLOCK_BOOTTIME of the first entry into the guest, by a process that hadn't run before `after`; None: not yet."""
+        """Returns the CLOCK_BOOTTIME at which a new process first entered the guest after `after`, or None."""
         path = f"{self.hosts.work}/traces/{uuid}.trace"
         if not os.path.exists(path):
             return None
@@ -64,13 +63,26 @@ def boottime_ns():
     return time.clock_gettime_ns(time.CLOCK_BOOTTIME)
 
 
-def until(condition, what, limit=120):
-    end = time.monotonic() + limit
-    while not (value := condition()):
-        if time.monotonic() > end:
-            raise RuntimeError(f"not within {limit} s: {what}")
+def until(condition, what):
+    """Polls until the condition returns a true value. Requests may fail in the meantime, for example during an election."""
+    end, reason = time.monotonic() + LIMIT, ""
+    while time.monotonic() < end:
+        try:
+            if value := condition():
+                return value
+        except HostError as error:
+            reason = f": {error}"
         time.sleep(0.01)
-    return value
+    raise RuntimeError(f"timed out waiting until {what}{reason}")
+
+
+def delete_all(hosts):
+    def is_empty():
+        names = hosts.machines()
+        for name in names:
+            hosts.call_any("vm.delete", name=name)
+        return not names
+    until(is_empty, "all machines are deleted")
 
 
 def settle(hosts, names):
@@ -78,7 +90,7 @@ def settle(hosts, names):
         raise RuntimeError(why)
 
 
-# ---- a machine is made ----
+# ---- creating a machine ----
 
 
 def create(cluster):
@@ -87,7 +99,7 @@ def create(cluster):
     name, uuid = cluster.create()
     answered = boottime_ns()
     runs = until(lambda: cluster.first_run(uuid), f"{name} runs")
-    until(lambda: hosts.show(name)["state"] == "running", f"{name} is said to run")
+    until(lambda: hosts.show(name)["state"] == "running", f"{name} is reported as running")
     shown = boottime_ns()
     hosts.ferry(1, "vm", "delete", name, "--wait")
     return {"order_ms": (answered - asked) / 1e6, "runs_ms": (runs - asked) / 1e6, "shown_ms": (shown - asked) / 1e6}
@@ -97,11 +109,11 @@ def create(cluster):
 
 
 def decide(cluster):
-    """Many are started at once; from the first request until the manager has given the last one to a host, and it runs."""
+    """Starts many machines concurrently, and measures how quickly they are placed and how quickly they run."""
     hosts = cluster.begin()
-    names = [cluster.create("--stopped")[0] for _ in range(DECIDED)]
-    uuids = {hosts.show(name)["uuid"] for name in names}
-    since = hosts.call_any("vm.list")["revision"]
+    created = dict(cluster.create("--stopped") for _ in range(DECIDED))
+    names, uuids = list(created), set(created.values())
+    since = hosts.call(1, "vm.list", timeout=60)["revision"]
     begun = time.monotonic()
     threads = [threading.Thread(target=lambda part=names[i::4]: [hosts.call(1, "vm.start", timeout=60, name=n) for n in part])
                for i in range(4)]
@@ -119,18 +131,15 @@ def decide(cluster):
         thread.join()
     settle(hosts, names)
     ran = time.monotonic() - begun
-    for name in names:
-        hosts.call_any("vm.delete", name=name)
-    until(lambda: not hosts.machines(), "all are deleted")
+    delete_all(hosts)
     return {"decisions_per_s": DECIDED / decided, "running_per_s": DECIDED / ran}
 
 
-# ---- a host is lost ----
+# ---- failover ----
 
 
 class Watch:
-    """When a host's renewals and the decisions about its machines are committed, as a watch of the store tells; a moment
-    later than it was."""
+    """Watches the store to record when a host last renewed its lease, and when its machines were reassigned."""
 
     def __init__(self, hosts, host):
         addresses = ",".join(f"10.77.0.{other}:7001" for other in hosts.numbers() if other != host)
@@ -155,28 +164,36 @@ class Watch:
 
 def lose(cluster, with_leader):
     hosts = cluster.begin()
-    names = list(hosts.machines()) or [cluster.create()[0] for _ in range(KEPT)]
-    settle(hosts, names)
-    leader = None if cluster.store else until(hosts.leader, "the store has a leader")
-    busy = [int(machine["host"][1:]) for machine in hosts.machines().values()]
-    victim = leader if with_leader else next((host for host in busy if host != leader), None)
-    if victim not in busy:  # it has none: one goes there
-        hosts.ferry(victim or leader % 3 + 1, "vm", "migrate", names[0], "--to", f"h{victim}", "--wait")
-    theirs = [m["uuid"] for m in hosts.machines().values() if m["host"] == f"h{victim}"]
+    # New machines ensure that every measurement loses the same number, wherever the previous one left them.
+    created = dict(cluster.create() for _ in range(LOST))
+    theirs = created.values()
+    leader = 1 if cluster.store else until(hosts.leader, "the store has a leader")
+    victim = leader if with_leader else leader % 3 + 1
+
+    def is_gathered():
+        settle(hosts, created)
+        elsewhere = [name for name in created if hosts.show(name)["host"] != f"h{victim}"]
+        for name in elsewhere:
+            hosts.ferry(victim, "vm", "migrate", name, "--to", f"h{victim}", "--wait")
+        return not elsewhere
+
     watch = Watch(hosts, victim)
-    # At any moment between two renewals.
-    time.sleep(random.uniform(0, 0.5))
-    hosts.power_off(victim)
-    lost = boottime_ns()
-    runs = [until(lambda uuid=uuid: cluster.first_run(uuid, lost), f"{uuid} runs elsewhere") for uuid in theirs]
-    until(lambda: all(uuid in watch.moved for uuid in theirs), "the decisions are seen")
-    watch.end()
+    try:
+        until(is_gathered, f"the machines are on h{victim}")
+        watch.moved.clear()
+        time.sleep(random.uniform(0, sized(1, 0)))  # the host can fail at any point between two renewals
+        hosts.power_off(victim)
+        lost = boottime_ns()
+        runs = [until(lambda uuid=uuid: cluster.first_run(uuid, lost), f"{uuid} runs elsewhere") for uuid in theirs]
+        until(lambda: all(uuid in watch.moved for uuid in theirs), "the machines are reassigned")
+    finally:
+        watch.end()
     hosts.boot(victim)
-    until(lambda: hosts.alive() == 3, "the host is back")
-    settle(hosts, names)
+    until(lambda: hosts.alive() == 3, "the host rejoins")
+    delete_all(hosts)
     decided = max(watch.moved[uuid] for uuid in theirs)
     return {"from_renewal_ms": (max(runs) - watch.renewed) / 1e6, "from_loss_ms": (max(runs) - lost) / 1e6,
-            "decided_ms": (decided - watch.renewed) / 1e6, "machines": len(theirs)}
+            "decided_ms": (decided - watch.renewed) / 1e6}
 
 
 # ---- many hosts renew their leases ----
@@ -191,11 +208,11 @@ def cpu_seconds(pids):
 
 
 def renew(cluster):
-    """Each host renews once a second. The CPU time is that of the three ferryds, and of etcd."""
+    """Each simulated host renews once a second. The CPU time covers the three ferryd processes and etcd."""
     hosts = cluster.begin()
     load = f"{BUILD}/performance/store_load"
     if not os.path.exists(load):
-        raise Unavailable("store_load is not built (needs libnghttp2-dev: scripts/setup bench)")
+        raise Unavailable("store_load isn't built (needs libnghttp2-dev: scripts/setup bench)")
     pids = [hosts.ferryd(host) for host in hosts.numbers()]
     if cluster.store:
         pids += hosts.sh("cat $work/etcd-pid*").split()
@@ -208,14 +225,14 @@ def renew(cluster):
             "failed": result["errors"], "cpu_percent": 100 * (cpu_seconds(pids) - before) / RENEWING_SECONDS}
 
 
-# ---- a drain ----
+# ---- draining ----
 
 
 def drain(cluster):
     hosts = cluster.begin()
-    names = list(hosts.machines()) or [cluster.create()[0] for _ in range(DRAINED)]
+    names = [cluster.create()[0] for _ in range(DRAINED)]
     settle(hosts, names)
-    for host in (2, 3):  # all are on the first one then
+    for host in (2, 3):  # gathers all machines on the first host
         hosts.ferry(1, "cluster", "drain", f"h{host}")
     on_host = lambda host: sum(m["host"] == f"h{host}" for m in hosts.machines().values())
     until(lambda: on_host(1) == len(names), "all are on one host")
@@ -227,40 +244,34 @@ def drain(cluster):
     took = time.monotonic() - begun
     hosts.ferry(1, "cluster", "undrain", "h1")
     settle(hosts, names)
+    delete_all(hosts)
     return {"drain_s": took, "a_machine_ms": took / len(names) * 1000}
 
 
-def case(name, title, metrics, measure, lease=SHORT_LEASE, rounds=8, stores=("ferry",), **more):
-    """`stores`: where the clusters that are compared have their data."""
+def case(name, title, metrics, measure, lease=sized(SHORT_LEASE, PATIENT_LEASE), rounds=5, stores=("ferry",), guest=ANY_GUEST):
+    """Each of the `stores` is a subject with its own cluster."""
     clusters = {store: Cluster(lease, "" if store == "ferry" else store) for store in stores}
-    subjects = {store: lambda cluster=cluster: measured(cluster, measure) for store, cluster in clusters.items()}
-    return Case(name, title, metrics, subjects, rounds=rounds, end=lambda: [one.end() for one in clusters.values()], **more)
+    subjects = {store: lambda cluster=cluster: measure(cluster) for store, cluster in clusters.items()}
+    return Case(name, title, metrics, subjects, guest=guest, rounds=rounds, end=lambda: [one.end() for one in clusters.values()])
 
 
-def measured(cluster, measure):
-    try:
-        return measure(cluster)
-    except HostError as why:
-        raise RuntimeError(str(why)) from why
-
-
-LOSS = [Metric("decided_ms", "ms"), Metric("from_loss_ms", "ms"), Metric("machines", "")]
+LOSS = [Metric("decided_ms", "ms"), Metric("from_loss_ms", "ms")]
 BOTH = ("ferry", "etcd")
 
 CASES = [
-    case("cluster-create", "A machine from its order: answered, in its guest, shown as running",
+    case("cluster-create", "Time until a new machine is accepted, starts running and is reported as running",
          [Metric("order_ms", "ms"), Metric("runs_ms", "ms"), Metric("shown_ms", "ms")], create, rounds=15, stores=BOTH),
-    case("cluster-decide", f"{DECIDED} machines are ordered at once: placed, running",
-         [Metric("decisions_per_s", "/s"), Metric("running_per_s", "/s")], decide, rounds=5),
-    case("cluster-lost", "A host is lost, lease 2 s: until the last of its machines runs elsewhere",
-         [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, False), stores=BOTH),
-    case("cluster-leader-lost", "The leader's host is lost, lease 2 s: until the last of its machines runs elsewhere",
-         [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, True)),
-    case("cluster-leader-lost-10s", "The leader's host is lost, lease 10 s",
-         [Metric("from_renewal_ms", "ms", goal=12000), *LOSS], lambda c: lose(c, True), lease=LONG_LEASE, rounds=5),
-    case("cluster-drain", f"A host with {DRAINED} machines is drained",
-         [Metric("drain_s", "s"), Metric("a_machine_ms", "ms")], drain, rounds=5),
-    case("cluster-renewals", f"{RENEWING} hosts renew their leases once a second",
-         [Metric("per_second", ""), Metric("p50_ms", "ms"), Metric("p99_ms", "ms"), Metric("failed", ""),
-          Metric("cpu_percent", "%")], renew, lease=LONG_LEASE, rounds=5, stores=BOTH, guest=NO_GUEST),
+    case("cluster-decide", f"Placing and starting {DECIDED} machines at the same time",
+         [Metric("decisions_per_s", "/s"), Metric("running_per_s", "/s")], decide),
+    case("cluster-lost", "Failover time for a host with two machines and a 2 s lease",
+         [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, False), sized(SHORT_LEASE, DEFAULT_LEASE), stores=BOTH),
+    case("cluster-leader-lost", "Failover time for the store leader's host, with a 2 s lease",
+         [Metric("from_renewal_ms", "ms", goal=4000), *LOSS], lambda c: lose(c, True), sized(SHORT_LEASE, DEFAULT_LEASE)),
+    case("cluster-leader-lost-10s", "Failover time for the store leader's host, with the default 10 s lease",
+         [Metric("from_renewal_ms", "ms", goal=12000), *LOSS], lambda c: lose(c, True), DEFAULT_LEASE),
+    case("cluster-drain", f"Draining a host with {DRAINED} machines",
+         [Metric("drain_s", "s"), Metric("a_machine_ms", "ms")], drain),
+    case("cluster-renewals", f"{RENEWING:,} hosts renewing their leases once a second",
+         [Metric("per_second", "/s"), Metric("p50_ms", "ms"), Metric("p99_ms", "ms"), Metric("failed", ""),
+          Metric("cpu_percent", "%")], renew, sized(DEFAULT_LEASE, PATIENT_LEASE), stores=BOTH, guest=NO_GUEST),
 ]

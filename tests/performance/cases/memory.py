@@ -1,15 +1,16 @@
-"""Memory of the hypervisor's process without the guest's RAM: 1 vCPU, 128 MiB, disk, NIC, console."""
+"""The hypervisor's memory overhead, which excludes the guest's RAM."""
 
 import os
 import subprocess
 import tempfile
 
 import peers
-from harness import Case, Guest, Metric, memory_of, output_of
+from harness import ANY_GUEST, KVM, Case, Guest, Metric, memory_of, output_of, sized
 
 RAM = 128 << 20
 DISK_BYTES = 16 << 20
 TAPS = {"ferry": f"fb{os.getpid() % 100000}a", "microvm": f"fb{os.getpid() % 100000}b"}
+NEEDS = sized(KVM, ANY_GUEST)  # an emulated CPU would add to the memory usage
 state = {"disk": None, "taps": False}
 
 
@@ -20,7 +21,7 @@ def begin():
     state["taps"] = all(subprocess.run(["ip", "tuntap", "add", "dev", tap, "mode", "tap"], capture_output=True,
                                        check=False).returncode == 0 for tap in TAPS.values())
     if not state["taps"]:
-        print("memory: without a network card, as no tap can be made here (needs root)", flush=True)
+        print("# Measuring without a NIC, because creating a TAP device requires root", flush=True)
 
 
 def end():
@@ -43,7 +44,7 @@ def microvm(append):
 
 
 def measure(command_of):
-    """Once with a guest that uses no device, once with one that is reading and writing its disk."""
+    """Measures an idle guest, and then one that is reading and writing its disk."""
     result = {}
     for name, append, until in (("idle", "test=idle", rb"idle beat=2"), ("disk", "test=blk mode=loop", rb"blk loop req")):
         guest = Guest(command_of(append))
@@ -59,11 +60,11 @@ def measure(command_of):
 
 
 CASES = [
-    Case("memory", "Memory of the process without the guest's RAM, 1 vCPU, 128 MiB, blk + net + console",
+    Case("memory", "Memory overhead of a machine with 1 vCPU, 128 MiB of RAM, a disk, a NIC and a console",
          [Metric("idle_pss_kib", "KiB", goal=2048), Metric("idle_private_kib", "KiB"), Metric("idle_rss_kib", "KiB"),
           Metric("disk_pss_kib", "KiB", goal=2048), Metric("disk_private_kib", "KiB")],
-         {"ferry": lambda: measure(ferry), "microvm": lambda: measure(microvm)}, rounds=5, begin=begin, end=end),
-    Case("memory-screen", "The same with a screen, whose pictures are in the guest's RAM",
+         {"ferry": lambda: measure(ferry), "microvm": lambda: measure(microvm)}, guest=NEEDS, rounds=5, begin=begin, end=end),
+    Case("memory-screen", "Memory overhead of a machine that also has a screen",
          [Metric("idle_pss_kib", "KiB", goal=3072), Metric("idle_private_kib", "KiB")],
-         {"ferry": lambda: measure(lambda append: ferry(append, "--screen"))}, rounds=5, begin=begin, end=end),
+         {"ferry": lambda: measure(lambda append: ferry(append, "--screen"))}, guest=NEEDS, rounds=5, begin=begin, end=end),
 ]

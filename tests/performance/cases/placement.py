@@ -1,10 +1,10 @@
-"""Placement on a simulated cluster of 1,000 hosts and 10,000 machines that come and go: time and quality."""
+"""The speed and quality of placement decisions in a simulated cluster whose machines are constantly replaced."""
 
 import json
 import os
 import subprocess
 
-from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
+from harness import BUILD, NO_GUEST, Case, Metric, Unavailable, sized
 
 PROGRAM = os.path.join(BUILD, "performance/placement_sim")
 FIGURES = ("decision_us_mean", "decision_us_p99", "decision_us_max", "imbalance", "full_balanced",
@@ -13,14 +13,15 @@ FIGURES = ("decision_us_mean", "decision_us_p99", "decision_us_max", "imbalance"
 
 def measure():
     if not os.path.exists(PROGRAM):
-        raise Unavailable("placement_sim is not built (make placement-sim)")
-    run = subprocess.run([PROGRAM], capture_output=True, text=True, check=True)
+        raise Unavailable("placement_sim isn't built (make placement-sim)")
+    run = subprocess.run([PROGRAM, *sized([], ["--hosts", "20", "--machines", "200", "--steps", "100"])],
+                         capture_output=True, text=True, check=True)
     result = json.loads(run.stdout)
     return {key: result[key] for key in FIGURES}
 
 
 CASES = [
-    Case("placement", "A decision of placement, 1,000 hosts and 10,000 machines",
+    Case("placement", "Placement decisions with 1,000 hosts and 10,000 machines",
          [Metric("decision_us_mean", "us", goal=1000), Metric("decision_us_p99", "us", goal=1000),
           Metric("decision_us_max", "us"), Metric("imbalance", ""),
           Metric("full_balanced", "", at_least=True),

@@ -1,55 +1,29 @@
-"""Snapshots to a file, and how long a restore takes until the command has returned. Named snapshots with layers."""
+"""Taking and restoring snapshots, both as standalone files and as named snapshots with disk layers."""
 
 import contextlib
 import json
 import os
-import re
 import resource
 import shutil
 import subprocess
 import tempfile
 import time
 
-from harness import BUILD, FERRY, GUEST, LIMIT, Case, Metric
-from link import FILL_LIMIT, run, wait_for, want_memory
+from harness import ANY_GUEST, BUILD, FERRY, GUEST, Case, Metric, sized
+from host_memory import GuestData, bytes_of, want_memory
+from link import run, wait_for
 
-
-def snapshot(memory, size):
-    want_memory(memory, 2)
-    folder = tempfile.mkdtemp(prefix="ferry-bench.", dir=BUILD)
-    options = ["--runtime-dir", os.path.join(folder, "run")]
-    file = os.path.join(folder, "snap")
-    try:
-        run(FERRY, "run", "--name", "bench", "--detach", *options, "--kernel", GUEST, "--append",
-            f"test=pattern fill=random size={size} rate=1", "--memory", memory)
-        wait_for(os.path.join(folder, "run/bench/console.log"), r"pattern ready", FILL_LIMIT)
-        start = time.monotonic_ns()
-        result = json.loads(run(FERRY, "snapshot", "bench", file, "--format", "json", *options))
-        written = time.monotonic_ns()
-        run(FERRY, "kill", "bench", *options)
-        killed = time.monotonic_ns()
-        before = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime
-        run(FERRY, "restore", "--detach", file, *options)
-        restored = time.monotonic_ns()
-        command = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime - before
-        machine = json.loads(run(FERRY, "ps", "--format", "json", *options))[0]["pid"]
-        with open(f"/proc/{machine}/schedstat", encoding="ascii") as file:
-            main_thread = int(file.read().split()[0]) / 1e6
-        return {"snapshot_ms": (written - start) / 1e6, "paused_ms": result["paused_ns"] / 1e6,
-                "restore_ms": (restored - killed) / 1e6,
-                "command_user_ms": command * 1000, "machine_cpu_ms": main_thread}
-    finally:
-        subprocess.run([FERRY, "kill", "bench", *options], capture_output=True, timeout=LIMIT, check=False)
-        shutil.rmtree(folder, ignore_errors=True)
+FILLED = sized({"256M": "200M", "1G": "900M", "4G": "3000M"}, {"32M": "4M"})  # RAM size: how much of it contains data
+LAYER_MIB = sized(1024, 4)
 
 
 class Machine:
-    """A machine with a sparse disk of 100 GiB, which has data at its beginning."""
+    """A machine with a sparse 100 GiB disk that starts with `data_mib` of data."""
 
     def __init__(self, folder, data_mib):
         self.folder, self.disk = folder, os.path.join(folder, "disk")
         self.change(0, data_mib)
-        os.truncate(self.disk, 100 << 30)
+        os.truncate(self.disk, sized(100 << 30, 64 << 20))
 
     def change(self, first_mib, count):
         with open(os.open(self.disk, os.O_RDWR | os.O_CREAT), "r+b") as disk:
@@ -70,12 +44,24 @@ class Machine:
     def file(self, name):
         return os.path.join(self.folder, "run/bench", name)
 
-    def start(self, test, memory):
-        self.ferry("run", "--name", "bench", "--detach", "--kernel", GUEST, "--append", f"test={test}", "--memory", memory,
-                   "--disk", f"{self.disk},format=raw")
+    def pids(self):
+        return [machine["pid"] for machine in json.loads(self.ferry("ps", "--format", "json"))]
+
+    def start(self, test, memory, has_disk=True):
+        self.ferry("run", "--name", "bench", "--detach", "--kernel", GUEST, "--append", f"test={test} exit=none", "--memory", memory,
+                   *(["--disk", f"{self.disk},format=raw"] if has_disk else []))
+
+    def start_idle(self, memory, filled, has_disk=True):
+        """Starts an idle guest, and writes `filled` (such as "200M") of random data to its RAM."""
+        want_memory(memory, 2)
+        self.start("idle", memory, has_disk)
+        wait_for(self.file("console.log"), "idle beat")
+        if filled:
+            GuestData(os.urandom(4 << 20), bytes_of(filled)).write(*self.pids())
 
     def stop(self):
-        self.ferry("kill", "bench")
+        """Also stops the machine's clones."""
+        self.ferry("kill", *self.ferry("ps", "-q").split())
 
     def disk_mib(self, name):
         folder = os.path.join(self.folder, "run/.machines/bench/snapshots", name)
@@ -94,14 +80,29 @@ def machine_with_disk(data_mib):
         shutil.rmtree(machine.folder, ignore_errors=True)
 
 
+def snapshot(memory):
+    with machine_with_disk(0) as machine:
+        machine.start_idle(memory, FILLED[memory], has_disk=False)
+        path, start = os.path.join(machine.folder, "snap"), time.monotonic_ns()
+        paused_ns = json.loads(machine.ferry("snapshot", "bench", path, "--format", "json"))["paused_ns"]
+        result = {"snapshot_ms": (time.monotonic_ns() - start) / 1e6, "paused_ms": paused_ns / 1e6}
+        machine.stop()
+        before = resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime
+        result["restore_ms"] = machine.timed("restore", "--detach", path)
+        result["command_user_ms"] = (resource.getrusage(resource.RUSAGE_CHILDREN).ru_utime - before) * 1000
+        with open(f"/proc/{machine.pids()[0]}/schedstat", encoding="ascii") as main_thread:
+            return {**result, "machine_cpu_ms": int(main_thread.read().split()[0]) / 1e6}
+
+
 def layers(test):
-    want_memory("4G", 1)
-    with machine_with_disk(1024) as machine:
-        machine.start(test, "4G")
+    memory = sized("4G", "64M")
+    want_memory(memory, 1)
+    with machine_with_disk(LAYER_MIB) as machine:
+        machine.start(test, memory)
         result = {"first_ms": machine.timed("snapshot", "bench", "first"), "first_mib": machine.disk_mib("first"),
                   "second_ms": machine.timed("snapshot", "bench", "second"), "second_mib": machine.disk_mib("second")}
-        with open(machine.file("log"), encoding="utf-8") as log:
-            first, second = (int(us) / 1000 for us in re.findall(r"machine paused for (\d+) us", log.read()))
+        pauses = wait_for(machine.file("log"), r"(?s)paused for (\d+) us.*paused for (\d+) us")[0]
+        first, second = (int(us) / 1000 for us in pauses.groups())
         result["merge_ms"] = machine.timed("snapshot", "rm", "bench", "first", "--wait")
         machine.stop()
         return {**result, "first_paused_ms": first, "second_paused_ms": second,
@@ -109,37 +110,33 @@ def layers(test):
 
 
 def reads(snapshots):
-    with machine_with_disk(256) as machine:
-        machine.start("blk mode=bench op=read block=4k depth=16 size=256M seconds=3", "64M")
-        wait_for(machine.file("console.log"), r"result=", LIMIT)
-        with contextlib.suppress(RuntimeError, subprocess.SubprocessError):
-            machine.stop()
+    mib = sized(256, 16)
+    with machine_with_disk(mib) as machine:
+        machine.start(f"blk mode=bench op=read block=4k depth=16 size={mib}M seconds={sized(2, 1)}", "64M")
+        machine.stop()
         for number in range(snapshots):
             machine.change(number * 12, 4)
             machine.ferry("snapshot", "bench", f"s{number}")
         restore_ms = machine.timed("restore", "bench", f"s{snapshots - 1}", "--yes")
         os.remove(machine.file("console.log"))
         machine.ferry("start", "bench")
-        wait_for(machine.file("console.log"), r"iops=\d+ ", LIMIT)
-        with open(machine.file("console.log"), encoding="utf-8") as log:
-            return {"reads": int(re.search(r"iops=(\d+)", log.read())[1]), "restore_ms": restore_ms}
+        return {"reads": int(wait_for(machine.file("console.log"), r"iops=(\d+) ")[0][1]), "restore_ms": restore_ms}
 
 
 CASES = [
-    Case("snapshot", "A snapshot to a file, and the restore of it until the command has returned", [
-        Metric("snapshot_ms", "ms"), Metric("paused_ms", "ms", goal=20),
-        Metric("restore_ms", "ms"), Metric("command_user_ms", "ms", goal=5),
-        Metric("machine_cpu_ms", "ms, user and kernel, KVM's set-up included")], {
-            f"ferry, {memory}": lambda memory=memory, size=size: snapshot(memory, size)
-            for memory, size in (("256M", "200M"), ("1G", "900M"), ("4G", "3000M"))}, rounds=5),
-    Case("snapshot-layers", "Two snapshots of a machine with 4 GiB of memory and a disk of 100 GiB with 1 GiB of data", [
-        Metric("first_ms", "ms"), Metric("first_mib", "MiB of the disk"), Metric("first_paused_ms", "ms", goal=20),
-        Metric("second_ms", "ms"), Metric("second_mib", "MiB of the disk"), Metric("second_paused_ms", "ms", goal=20),
-        Metric("merge_ms", "ms to remove the first one"), Metric("compared_ms", "ms for a third one, when it is stopped")], {
-            "ferry, idle": lambda: layers("idle"),
-            "ferry, writes 25 MB/s": lambda: layers("blk mode=bench op=write block=64k size=1G rate=25 seconds=3000")},
-         rounds=5),
-    Case("snapshot-reads", "Random reads of 4 KiB from a disk that was restored from the last of its snapshots", [
-        Metric("reads", "a second"), Metric("restore_ms", "ms")], {
-            f"ferry, {count}": lambda count=count: reads(count) for count in (1, 20)}, rounds=5),
+    Case("snapshot", "Saving a running machine to a snapshot file, and restoring it",
+         [Metric("snapshot_ms", "ms"), Metric("paused_ms", "ms", goal=20), Metric("restore_ms", "ms"),
+          Metric("command_user_ms", "ms", goal=5), Metric("machine_cpu_ms", "ms")],
+         {f"ferry, {memory}": lambda memory=memory: snapshot(memory) for memory in FILLED}, guest=ANY_GUEST, rounds=5),
+    Case("snapshot-layers", "Successive snapshots of a machine with 4 GiB of RAM and 1 GiB of data on a 100 GiB disk",
+         [Metric("first_ms", "ms"), Metric("first_mib", "MiB"), Metric("first_paused_ms", "ms", goal=20),
+          Metric("second_ms", "ms"), Metric("second_mib", "MiB"), Metric("second_paused_ms", "ms", goal=20),
+          Metric("merge_ms", "ms"),  # removing the first snapshot
+          Metric("compared_ms", "ms")],  # taking a third one after the machine stopped
+         {"ferry, idle": lambda: layers("idle"),
+          "ferry, writes 25 MB/s": lambda: layers(f"blk mode=bench op=write block=64k size={LAYER_MIB}M rate={sized(25, 1)} seconds=3000")},
+         guest=ANY_GUEST, rounds=5),
+    Case("snapshot-reads", "Random 4 KiB reads from a disk that was restored from a chain of 1 or 20 snapshots",
+         [Metric("reads", "IOPS"), Metric("restore_ms", "ms")],
+         {f"ferry, {count}": lambda count=count: reads(count) for count in sized((1, 20), (2,))}, guest=ANY_GUEST, rounds=5),
 ]

@@ -1,8 +1,10 @@
-"""The store beside etcd on the same disk: durable puts, linearizable reads, watches, memory, and a leader's death.
+"""Compares ferry's store with etcd on the same disk: durable writes, linearizable reads, watches, memory and failover.
 
-A subject's members run as long as its cases do; what is measured is measured in turns. Both have timeouts of 150 to
-300 ms (etcd: a heartbeat of 50 ms and an election of 250)."""
+Except in store-million, every measurement starts new members, so it isn't affected by what earlier ones wrote. Both systems
+send a heartbeat every 50 ms. The election timeout is 150 to 300 ms for ferry and 250 ms for etcd."""
 
+import contextlib
+import functools
 import json
 import os
 import shutil
@@ -11,26 +13,19 @@ import subprocess
 import tempfile
 import time
 
-from harness import BUILD, NO_GUEST, Case, Metric, Unavailable
+from harness import BUILD, LIMIT, NO_GUEST, QUICK, Case, Metric, Unavailable, sized
 
 LOAD = os.path.join(BUILD, "performance/store_load")
 FERRYD = os.path.join(BUILD, "ferryd")
 FERRY = os.path.join(BUILD, "ferry")
-SECONDS = "2"
+PORTS = {"ferry": 17000, "etcd": 17200}
 
 
 class Members:
-    """`count` members of one system, each with its directory, on loopback."""
+    """The members of one system, which communicate over loopback."""
 
-    def __init__(self, system, count, folder, base):
-        self.system, self.count, self.folder, self.base, self.processes = system, count, folder, base, {}
-        if system == "etcd" and not shutil.which("etcd"):
-            raise Unavailable("etcd is not installed (scripts/setup bench)")
-        for number in range(1, count + 1):
-            self.start(number)
-            if system == "ferry":
-                self.wait(self.voters(number))
-        self.wait(lambda: self.leader() is not None)
+    def __init__(self, system, count, folder):
+        self.system, self.count, self.folder, self.base, self.processes = system, count, folder, PORTS[system], {}
 
     def client(self, number):
         return f"127.0.0.1:{self.base + number}"
@@ -43,12 +38,12 @@ class Members:
         if self.system == "ferry":
             command = [FERRYD, "--store-only", "--data", data, "--name", f"m{number}", "--log-level", "error",
                        "--listen-peer", f"127.0.0.1:{peer + number}", "--listen-client", self.client(number),
-                       "--insecure", "--heartbeat", "50ms", "--election", "150ms-300ms"]
+                       "--insecure", "--heartbeat", "50ms", "--election", sized("150ms-300ms", "1s-2s")]
             if number == 1:
                 command.append("--bootstrap")
             elif not os.path.exists(data):
-                token = subprocess.run([FERRY, "cluster", "store", "members", "token", "--store", self.clients()],
-                                       capture_output=True, text=True, check=True).stdout.strip()
+                request = [FERRY, "cluster", "store", "members", "token", "--store", self.clients()]
+                token = self.wait(lambda: subprocess.run(request, capture_output=True, text=True, check=False).stdout.strip())
                 command += ["--join", f"{token}@{self.client(1)}"]
         else:
             cluster = ",".join(f"m{i}=http://127.0.0.1:{peer + i}" for i in range(1, self.count + 1))
@@ -58,7 +53,7 @@ class Members:
                        "--listen-peer-urls", f"http://127.0.0.1:{peer + number}",
                        "--initial-advertise-peer-urls", f"http://127.0.0.1:{peer + number}",
                        "--initial-cluster", cluster, "--initial-cluster-state", "new",
-                       "--heartbeat-interval", "50", "--election-timeout", "250"]
+                       "--heartbeat-interval", "50", "--election-timeout", sized("250", "1000")]
         self.processes[number] = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def voters(self, count):
@@ -84,12 +79,13 @@ class Members:
                     return number
         return None
 
-    def wait(self, what, limit=60):
-        end = time.monotonic() + limit
-        while not what():
+    def wait(self, what):
+        end = time.monotonic() + 2 * LIMIT
+        while not (value := what()):
             if time.monotonic() > end:
-                raise RuntimeError(f"{self.system}: {self.count} members didn't come up")
+                raise RuntimeError(f"timed out waiting for {self.system} to serve requests")
             time.sleep(0.1)
+        return value
 
     def kill(self, number):
         self.processes[number].send_signal(signal.SIGKILL)
@@ -102,117 +98,100 @@ class Members:
                 kib += sum(int(line.split()[1]) for line in file if line.startswith("Pss:"))
         return kib
 
-    def stop(self):
-        for number in list(self.processes):
-            self.kill(number)
+    def load(self, work, clients, seconds=2):
+        """Runs store_load and returns its figures. A quick run tries again if a stall of the host made requests fail."""
+        def attempt():
+            # The etcd client takes a single address. Using the leader's spares it an extra hop.
+            address = self.clients() if self.system == "ferry" else self.client(self.wait(self.leader))
+            done = subprocess.run([LOAD, self.system, address, work, str(clients), str(sized(seconds, 1))],
+                                  capture_output=True, text=True, check=False, timeout=900)
+            result = None if done.returncode else json.loads(done.stdout)
+            if result and result["per_second"] and not result["errors"]:
+                return {key: result[key] for key in ("per_second", "p50_us", "p99_us", "p999_us")}
+            if not QUICK:
+                raise RuntimeError(f"store_load failed: {done.stdout}{done.stderr}")
+            return None
+        return self.wait(attempt)
+
+    def fill(self, keys):
+        self.load("fill", sized(keys // 10000, 1))
 
 
-class Field:
-    """Where the members of both systems live while a case runs."""
+@contextlib.contextmanager
+def running(system, count):
+    if not os.path.exists(LOAD):
+        raise Unavailable("store_load isn't built (it needs libnghttp2-dev: scripts/setup bench)")
+    if system == "etcd" and not (shutil.which("etcd") and shutil.which("etcdctl")):
+        raise Unavailable("etcd isn't installed (scripts/setup bench)")
+    members = Members(system, count, tempfile.mkdtemp(prefix="store-bench.", dir=BUILD))
+    try:
+        for number in range(1, count + 1):
+            members.start(number)
+            if system == "ferry":
+                members.wait(members.voters(number))
+        members.wait(members.leader)
+        yield members
+    finally:
+        for number in list(members.processes):
+            members.kill(number)
+        shutil.rmtree(members.folder, ignore_errors=True)
 
-    def __init__(self, count):
-        self.count, self.folder, self.systems = count, None, {}
 
-    def begin(self):
-        self.folder = tempfile.mkdtemp(prefix="store-bench.", dir=BUILD)
-
-    def of(self, system):
-        if not os.path.exists(LOAD):
-            raise Unavailable("store_load is not built (needs libnghttp2-dev: scripts/setup bench)")
-        if system not in self.systems:
-            self.systems[system] = Members(system, self.count, self.folder, 17000 if system == "ferry" else 17200)
-        return self.systems[system]
-
-    def end(self):
-        for members in self.systems.values():
-            members.stop()
-        self.systems = {}
-        shutil.rmtree(self.folder, ignore_errors=True)
-
-    def load(self, system, work, clients, seconds=SECONDS):
-        members = self.of(system)
-        # etcd's client here knows one address: the leader's, where it needs no second hop either.
-        address = members.clients() if system == "ferry" or work == "gap" else members.client(members.leader())
-        run = subprocess.run([LOAD, system, address, work, str(clients), seconds], capture_output=True, text=True,
-                             check=True, timeout=900 if work == "fill" else 120)
-        return json.loads(run.stdout)
+def case(name, title, metrics, measure, rounds=5, end=None):
+    return Case(name, title, metrics, {system: functools.partial(measure, system) for system in PORTS},
+                guest=NO_GUEST, rounds=rounds, end=end)
 
 
 def load_case(work, clients, count, title, goals=True):
-    field = Field(count)
-
     def measure(system):
-        result = field.load(system, work, clients)
-        if result["errors"]:
-            raise RuntimeError(f"{result['errors']} requests failed")
-        return {key: result[key] for key in ("per_second", "p50_us", "p99_us", "p999_us")}
+        with running(system, count) as members:
+            return members.load(work, sized(clients, min(clients, 10)))
 
-    metrics = [Metric("per_second", "", goal=(2, "etcd") if goals else None, at_least=True),
+    metrics = [Metric("per_second", "/s", goal=(2, "etcd") if goals else None, at_least=True),
                Metric("p50_us", "us", goal=(0.5, "etcd") if goals else None), Metric("p99_us", "us"), Metric("p999_us", "us")]
-    name = f"store-{work}-{clients}" + ("" if count == 1 else f"-of-{count}")
-    return Case(name, title, metrics, {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
+    return case(f"store-{work}-{clients}" + ("" if count == 1 else f"-of-{count}"), title, metrics, measure, rounds=7)
 
 
 def million_case():
-    field = Field(1)
+    """Filling a store is slow, so its member is reused. The measurements only overwrite existing keys."""
+    stack = contextlib.ExitStack()
 
-    def measure(system):
-        if system not in field.systems:
-            field.load(system, "fill", 100)
-        result = field.load(system, "put", 32, "15")
-        if result["errors"]:
-            raise RuntimeError(f"{result['errors']} requests failed")
-        return {key: result[key] for key in ("per_second", "p50_us", "p999_us")}
+    @functools.cache
+    def filled(system):
+        members = stack.enter_context(running(system, 1))
+        members.fill(1000000)
+        return members
 
-    return Case("store-million", "Durable puts of 256 bytes with a million keys, 32 clients, one member",
-                [Metric("per_second", ""), Metric("p50_us", "us"), Metric("p999_us", "us", goal=(1, "etcd"))],
-                {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
+    return case("store-million", "Durable 256-byte writes from 32 clients to one member that holds a million keys",
+                [Metric("per_second", "/s"), Metric("p50_us", "us"), Metric("p999_us", "us", goal=(1, "etcd"))],
+                lambda system: filled(system).load("put", 32, seconds=15), end=stack.close)
 
 
-def memory_case():
-    field = Field(1)
-
-    def measure(system):
-        field.load(system, "put", 32, "1")
-        return {"pss": field.of(system).memory()}
-
-    return Case("store-memory", "Memory of a member, PSS, growing with 32 clients that put 256 bytes for a second a round",
-                [Metric("pss", "KiB")], {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
+def memory(system):
+    with running(system, 1) as members:
+        members.fill(100000)
+        return {"pss": members.memory()}
 
 
-def failover_case():
-    field = Field(3)
-
-    def measure(system):
-        members = field.of(system)
-        load = subprocess.Popen([LOAD, system, members.clients(), "gap", "1", "8"], stdout=subprocess.PIPE, text=True)
-        time.sleep(1)
-        leader = members.leader()
-        members.kill(leader)
-        gap = json.loads(load.communicate(timeout=60)[0])["gap_ms"]
-        members.start(leader)
-        members.wait(lambda: members.leader() is not None)
-        if system == "ferry":
-            members.wait(members.voters(3))
-        time.sleep(1)
+def failover(system):
+    with running(system, 3) as members:
+        with subprocess.Popen([LOAD, system, members.clients(), "gap", "1", sized("8", "1")], stdout=subprocess.PIPE) as load:
+            time.sleep(sized(1, 0.5))
+            members.kill(members.wait(members.leader))
+            gap = json.load(load.stdout)["gap_ms"]
+        members.wait(members.leader)  # a store that never recovered would report a tiny gap
         return {"gap": gap}
 
-    return Case("store-failover", "Leader of three killed: longest time between two committed writes of one client",
-                [Metric("gap", "ms", goal=500)],
-                {"ferry": lambda: measure("ferry"), "etcd": lambda: measure("etcd")},
-                guest=NO_GUEST, rounds=5, begin=field.begin, end=field.end)
 
-
+CLIENTS = {1: "one client", 8: "8 clients", 32: "32 clients", 128: "128 clients"}
 CASES = [
-    *[load_case("put", clients, 1, f"Durable puts of 256 bytes, {clients} clients, one member") for clients in (1, 8, 32, 128)],
-    *[load_case("read", clients, 1, f"Linearizable reads, {clients} clients, one member") for clients in (1, 8, 32, 128)],
-    *[load_case("put", clients, 3, f"Durable puts of 256 bytes, {clients} clients, three members on one disk")
-      for clients in (1, 32)],
-    *[load_case("watch", count, 1, f"A put until the last of {count} watches has it", goals=False) for count in (100, 1000)],
+    *[load_case("put", count, 1, f"Durable 256-byte writes from {clients} to one member") for count, clients in CLIENTS.items()],
+    *[load_case("read", count, 1, f"Linearizable reads by {clients} from one empty member") for count, clients in CLIENTS.items()],
+    *[load_case("put", count, 3, f"Durable 256-byte writes from {CLIENTS[count]} to three members that share a disk")
+      for count in (1, 32)],
+    *[load_case("watch", count, 1, f"Time for a write to reach {count:,} watchers", goals=False) for count in (100, 1000)],
     million_case(),
-    memory_case(),
-    failover_case(),
+    case("store-memory", "Memory usage (PSS) of a member that holds 100,000 values of 256 bytes", [Metric("pss", "KiB")], memory),
+    case("store-failover", "Longest gap between a client's writes when the leader of three members is killed",
+         [Metric("gap", "ms", goal=500)], failover),
 ]

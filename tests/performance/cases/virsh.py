@@ -1,4 +1,6 @@
-"""From `virsh start` to the guest's first output, with ferry and with libvirtd and QEMU."""
+"""The time from `virsh start` to the guest's first output, with ferry and with libvirtd and QEMU.
+
+Unlike the other cases, this one uses the system's QEMU, because libvirt doesn't reliably work with a much newer one."""
 
 import os
 import shutil
@@ -6,27 +8,28 @@ import subprocess
 import tempfile
 import time
 
-from harness import FERRY, GUEST, Case, Metric, Unavailable
+from harness import ANY_GUEST, FERRY, GUEST, KVM, Case, Metric, Unavailable, sized, stand_in
 from libvirt_peer import DAEMON_LIMIT, SIDE
 
-# ferry ignores the serial port's file, because it always writes to that one.
-DOMAIN = """<domain type='kvm'><name>bench</name><memory unit='MiB'>128</memory>
+# ferry ignores the serial port's path, but this is where it writes the console log anyway.
+DOMAIN = """<domain type='{kind}'><name>bench</name><memory unit='MiB'>128</memory>
   <os><type machine='q35'>hvm</type><kernel>{kernel}</kernel><cmdline>test=hello exit=none</cmdline></os>
-  <cpu mode='host-passthrough' check='none'><feature policy='disable' name='arch-capabilities'/></cpu>
+  {cpu}
   <devices><controller type='usb' model='none'/><serial type='file'><source path='{console}'/></serial></devices>
 </domain>"""
+HOST_CPU = "<cpu mode='host-passthrough' check='none'><feature policy='disable' name='arch-capabilities'/></cpu>"
 
 
 def wait_until(condition, what):
     end = time.monotonic() + DAEMON_LIMIT
     while not condition():
         if time.monotonic() > end:
-            raise RuntimeError(f"timeout while waiting for {what}")
+            raise RuntimeError(f"timed out waiting for {what}")
         time.sleep(0.001)
 
 
 class Server:
-    """Starts with its first measurement, and has one domain."""
+    """A libvirt server with one domain, which is started for its first measurement."""
 
     def __init__(self, is_ferry):
         self.is_ferry, self.process, self.folder = is_ferry, None, None
@@ -36,18 +39,20 @@ class Server:
 
     def start(self):
         if not shutil.which("virsh") or not (self.is_ferry or (shutil.which("libvirtd") and os.geteuid() == 0)):
-            raise Unavailable("it needs virsh, libvirtd and root (scripts/setup bench)")
+            raise Unavailable("this case needs virsh, libvirtd and root (scripts/setup bench)")
         self.folder = folder = tempfile.mkdtemp(prefix="ferry-bench-")
         socket = f"{folder}/run/libvirt/libvirt-sock"
         for name in "cache", "bench", "run/libvirt":
             os.makedirs(f"{folder}/{name}", 0o700)
         self.process = subprocess.Popen(
             [FERRY, "libvirt", "serve", "--runtime-dir", folder, "--socket", socket] if self.is_ferry else
-            ["unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", SIDE, folder, "bench"],
+            ["env", "-u", "LD_PRELOAD",
+             "unshare", "--mount", "--uts", "--pid", "--fork", "--kill-child", "--mount-proc", SIDE, folder, "bench"],
             stdout=subprocess.DEVNULL)
         wait_until(lambda: os.path.exists(socket), "the server")
         with open(f"{folder}/domain.xml", "w", encoding="utf-8") as file:
-            file.write(DOMAIN.format(kernel=GUEST, console=f"{folder}/bench/console.log"))
+            kind, cpu = ("qemu", "") if stand_in.host() and not self.is_ferry else ("kvm", HOST_CPU)
+            file.write(DOMAIN.format(kind=kind, cpu=cpu, kernel=GUEST, console=f"{folder}/bench/console.log"))
         subprocess.run(self.virsh("define", file.name), check=True)
 
     def measure(self):
@@ -71,7 +76,8 @@ class Server:
 
 
 def lab_options(_):
-    files = [*map(shutil.which, ("virsh", "libvirtd", "unshare")), "/usr/share/libvirt/cpu_map", "/etc/passwd", "/etc/group",
+    files = [*map(shutil.which, ("virsh", "libvirtd", "unshare", "qemu-system-x86_64")),
+             "/usr/share/libvirt/cpu_map", "/etc/passwd", "/etc/group",
              "/usr/lib/x86_64-linux-gnu/libvirt/connection-driver/libvirt_driver_qemu.so",
              "/usr/lib/x86_64-linux-gnu/qemu/accel-tcg-x86_64.so"]
     return [word for path in files if path and os.path.exists(path) for word in ("--file", path)]
@@ -79,8 +85,8 @@ def lab_options(_):
 
 SERVERS = {"ferry": Server(True), "libvirtd": Server(False)}
 CASES = [
-    Case("virsh-start", "From virsh start to the first output of the test guest, 1 vCPU, 128 MiB",
+    Case("virsh-start", "Time from virsh start to the test guest's first output (1 vCPU, 128 MiB)",
          [Metric("first_byte_ms", "ms", goal=(0.25, "libvirtd")), Metric("virsh_alone_ms", "ms")],
-         {name: server.measure for name, server in SERVERS.items()},
+         {name: server.measure for name, server in SERVERS.items()}, guest=sized(KVM, ANY_GUEST),
          end=lambda: [server.stop() for server in SERVERS.values()], lab_options=lab_options),
 ]

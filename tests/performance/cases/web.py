@@ -1,5 +1,4 @@
-"""The API over HTTPS beside the same requests on ferryd's Unix socket: one host, one client that stays connected, and
-requests in turns."""
+"""Compares API latency over HTTPS and over ferryd's Unix socket, alternating between two persistent connections."""
 
 import json
 import os
@@ -11,39 +10,37 @@ import subprocess
 import tempfile
 import time
 
-from harness import BUILD, NO_GUEST, Case, Metric
+from harness import BUILD, GUEST, NO_GUEST, Case, Metric, sized
 
 FERRY, FERRYD = os.path.join(BUILD, "ferry"), os.path.join(BUILD, "ferryd")
 PEER, CLIENT, WEB = 23700, 23701, 23702
-REQUESTS, MACHINES = 500, 20
+WARM_UP, REQUESTS, MACHINES = sized((100, 500, 20), (0, 10, 2))
 
 
 class Host:
-    """One host that is a cluster."""
+    """A single-host cluster."""
 
     def __init__(self):
         self.folder, self.process, self.token = None, None, None
 
     def begin(self):
-        if self.process:
-            return
         self.folder = tempfile.mkdtemp(prefix="ferry-bench-web.")
         self.process = subprocess.Popen(
             [FERRYD, "--data", f"{self.folder}/data", "--runtime-dir", self.folder, "--name", "h1", "--bootstrap",
              "--listen-peer", f"127.0.0.1:{PEER}", "--listen-client", f"127.0.0.1:{CLIENT}",
              "--listen-web", f"127.0.0.1:{WEB}", "--log-level", "error"])
         end = time.monotonic() + 60
-        while self.ferry("cluster", "init").returncode and time.monotonic() < end:
+        while self.ferry("cluster", "init", check=False).returncode and time.monotonic() < end:
             time.sleep(0.1)
-        made = self.ferry("cluster", "token", "create", "--role", "operator")
-        if made.returncode:
-            raise RuntimeError(made.stderr.strip())
-        self.token = made.stdout.strip()
+        self.token = self.ferry("cluster", "token", "create", "--role", "operator").stdout.strip()
         for number in range(MACHINES):
-            self.ferry("vm", "create", f"m{number}", "--kernel", "/nowhere", "--stopped")
+            self.ferry("vm", "create", f"m{number}", "--kernel", GUEST, "--stopped")
 
-    def ferry(self, *words):
-        return subprocess.run([FERRY, *words, "--runtime-dir", self.folder], capture_output=True, text=True, check=False)
+    def ferry(self, *words, check=True):
+        done = subprocess.run([FERRY, *words, "--runtime-dir", self.folder], capture_output=True, text=True, check=False)
+        if check and done.returncode:
+            raise RuntimeError(done.stderr.strip())
+        return done
 
     def end(self):
         if self.process:
@@ -53,8 +50,14 @@ class Host:
         self.process = None
 
 
+def receive(stream):
+    if data := stream.recv(1 << 20):
+        return data
+    raise RuntimeError("ferryd closed the connection")
+
+
 class Local:
-    """The Unix socket: a JSON object on each line."""
+    """A client of the Unix socket, which carries one JSON object per line."""
 
     def __init__(self, host):
         self.stream = socket.socket(socket.AF_UNIX)
@@ -64,7 +67,7 @@ class Local:
     def read(self):
         answer = b""
         while not answer.endswith(b"\n"):
-            answer += self.stream.recv(1 << 20)
+            answer += receive(self.stream)
         return answer
 
     def ask(self, method, _path):
@@ -85,26 +88,26 @@ class Https:
         self.stream.sendall(f"GET {path} HTTP/1.1\r\nHost: h1\r\nAuthorization: Bearer {self.token}\r\n\r\n".encode())
         answer = b""
         while b"\r\n\r\n" not in answer:
-            answer += self.stream.recv(1 << 20)
+            answer += receive(self.stream)
         head, body = answer.split(b"\r\n\r\n", 1)
         if not head.startswith(b"HTTP/1.1 200 "):
             raise RuntimeError(head.split(b"\r\n")[0].decode())
         length = int(head.lower().split(b"content-length: ")[1].split(b"\r\n")[0])
         while len(body) < length:
-            body += self.stream.recv(1 << 20)
+            body += receive(self.stream)
 
 
 def compare(host, method, path):
     clients, times = [Local(host), Https(host)], ([], [])
-    for number in range(REQUESTS + 100):
+    for number in range(WARM_UP + REQUESTS):
         for client, spent in zip(clients, times):
             begun = time.perf_counter()
             client.ask(method, path)
-            if number >= 100:
+            if number >= WARM_UP:
                 spent.append((time.perf_counter() - begun) * 1000)
     for client in clients:
         client.stream.close()
-    # Each request passes through several threads. The fastest tenth is what other programs have delayed least.
+    # Each request passes through several threads, so use the 10th percentile, which other programs disturb the least.
     local, https = (statistics.quantiles(spent, n=10)[0] for spent in times)
     return {"socket_ms": local, "https_ms": https, "more_ms": https - local}
 
@@ -117,6 +120,6 @@ def case(name, title, method, path):
 
 
 CASES = [
-    case("web", "a request over HTTPS, beside the same on the Unix socket", "cluster.status", "/v1/cluster"),
-    case("web-list", f"the same for a list of {MACHINES} machines", "vm.list", "/v1/machines"),
+    case("web", "Latency of an API request over HTTPS and over the Unix socket", "cluster.status", "/v1/cluster"),
+    case("web-list", f"Latency of listing {MACHINES} machines over HTTPS and over the Unix socket", "vm.list", "/v1/machines"),
 ]
