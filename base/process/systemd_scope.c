@@ -5,23 +5,18 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
-#include <sys/param.h>
-#include <sys/socket.h>
+#include <sys/mman.h>
 #include <unistd.h>
 
-#include "base/bytes.h"
 #include "base/cleanup.h"
-#include "base/control/local_socket.h"
 #include "base/files/bounded_read.h"
 #include "base/process/run_program.h"
 #include "base/retry.h"
 
 enum { TIMEOUT_MS = 25000, ARGUMENTS_LIMIT = 128, BUS_SIZE = 64 };
-enum { TYPE_AT = 1, BODY_SIZE_AT = 4, FIELDS_SIZE_AT = 12, HEADER_SIZE = 16 };
-enum { TYPE_CALL = 1, TYPE_RETURN = 2, TYPE_ERROR = 3, GUID_LENGTH = 32 };
 #define SYSTEM_BUS "/run/dbus/system_bus_socket"
 
-// A call in the syntax of busctl's command line.
+// The command line of busctl.
 struct systemd_call {
     char text[2048]; // the words, with spaces between
     const char *arguments[ARGUMENTS_LIMIT];
@@ -46,6 +41,16 @@ __attribute__((format(printf, 2, 3))) static void systemd_call_add(struct system
     va_end(values);
 }
 
+static void systemd_call_begin(struct systemd_call *call, const char *method)
+{
+    char bus[BUS_SIZE];
+    *call = (struct systemd_call){0};
+    systemd_call_add(call,
+                     "busctl --address=unix:path=%s -- call org.freedesktop.systemd1 "
+                     "/org/freedesktop/systemd1 org.freedesktop.systemd1.Manager %s",
+                     systemd_bus_path(bus), method);
+}
+
 static const char *const *systemd_call_split(struct systemd_call *call)
 {
     char *rest = call->text;
@@ -54,117 +59,6 @@ static const char *const *systemd_call_split(struct systemd_call *call)
         call->arguments[i] = strsep(&rest, " ");
     }
     return call->arguments;
-}
-
-// busctl takes 5 to 10 ms just to load, so method calls go straight to the bus. See "Message
-// Protocol" in the D-Bus specification.
-
-// Pads the message for a value of this type. Returns the alignment, which is also a number's size.
-static size_t systemd_call_align(struct byte_writer *w, char type)
-{
-    if (strchr("ygv", type))
-        return 1;
-    const size_t alignment = strchr("t(", type) ? 8 : 4;
-    byte_writer_bytes(w, &(uint64_t){0}, -w->length % alignment);
-    return alignment;
-}
-
-static const char *systemd_call_skip_type(const char *type)
-{
-    for (int depth = 0;; type++) {
-        depth += (*type == '(') - (*type == ')');
-        if (!depth && *type != 'a')
-            return type + 1;
-    }
-}
-
-// Encodes one value, which consumes its words. Supports "ybutsogva()", with 0 or 1 for "b".
-static void systemd_call_put(struct byte_writer *w, const char *type, char **words)
-{
-    const size_t size = systemd_call_align(w, *type), start = w->length;
-    if (*type == '(') {
-        for (type++; *type != ')'; type = systemd_call_skip_type(type))
-            systemd_call_put(w, type, words);
-        return;
-    }
-    const char *word = strsep(words, " ");
-    const bool is_text = strchr("sogv", *type);
-    const uint64_t number = is_text ? strlen(word) : strtoull(word, NULL, 10);
-    byte_writer_bytes(w, &number, size);
-    if (is_text)
-        byte_writer_bytes(w, word, number + 1);
-    if (*type == 'a') { // the number of elements is replaced with their size
-        systemd_call_align(w, type[1]);
-        const size_t first = w->length;
-        for (uint64_t i = 0; i < number; i++)
-            systemd_call_put(w, type + 1, words);
-        byte_writer_patch_u32(w, start, (uint32_t)(w->length - first));
-    }
-    if (*type == 'v')
-        systemd_call_put(w, word, words);
-}
-
-// The header's fields are the destination (6), path (1), interface (2), method (3) and signature
-// (8).
-static void systemd_call_write(int bus, unsigned serial, const char *service, const char *interface,
-                               char *words)
-{
-    const char *method = strsep(&words, " "), *signature = strsep(&words, " ") ?: "";
-    struct systemd_call header = {0};
-    uint8_t message[2 * sizeof(header.text)];
-    struct byte_writer w;
-    systemd_call_add(&header,
-                     "%d %d 0 1 0 %u 5 6 s org.freedesktop.%s 1 o /org/freedesktop/%s"
-                     " 2 s org.freedesktop.%s 3 s %s 8 g %s",
-                     'l', TYPE_CALL, serial, service, service, interface, method, signature);
-    byte_writer_init_fixed(&w, message, sizeof(message));
-    systemd_call_put(&w, "(yyyyuua(yv))", &(char *){header.text});
-    systemd_call_align(&w, '(');
-    const size_t body = w.length;
-    for (const char *type = signature; *type; type = systemd_call_skip_type(type))
-        systemd_call_put(&w, type, &words);
-    byte_writer_patch_u32(&w, BODY_SIZE_AT, (uint32_t)(w.length - body));
-    send(bus, message, w.length, MSG_NOSIGNAL); // a failure shows when the reply is read
-}
-
-// Sends "METHOD SIGNATURE VALUE..." to the service manager. Returns the connection, or -errno.
-static int systemd_call_send(struct systemd_call *call, struct error *err)
-{
-    static const char login[] = "\0AUTH EXTERNAL\r\nDATA\r\nBEGIN\r\n";
-    char path[BUS_SIZE], hello[] = "Hello";
-    const int bus = local_socket_connect(systemd_bus_path(path), TIMEOUT_MS, err);
-    if (bus < 0)
-        return bus;
-    setsockopt(bus, SOL_SOCKET, SO_RCVTIMEO, &(struct timeval){.tv_sec = TIMEOUT_MS / 1000},
-               sizeof(struct timeval));
-    send(bus, login, sizeof(login) - 1, MSG_NOSIGNAL);
-    systemd_call_write(bus, 1, "DBus", "DBus", hello);
-    systemd_call_write(bus, 2, "systemd1", "systemd1.Manager", call->text);
-    return bus;
-}
-
-static bool systemd_call_read(int bus, uint8_t *bytes, size_t length)
-{
-    return TEMP_FAILURE_RETRY(recv(bus, bytes, length, MSG_WAITALL)) == (ssize_t)length;
-}
-
-static int systemd_call_await(int bus, struct error *err)
-{
-    uint8_t greeting[sizeof("DATA\r\nOK \r\n") - 1 + GUID_LENGTH], header[HEADER_SIZE];
-    const bool is_greeted = systemd_call_read(bus, greeting, sizeof(greeting));
-    unsigned replies = 0; // the first one is for Hello
-    while (is_greeted && systemd_call_read(bus, header, sizeof(header)) && header[0] == 'l') {
-        const size_t fields = roundup((size_t)bytes_get_u32(header + FIELDS_SIZE_AT), 8);
-        const size_t size = fields + bytes_get_u32(header + BODY_SIZE_AT);
-        auto_free uint8_t *rest = calloc(1, size + sizeof(uint32_t) + 1);
-        if (!rest || !systemd_call_read(bus, rest, size))
-            break;
-        if (header[TYPE_AT] == TYPE_ERROR) // its body, if any, is a length and a string
-            return error_set(err, EIO, "%s", (const char *)rest + fields + sizeof(uint32_t));
-        if (header[TYPE_AT] == TYPE_RETURN && ++replies == 2)
-            return 0;
-    }
-    return error_set(err, EIO, "systemd didn't respond on D-Bus");
 }
 
 bool systemd_scope_is_enabled(void)
@@ -235,9 +129,9 @@ static void systemd_call_add_stopper(struct systemd_call *call, const char *stop
                                      const struct systemd_scope *scope, bool is_system)
 {
     const char *manager = is_system ? "--system" : "--user";
-    systemd_call_add(call, " %s %d Type s oneshot RemainAfterExit b 1", stopper, 8 + is_system);
+    systemd_call_add(call, " %s %d Type s oneshot RemainAfterExit b true", stopper, 8 + is_system);
     systemd_call_add(call, " CollectMode s inactive-or-failed StandardOutput s null");
-    systemd_call_add(call, " IgnoreOnIsolate b 1"); // as the scope does by default
+    systemd_call_add(call, " IgnoreOnIsolate b true"); // as the scope does by default
     systemd_call_add(call, " BindsTo as 1 %s After as 1 %s", scope->unit, scope->unit);
     if (is_system)
         systemd_call_add(call, " Before as 1 ferry-machines.service");
@@ -245,7 +139,7 @@ static void systemd_call_add_stopper(struct systemd_call *call, const char *stop
     // has no semicolons, because systemd 252 garbles those when it reloads its units.
     systemd_call_add(call,
                      " ExecStop a(sasb) 1 sh 3 sh -c systemctl\t%s\tkill\t%s\n"
-                     "while\tsystemctl\t%s\tis-active\t%s\ndo\tsleep\t0.2\ndone 1",
+                     "while\tsystemctl\t%s\tis-active\t%s\ndo\tsleep\t0.2\ndone true",
                      manager, scope->unit, manager, scope->unit);
 }
 
@@ -255,10 +149,12 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
     const bool is_system = geteuid() == 0;
     const bool has_stopper = !config->stops_at_once && (!is_system || config->delegates_cpu);
     char stopper[SYSTEMD_UNIT_SIZE];
-    struct systemd_call call = {.text = "StartTransientUnit ssa(sv)a(sa(sv))"};
+    struct systemd_call call;
     snprintf(stopper, sizeof(stopper), "ferry-stop-%s-%d.service", config->name, (int)config->pid);
+    *scope = (struct systemd_scope){.pid = config->pid};
     snprintf(scope->unit, sizeof(scope->unit), "ferry-%s-%s-%d.scope", config->kind, config->name,
              (int)config->pid);
+    systemd_call_begin(&call, "StartTransientUnit ssa(sv)a(sa(sv))");
     systemd_call_add(&call, " %s fail %d", scope->unit,
                      4 + has_stopper + config->stops_at_once + (config->cpu_weight ? 1 : 0) +
                          (is_system ? 3 : 0));
@@ -279,9 +175,15 @@ int systemd_scope_request(struct systemd_scope *scope, const struct systemd_scop
     systemd_call_add(&call, " %d", has_stopper); // the number of further units
     if (has_stopper)
         systemd_call_add_stopper(&call, stopper, scope, is_system);
-    scope->bus = systemd_call_send(&call, err);
-    scope->pid = scope->bus < 0 ? 0 : config->pid;
-    return scope->bus < 0 ? scope->bus : 0;
+    scope->errors = memfd_create("errors", MFD_CLOEXEC);
+    if (scope->errors < 0)
+        return error_set_errno(err, errno, "cannot start busctl");
+    const int r = program_start(systemd_call_split(&call), -1, -1, scope->errors, &scope->busctl);
+    if (!r)
+        return 0;
+    scope->busctl = 0;
+    close(scope->errors);
+    return error_set_errno(err, -r, "cannot start busctl");
 }
 
 static bool systemd_scope_has_process(const struct systemd_scope *scope)
@@ -294,12 +196,19 @@ static bool systemd_scope_has_process(const struct systemd_scope *scope)
 int systemd_scope_await(struct systemd_scope *scope, struct error *err)
 {
     struct retry retry = retry_begin(TIMEOUT_MS, 1);
-    if (!scope->pid)
+    char reason[300];
+    int status = 0;
+    if (!scope->busctl)
         return 0;
-    const int r = systemd_call_await(scope->bus, err);
-    close(scope->bus);
+    auto_close int errors = scope->errors;
+    const int r = program_wait_within(scope->busctl, TIMEOUT_MS, &status);
+    scope->busctl = 0;
     if (r)
-        return r;
+        return error_set_errno(err, -r, "cannot create a systemd scope");
+    if (status) {
+        program_read_reason(errors, reason, sizeof(reason));
+        return error_set(err, EIO, "cannot create a systemd scope: %s", reason);
+    }
     // systemd has only queued a job so far.
     while (!systemd_scope_has_process(scope)) {
         if (!retry_pause(&retry))
@@ -335,8 +244,9 @@ bool systemd_scope_find(const char *kind, pid_t pid, char unit[SYSTEMD_UNIT_SIZE
 
 int systemd_scope_set_cpu_weight(const char *unit, unsigned weight, struct error *err)
 {
-    struct systemd_call call = {0};
-    systemd_call_add(&call, "SetUnitProperties sba(sv) %s 1 1 CPUWeight t %u", unit, weight);
-    auto_close int bus = systemd_call_send(&call, err);
-    return bus < 0 ? bus : systemd_call_await(bus, err);
+    struct systemd_call call;
+    auto_free char *answer = NULL;
+    systemd_call_begin(&call, "SetUnitProperties sba(sv)");
+    systemd_call_add(&call, " %s true 1 CPUWeight t %u", unit, weight);
+    return run_program_within(systemd_call_split(&call), "systemd", TIMEOUT_MS, &answer, err);
 }

@@ -24,8 +24,8 @@ struct systemd_scope_config {
 // A request that is under way. Its members are private.
 struct systemd_scope {
     char unit[SYSTEMD_UNIT_SIZE];
-    pid_t pid; // 0: there is no request
-    int bus;
+    pid_t pid, busctl; // busctl 0: there is no request
+    int errors;
 };
 
 // Whether the host runs systemd, and FERRY_LOGOUT_CHECK isn't "off".

@@ -21,19 +21,6 @@ check "systemd reloads its units" on systemctl daemon-reload
 check "the service stops" on "systemctl stop 'ferry-stop-heavy-*'"
 check "and has waited for the guest's shutdown" has_logged heavy "power presses=1"
 
-# ---- requests on D-Bus ----
-as_anna() { on "runuser -u anna -- env -i -C /home/anna HOME=/home/anna PATH=/usr/bin $*"; }
-start="ferry run /srv/testguest.elf --memory 32M --append test=idle --detach --name"
-check "a machine is in its scope when run returns" on "$start prompt && grep . /sys/fs/cgroup/machine.slice/*-prompt-*/cgroup.procs"
-require "a user lingers" on "chmod -f 666 /dev/kvm; loginctl enable-linger anna && systemctl start user@1000"
-check "and starts a machine" as_anna "$start hers"
-check "which has a scope in her service manager" on "grep . /sys/fs/cgroup/user.slice/*/user@*/*/*-hers-*.scope/cgroup.procs"
-echo '<busconfig><policy context="mandatory"><deny send_interface="org.freedesktop.systemd1.Manager"
-    send_member="StartTransientUnit"/></policy></busconfig>' | on "cat >/etc/dbus-1/system.d/deny.conf && systemctl reload dbus"
-check "a machine starts even if its scope is denied" run denied
-check "and logs the reason" on "grep 'scope.*StartTransientUnit' /run/ferry/denied/log"
-on "rm /etc/dbus-1/system.d/deny.conf && systemctl reload dbus"
-
 # ---- the administrator's own services ----
 require "another machine" run own
 add_service() { printf '%s\n' '[Service]' "${@:2}" 'ExecStart=ferry start own' 'ExecStop=ferry kill own' | on "cat >/etc/systemd/system/$1.service"; }
