@@ -193,6 +193,16 @@ START_TEST(a_sleeper_saves_a_limited_credit_for_bursts)
 }
 END_TEST
 
+START_TEST(the_credit_is_no_head_start_in_the_queue)
+{
+    sched_policy_wake(p, ids[0], 0);
+    sched_policy_wake(p, ids[1], 0);
+    ck_assert(!sched_policy_charge_since(p, ids[3], MS, 0, 1000 * MS));
+    sched_policy_wake(p, ids[3], 1000 * MS);
+    ck_assert_int_le(sched_policy_lag(p, ids[3], 1000 * MS), 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("sched_late");
@@ -203,6 +213,7 @@ int main(void)
     tcase_add_test(tc, late_and_then_anything);
     tcase_add_test(tc, work_in_sleep_is_debt_beyond_the_share);
     tcase_add_test(tc, a_sleeper_saves_a_limited_credit_for_bursts);
+    tcase_add_test(tc, the_credit_is_no_head_start_in_the_queue);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

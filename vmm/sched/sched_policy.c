@@ -374,6 +374,8 @@ uint32_t sched_policy_wake(struct sched_policy *p, uint32_t id, uint64_t now)
     struct sched_entity *e = sched_entity(p, id);
     release_due(p, now);
     bool slept = e->state == SCHED_ASLEEP;
+    if (slept && e->lag > 0) // the credit for bursts only applies outside the queue
+        e->lag = 0;
     if (e->state == SCHED_LATE)
         return_late(p, id);
     else if (e->state == SCHED_ASLEEP && e->queued && cap_left(p, e, now))
@@ -436,11 +438,9 @@ bool sched_policy_charge_since(struct sched_policy *p, uint32_t id, uint64_t ran
     uint64_t due = (uint64_t)((unsigned __int128)(now - since) * e->weight * q->cpu_count /
                               sched_divisor(&weights));
     e->lag += (int64_t)(due < now - since ? due : now - since);
-    if (e->lag < 0 || cap_left(p, e, now) == 0)
-        return true;
     if (e->lag > (int64_t)(SCHED_BURST_SLICES * e->slice))
         e->lag = (int64_t)(SCHED_BURST_SLICES * e->slice);
-    return false;
+    return e->lag < 0 || cap_left(p, e, now) == 0;
 }
 
 // ---- runs ----

@@ -138,8 +138,8 @@ void sched_policy_suspend(struct sched_policy *p, uint32_t id, uint64_t now);
 void sched_policy_charge(struct sched_policy *p, uint32_t id, int64_t ran, uint64_t now);
 // Charges what an entity used since the time `since`, while it seemed to be asleep. Only what
 // exceeds its fair share of that time becomes a debt. Returns whether it has a debt, and must
-// therefore wait for a grant. It can save up to SCHED_BURST_SLICES of its unused share, or every
-// burst of work that spans two calls would be a debt, no matter how long it slept before.
+// therefore wait for a grant. It can save up to SCHED_BURST_SLICES of its unused share. Otherwise,
+// every burst of work that spans two calls would be a debt, no matter how long it slept before.
 bool sched_policy_charge_since(struct sched_policy *p, uint32_t id, uint64_t ran, uint64_t since,
                                uint64_t now);
 
