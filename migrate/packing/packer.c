@@ -4,6 +4,7 @@
 #include <inttypes.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 
 #include "base/clock.h"
 #include "base/log.h"
@@ -20,7 +21,7 @@ enum {
 _Static_assert((size_t)CAPACITY <= (size_t)MIGRATE_PACKED_LIMIT, "a target accepts each batch");
 // Holes of a slow disk fill a batch so slowly that the target would consider the source dead.
 #define BATCH_AGE_LIMIT (100 * NSEC_PER_MSEC)
-// Faster sends aren't worth the system calls that would explain them.
+// Only query TCP_INFO after sends that take at least this long.
 #define SLOW_SEND NSEC_PER_MSEC
 
 // Without the library or the memory, the migration continues uncompressed.
@@ -63,7 +64,7 @@ static uint64_t packer_host_time(struct packer *p, uint64_t ns)
         return 0;
     const uint64_t before = p->receiver_ns;
     p->receiver_ns = channel_receiver_limited_ns(p->channel);
-    return channel_has_backlog(p->channel) ? p->receiver_ns - before : ns;
+    return channel_has_backlog(p->channel) ? MIN(p->receiver_ns - before, ns) : ns;
 }
 
 static int packer_write(struct packer *p, struct iovec iov[2], struct packing_work *work)

@@ -3,6 +3,7 @@
 #include <errno.h>
 #include <linux/sockios.h>
 #include <malloc.h>
+#include <netinet/icmp6.h>
 #include <netinet/tcp.h>
 #include <slirp/libslirp.h>
 #include <stdlib.h>
@@ -551,8 +552,7 @@ static void user_engine_after_guest_segment(struct user_engine *e, struct user_c
 // Of the frames for the guest's own network, libslirp needs only these two kinds.
 static bool user_engine_is_for_library(const struct user_frame *f, const uint8_t *frame)
 {
-    enum { ROUTER_SOLICITATION = 133 };
-    return f->protocol || (f->header && frame[f->header] == ROUTER_SOLICITATION);
+    return f->protocol || (f->header && frame[f->header] == ND_ROUTER_SOLICIT);
 }
 
 // Obtains the socket for a SYN before libslirp sees it, because libslirp's error paths aren't safe.

@@ -167,7 +167,7 @@ int main(void)
     run_round(write_unused_pages);
     run_round(NULL);
     report(has_arrived(2 * PIECE) && has_arrived(2 * PIECE + 1),
-           "pages arrive that were first used during the round");
+           "pages arrive even if they were first used during the round");
     report(arrivals[6 * PIECE] == 1 && arrivals[6 * PIECE + 1] == 1,
            "the first round sends a page once that was written before its turn");
 
