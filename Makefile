@@ -139,7 +139,7 @@ SETUPS := $(addprefix setup-,build features run shell demo test check soak lint 
 .PHONY: all clean run shell linux lint lint-format lint-cppcheck lint-tidy lint-shell install deb $(SETUPS)
 
 $(SETUPS): setup-%:
-	@scripts/setup $* $(if $(filter bench,$*),'$(CASE)')
+	@scripts/setup $* $(if $(filter bench,$*),'$(BENCH_PATTERN)')
 
 PARALLEL := --no-print-directory -j$(shell nproc)
 # The small Linux guest is made of Debian's packages. Other distributions go on without it.

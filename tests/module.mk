@@ -105,7 +105,7 @@ check: setup-check
 	@$(PYTEST) -m 'quick or check' $(T)
 
 soak: setup-soak
-	@$(MAKE) $(PARALLEL) check-programs
+	@$(MAKE) $(PARALLEL) check-programs $(BENCH_PROGRAMS)
 	@scripts/bochs >/dev/null
 	@scripts/deb
 	@$(PYTEST) -m soak $(T)

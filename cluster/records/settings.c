@@ -112,7 +112,7 @@ struct settings_record settings_after_change(const struct settings_record *s)
 bool settings_propose(const struct settings_record *s, size_t hosts, bool in_etcd,
                       uint64_t answer_ns, struct settings_record *proposed)
 {
-    // Renewals per second that leave a store time for other work (docs/reference/benchmarks.md).
+    // Renewal rates that leave a store time for other work (docs/internals/large-clusters.md).
     const uint64_t rate = in_etcd ? 70 : 600, second = UINT64_C(1000000000);
     const uint64_t for_hosts = hosts * second / rate;
     if (for_hosts <= s->renew_ns && answer_ns <= settings_pace_ns(s) / 4)

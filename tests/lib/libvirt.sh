@@ -49,7 +49,7 @@ libvirtd_serve() {
     grep -q 4294967295 /proc/self/uid_map && [ "$(id -u)" = 0 ] || skip_all "a real libvirtd" "it needs root"
     mkdir -p "$work/libvirtd/cache"
     env -u LD_PRELOAD unshare --net --mount --uts --pid --fork --kill-child --mount-proc \
-        sh -c 'mount -t sysfs sysfs /sys && exec "$@"' sh tests/performance/libvirt/libvirt_side.sh "$work/libvirtd" "$(hostname)" &
+        sh -c 'mount -t sysfs sysfs /sys && exec "$@"' sh tests/lib/libvirt_side.sh "$work/libvirtd" "$(hostname)" &
     libvirtd=$!
     at_exit "kill -KILL $libvirtd"
     export LIBVIRT_DEFAULT_URI="qemu+unix:///system?socket=$work/libvirtd/run/libvirt/libvirt-sock"

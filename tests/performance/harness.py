@@ -1,11 +1,12 @@
 """The building blocks of a benchmark: cases, metrics, and the processes that they measure.
 
-Importing this module also makes programs/ferry-bench/measuring/ (rounds, statistics and plots) and tests/lib/ importable.
+Importing this module also makes programs/ferry-bench/measuring/ (statistics and plots) and tests/lib/ importable.
 """
 
 import contextlib
 import dataclasses
 import os
+import random
 import re
 import resource  # os.wait4 imports it lazily, and the lab only receives the modules that are already loaded
 import select
@@ -19,7 +20,6 @@ ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__)
 sys.path += [os.path.join(ROOT, "programs/ferry-bench"), os.path.join(ROOT, "tests/lib")]
 
 import stand_in
-from measuring.rounds import interleave
 
 BUILD = os.environ.get("FERRY_BUILD", os.path.join(ROOT, "build"))
 FERRY = os.path.join(BUILD, "ferry")
@@ -97,8 +97,10 @@ class Case:
                         self.begin()
                     for name in self.subjects:
                         measure(name, keep=QUICK)
-                    for _, name in interleave(subjects, sized(rounds or self.rounds, 0)):
-                        measure(name, keep=True)
+                    for _ in range(sized(rounds or self.rounds, 0)):
+                        # In a fixed order, ferry would always follow its own control and find the caches warm.
+                        for name in random.sample(list(subjects), len(subjects)):
+                            measure(name, keep=True)
             finally:
                 with recording_errors(result, "cleanup"):
                     if self.end:
@@ -133,11 +135,11 @@ def environment(variables):
 # ---- processes ----
 
 
-MARK = "FERRY_DEBUG_BENCHMARK"  # in the environment of all that a run starts, and of nothing else
+MARK = "FERRY_DEBUG_BENCHMARK"  # marks the environment of every process that a run starts
 
 
 def marked(mark):
-    """The processes that live with this mark in their environment."""
+    """Returns the running processes that have this mark in their environment."""
     wanted, found = f"{MARK}={mark}".encode(), []
     for pid in filter(str.isdigit, os.listdir("/proc")):
         try:
@@ -149,9 +151,9 @@ def marked(mark):
     return found
 
 
-def take_along():
-    """Whatever ends this process, SIGKILL too, ends what it has started: a machine that runs detached, whose guest
-    may ignore the power button, would load the host for ever. A process of its own waits for that end."""
+def kill_children_on_exit():
+    """Forks a watchdog that kills everything this process started as soon as it exits, even through SIGKILL.
+    Otherwise, a detached machine could keep loading the host forever."""
     mark = os.environ[MARK] = f"{os.getpid()}-{time.monotonic_ns()}"
     end, alive = os.pipe()  # `alive` is closed by exec, so this process alone has it
     if os.fork():
@@ -196,7 +198,7 @@ class Guest:
         self.exited, self.status, self.usage = None, None, None
 
     def read(self, limit=LIMIT):
-        """More output; False at its end."""
+        """Reads more output. Returns False once the output is closed."""
         if not select.select([self.out], [], [], limit)[0]:
             self.kill()
             raise RuntimeError(f"{' '.join(self.command)}: nothing for {limit} s after {self.output[-300:]!r}")
@@ -210,16 +212,16 @@ class Guest:
         while not (found := re.search(pattern, self.output)):
             if not self.read(limit):
                 self.wait()
-                raise RuntimeError(f"{' '.join(self.command)}: ended without {pattern!r}: {self.what_it_said()}")
+                raise RuntimeError(f"{' '.join(self.command)}: ended without {pattern!r}: {self.last_output()}")
         return found
 
     def finish(self):
-        """To the guest's end by debug-exit, which must say that its test has passed."""
+        """Waits until the guest exits, and fails unless its test passed."""
         while self.read():
             pass
         self.wait()
         if b"result=pass" not in self.output or os.waitstatus_to_exitcode(self.status) != 1:
-            raise RuntimeError(f"{' '.join(self.command)}: failed: {self.what_it_said()}")
+            raise RuntimeError(f"{' '.join(self.command)}: failed: {self.last_output()}")
 
     def wait(self):
         if self.exited is None:
@@ -237,7 +239,7 @@ class Guest:
             os.kill(self.pid, signal.SIGKILL)
             self.wait()
 
-    def what_it_said(self):
+    def last_output(self):
         return (self.output[-1000:] + self.complaint[-1000:]).decode("utf-8", "replace").strip() or "nothing"
 
 
@@ -261,8 +263,8 @@ def descendants(pid):
 
 
 def memory_of(pid, ram_bytes):
-    """KiB of a process and its children without the guest's RAM, by smaps: the RAM is what lies in mappings of at
-    least its size, or in neighbours of the same kind that have it together."""
+    """Returns the memory use of a process and its children in KiB, and its largest parts. Writable mappings of at least
+    `ram_bytes` count as guest RAM, which is reported separately."""
     total = {"pss": 0, "rss": 0, "private": 0, "ram": 0}
     parts = {}
     for process in descendants(pid):

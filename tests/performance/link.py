@@ -11,7 +11,6 @@ import tempfile
 import time
 
 from harness import FERRY, GUEST, LIMIT, Unavailable
-from host_memory import want_memory
 from user_network import Namespace
 
 FILL_LIMIT = 300  # seconds for a guest to write all of its memory on a busy host
@@ -41,7 +40,7 @@ class Hosts:
 
     def __exit__(self, *_):
         for index in (0, 1):
-            with contextlib.suppress(RuntimeError):  # at most one host has the machine
+            with contextlib.suppress(RuntimeError, subprocess.TimeoutExpired):  # at most one host has the machine
                 self.ferry(index, "kill", "bench")
         for process in reversed(self.processes):
             process.kill()

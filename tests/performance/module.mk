@@ -28,7 +28,7 @@ placement-sim: $(B)/performance/placement_sim $(B)/performance/balance_sim
 -include $(B)/obj/tests/performance/placement_sim.d $(B)/obj/tests/performance/balance_sim.d
 .PHONY: placement-sim
 
-# What the kernel alone takes (docs/reference/all-figures.md).
+# What the kernel alone takes (docs/internals/kvm.md).
 $(B)/performance/kernel_floor: $(B)/obj/tests/performance/kernel_floor.o
 	@mkdir -p $(@D)
 	@echo "LINK $@"
@@ -41,12 +41,14 @@ BENCH_simulator := sim
 BENCH_placement := placement-sim
 BENCH_cluster := cluster-tests $(B)/performance/store_load
 BENCH_store := cluster-tests $(B)/performance/store_load
-BENCH_migrate := $(B)/performance/libvirt/libvirt_machine
 BENCH_image := linux
-BENCH_backup := stand-in
+BENCH_linux := linux
 BENCH_user := $(B)/tests/machine/devices/user_wire
-BENCH_GROUPS := user backup image simulator placement cluster store migrate
+BENCH_GROUPS := user image linux simulator placement cluster store
+# Empty if the run needs everything.
+BENCH_PATTERN = $(filter-out published,$(CASE))
+BENCH_PROGRAMS = all stand-in $(foreach group,$(BENCH_GROUPS),$(if $(filter $(group)%,$(or $(BENCH_PATTERN),$(group))),$(BENCH_$(group))))
 bench: setup-bench
-	@$(MAKE) $(PARALLEL) all $(foreach group,$(BENCH_GROUPS),$(if $(or $(if $(CASE),,all),$(filter $(group)%,$(CASE))),$(BENCH_$(group))))
+	@$(MAKE) $(PARALLEL) $(BENCH_PROGRAMS)
 	@tests/performance/run $(if $(CASE),--only '$(CASE)')
 .PHONY: bench

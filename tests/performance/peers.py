@@ -42,17 +42,23 @@ def qemu_program():
     return os.path.join(package, "usr/bin/qemu-system-x86_64")
 
 
-def qemu_programs():
-    """Debian also builds QEMU with nothing but the microvm machine. That build starts faster, but has no PCI or debug exit."""
-    return [program for program in (qemu_program(), qemu_program() + "-microvm") if os.path.exists(program)]
+def minimal_qemu_program():
+    """Debian also builds QEMU with nothing but the microvm machine, which starts faster."""
+    return qemu_program() + "-microvm"
 
 
-def qemu(machine, append, memory="128M", options=(), kernel=GUEST):
+def minimal_qemu(*arguments):
+    """Like qemu(), but without PCI or a debug exit, so the caller has to kill the process."""
+    if not os.path.exists(minimal_qemu_program()):
+        raise Unavailable("this QEMU has no microvm-only build")
+    return [minimal_qemu_program(), *qemu(*arguments, devices=())[1:]]
+
+
+def qemu(machine, append, memory="128M", options=(), kernel=GUEST, devices=("-device", "isa-debug-exit,iobase=0xf4")):
     """QEMU emulates the guest whenever ferry does."""
     processor = ["-accel", "tcg", "-cpu", "max"] if stand_in.host() else ["-accel", "kvm", "-cpu", QEMU_CPU]
     return [qemu_program(), "-no-user-config", "-nodefaults", "-display", "none", "-no-reboot", "-M", machine, *processor,
-            "-m", memory, "-serial", "stdio", "-device", "isa-debug-exit,iobase=0xf4",
-            "-kernel", kernel, "-append", f"{append} exit=debug", *options]
+            "-m", memory, "-serial", "stdio", *devices, "-kernel", kernel, "-append", f"{append} exit=debug", *options]
 
 
 MICROVM = "microvm,x-option-roms=off,pit=off,pic=off,rtc=off"
@@ -60,7 +66,6 @@ MICROVM = "microvm,x-option-roms=off,pit=off,pic=off,rtc=off"
 # isn't there.
 MICROVM_LINUX = "microvm,x-option-roms=off,rtc=on"
 MICROVM_PCI = MICROVM + ",pcie=on"
-Q35 = "q35"
 
 
 def network_holder():

@@ -34,6 +34,8 @@ class Ratio(NamedTuple):
         return self.low is not None and not self.low <= 1 <= self.high
 
     def overlaps(self, other):
+        if None in (self.low, other.low):
+            return self.low == other.low
         return self.low <= other.high and other.low <= self.high
 
 

@@ -14,5 +14,6 @@ check "no libvirt" not needs start libvirt
 check "and no load generator" not needs start store_load
 check "store-put-1 needs etcd" needs store-put-1 etcd-server
 check "so do all of the store's" needs 'store-*' store_load
-check "migrations need libvirt" needs migrate-downtime libvirt-daemon
+check "virsh-start needs libvirt" needs virsh-start libvirt-daemon
+check "the published cases need the load generator" needs published store_load
 finish

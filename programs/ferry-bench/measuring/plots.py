@@ -3,7 +3,7 @@
 import re
 import subprocess
 
-from .stats import number, summary
+from .stats import summary
 
 COLOURS = ("2b6cb0", "dd6b20", "2f855a", "805ad5", "c53030", "0987a0", "b7791f", "b83280")
 GREY = "a0aec0"
@@ -29,15 +29,6 @@ def tics(axis, labels):
     """gnuplot takes each label for a format."""
     entries = ", ".join(f"{quoted(text.replace('%', '%%'))} {i}" for i, text in enumerate(labels))
     return f"set {axis}tics ({entries}) scale 0"
-
-
-def bars(title, unit, values):
-    """A bar for each entry of {label: value}. The first one stands out."""
-    return [f"set title {quoted(title)}; set ylabel {quoted(unit)}", tics("x", values),
-            f"set xrange [-0.6:{len(values) - 0.4}]; set yrange [*<0:{1.25 * max(0, *values.values()) or 1}]",
-            *data("bars", [(i, value, int(GREY if i else COLOURS[0], 16), f'"{number(value)}"')
-                           for i, value in enumerate(values.values())]),
-            "plot $bars using 1:2:(0.5):3 with boxes fill solid linecolor rgb variable, '' using 1:2:4 with labels offset 0,0.7"]
 
 
 def strips(axis, labels, least, most):

@@ -10,7 +10,7 @@ cat >"$work/bench.py" <<'PY'
 import subprocess, sys, time
 sys.path.insert(0, "tests/performance")
 import harness
-harness.take_along()
+harness.kill_children_on_exit()
 subprocess.run([harness.FERRY, "run", "--name", "left", "--detach", "--kernel", sys.argv[1], "--memory", "32M", "--append", "test=idle"],
                check=True)
 other = subprocess.Popen(["sleep", "100000"])

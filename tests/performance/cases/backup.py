@@ -107,7 +107,7 @@ CASES = [
                [Metric("backup_ms", "ms"), *SIZES],
                {f"ferry, {count} writes": lambda count=count: DENSE.scattered(count) for count in sized((100, 1000), (5,))}),
     *(DENSE.case(f"backup-{operation}s", f"Disk latency during backups, at 1,000 random 4 KiB {operation}s per second",
-                 [Metric("p50_us", "us"), Metric("p99_us", "us", goal=(1.2, "no backup")), Metric("max_us", "us")],
+                 [Metric("p50_us", "µs"), Metric("p99_us", "µs", goal=(1.2, "no backup")), Metric("max_us", "µs")],
                  {"ferry, during backups": lambda operation=operation: DENSE.latency(operation, True),
                   "no backup": lambda operation=operation: DENSE.latency(operation, False)}) for operation in ("read", "write")),
 ]

@@ -1,7 +1,6 @@
-"""New machines from an image, beside QEMU with the same image and firmware.
+"""The first boot of an image-based machine, compared with QEMU on the same image and firmware.
 
-image: Debian's image, from the command to the answer of its SSH server. That takes hours in the lab.
-image-kernel: a small disk with UEFI and GRUB, to the first word of its init."""
+Booting Debian takes minutes in the lab, so the full `image` case takes hours there."""
 
 import json
 import os
@@ -204,11 +203,11 @@ def metrics(time_metric):
 
 
 CASES = [
-    Case("image", "A new machine from Debian's image, 1 vCPU, 1 GiB: from the command to the answer of its SSH server",
+    Case("image", "Booting a new Debian machine (1 vCPU, 1 GiB) until SSH responds",
          metrics("ssh_s"),
          {"ferry": debian_on_ferry, "by firmware": lambda: debian_on_ferry("--firmware", "uefi"), "q35": debian_on_q35},
          guest=FULL_KVM, rounds=5, begin=begin_debian, end=end, lab_options=with_lab_files(debian_lab)),
-    Case("image-kernel", "A new machine from a small image (UEFI, GRUB), 1 vCPU, 256 MiB: to the first word of its init",
+    Case("image-kernel", "Booting a small UEFI image (1 vCPU, 256 MiB) until init starts",
          metrics("init_s"),
          {"ferry": small_on_ferry, "by firmware": lambda: small_on_ferry("--firmware", "uefi"), "q35": small_on_q35},
          guest=FULL_KVM, rounds=5, begin=begin_small, end=end, lab_options=with_lab_files(small_lab)),

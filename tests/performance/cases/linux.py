@@ -5,7 +5,7 @@ import os
 import time
 
 import peers
-from harness import BUILD, FULL_KVM, Case, Guest, Metric, Unavailable, sized
+from harness import BUILD, FULL_KVM, Case, Guest, Metric, Unavailable
 
 KERNEL = os.path.join(BUILD, "linux/vmlinuz")
 INITRD = os.path.join(BUILD, "linux/initramfs.cpio.gz")
@@ -28,14 +28,14 @@ def measure(command):
         guest.kill()
 
 
-def qemu(machine):
-    return lambda: measure(peers.qemu(machine, APPEND, "256M", ["-initrd", INITRD], KERNEL))
+def qemu(command_of):
+    return lambda: measure(command_of(peers.MICROVM_LINUX, APPEND, "256M", ["-initrd", INITRD], KERNEL))
 
 
 CASES = [
     Case("linux", "Booting stock Linux to init (1 vCPU, 256 MiB, serial console)",
-         [Metric("init_ms", "ms", goal=(0.6, "microvm"))],
+         [Metric("init_ms", "ms", goal=(0.6, "microvm*"))],
          {"ferry": lambda: measure(peers.ferry(APPEND, "256M", ["--initrd", INITRD], KERNEL)),
-          "microvm": qemu(peers.MICROVM_LINUX), **sized({"q35": qemu(peers.Q35)}, {})},
+          "microvm": qemu(peers.qemu), "microvm-only build": qemu(peers.minimal_qemu)},
          guest=FULL_KVM),
 ]

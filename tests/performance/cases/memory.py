@@ -5,23 +5,21 @@ import subprocess
 import tempfile
 
 import peers
-from harness import ANY_GUEST, KVM, Case, Guest, Metric, memory_of, output_of, sized
+from harness import ANY_GUEST, KVM, Case, Guest, Metric, Unavailable, memory_of, output_of, sized
 
 RAM = 128 << 20
 DISK_BYTES = 16 << 20
 TAPS = {"ferry": f"fb{os.getpid() % 100000}a", "microvm": f"fb{os.getpid() % 100000}b"}
 NEEDS = sized(KVM, ANY_GUEST)  # an emulated CPU would add to the memory usage
-state = {"disk": None, "taps": False}
+state = {"disk": None}
 
 
 def begin():
     with tempfile.NamedTemporaryFile(prefix="ferry-bench-disk-", delete=False) as disk:
         disk.truncate(DISK_BYTES)
         state["disk"] = disk.name
-    state["taps"] = all(subprocess.run(["ip", "tuntap", "add", "dev", tap, "mode", "tap"], capture_output=True,
-                                       check=False).returncode == 0 for tap in TAPS.values())
-    if not state["taps"]:
-        print("# Measuring without a NIC, because creating a TAP device requires root", flush=True)
+    if any(subprocess.call(["ip", "tuntap", "add", "dev", tap, "mode", "tap"]) for tap in TAPS.values()):
+        raise Unavailable("creating a tap device requires root")
 
 
 def end():
@@ -31,13 +29,13 @@ def end():
 
 
 def ferry(append, *options):
-    net = ["--net", f"tap={TAPS['ferry']}"] if state["taps"] else []
+    net = ["--net", f"tap={TAPS['ferry']}"]
     return peers.ferry(append, options=["--disk", state["disk"], *net, *options])
 
 
 def microvm(append):
     net = ["-netdev", f"tap,id=net,ifname={TAPS['microvm']},script=no,downscript=no,vhost=off",
-           "-device", "virtio-net-pci,netdev=net,romfile="] if state["taps"] else []
+           "-device", "virtio-net-pci,netdev=net,romfile="]
     return peers.qemu(peers.MICROVM_PCI, append, options=[
         "-drive", f"file={state['disk']},format=raw,if=none,id=disk", "-device", "virtio-blk-pci,drive=disk",
         "-device", "virtio-serial-pci", "-chardev", "null,id=console", "-device", "virtconsole,chardev=console", *net])

@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import peers
-from harness import ANY_GUEST, Case, Metric, host_cpu_seconds, sized
+from harness import ANY_GUEST, Case, Metric, host_cpu_seconds, sized, stand_in
 from host_memory import GUEST_CODE, GuestData, bytes_of, huge_mapping, want_memory, warm_memory
 from link import ADDRESSES, FILL_LIMIT, Hosts, wait_for
 from qemu_monitor import Qemu
@@ -60,7 +60,7 @@ class Scenario:
             result = transfer()
             result["cpu_ms_per_gib"] = (host_cpu_seconds() - cpu_before) * 1e3 * (1 << 30) / self.length
         result["mb_per_s"] = self.length / result["total_ms"] / 1000
-        if self.writes:  # from the guest's last report before the migration to its first one afterward
+        if self.writes and not stand_in.host():  # the speeds of two different emulators can't be compared
             after = wait_for(consoles[1], WRITER_REPORT)[0]
             ms, pages = (int(after[group]) - int(before[group]) for group in (1, 2))
             working_ms = pages * 4.096 / self.writes
@@ -83,9 +83,9 @@ def ferry(scenario, *options):
         return result
 
 
-def qemu(scenario, channels=0, **tuning):
+def qemu(scenario, channels=0, xbzrle=False, **tuning):
     """`channels` enables multifd. `tuning` holds further migration parameters, with underscores instead of dashes."""
-    capabilities = [name for name, is_on in (("multifd", channels), ("auto-converge", scenario.writes)) if is_on]
+    capabilities = [name for name, is_on in (("multifd", channels), ("xbzrle", xbzrle), ("auto-converge", scenario.writes)) if is_on]
     parameters = {"downtime-limit": scenario.downtime_ms, "multifd-channels": channels or 1,
                   **{name.replace("_", "-"): value for name, value in tuning.items()}}
     command = peers.qemu(peers.MICROVM, scenario.append, scenario.memory)
@@ -148,7 +148,8 @@ def busy_guest(percent):
                 Scenario(128, rate=GIGABIT, writes=125 * percent // 100),
                 [TIMES[0], Metric("downtime_ms", "ms", goal=300), Metric("guest_speed", "%"),
                  Metric("lost_work_ms", "ms", goal=(0.6, "qemu*"))],
-                {"qemu": qemu, "qemu throttling early": partial(qemu, cpu_throttle_initial=80, cpu_throttle_increment=19)}, rounds=5)
+                {"qemu throttling early": partial(qemu, cpu_throttle_initial=80, cpu_throttle_increment=19),
+                 "qemu xbzrle": partial(qemu, xbzrle=True, xbzrle_cache_size=256 << 20)}, rounds=5)
 
 
 def downtime():
@@ -165,14 +166,14 @@ CASES = [
     case("migrate-small", "Migrating 400 MiB of random data over an unlimited link, without TLS", Scenario(400), NEAR_TCP,
          {**multifd(2, 4), "bare TCP": bare_tcp}, rounds=9),
     case("migrate-tls", "Migrating 2 GiB of random data over an unlimited link, with TLS", Scenario(2048, tls=True), NEAR_FIXED,
-         {**fixed_streams(1, 4), **multifd(2)}),
+         {**fixed_streams(1, 2, 4), **multifd(2, 4)}),
     case("migrate-tls-compressible", "Migrating 2 GiB of compressible data over an unlimited link, with TLS",
-         Scenario(2048, COMPRESSIBLE, tls=True), NEAR_FIXED, {**fixed_streams(1, 4), **multifd(2)}),
+         Scenario(2048, COMPRESSIBLE, tls=True), NEAR_FIXED, {**fixed_streams(1, 2, 4), **multifd(2, 4)}),
     case("migrate-1gbit", "Migrating 256 MiB of random data over 1 Gbit/s, with TLS", Scenario(256, rate=GIGABIT, tls=True),
-         NEAR_FIXED, {**fixed_streams(1, 4), **multifd(2), "bare TCP": bare_tcp}, rounds=5),
+         NEAR_FIXED, {**fixed_streams(1, 2, 4), **multifd(2), "bare TCP": bare_tcp}, rounds=5),
     case("migrate-1gbit-compressible", "Migrating 400 MiB of compressible data over 1 Gbit/s, with TLS",
          Scenario(400, COMPRESSIBLE, rate=GIGABIT, tls=True), NEAR_FIXED,
-         {**fixed_streams(1, 4), **multifd(2, multifd_compression="zstd")}, rounds=5),
+         {**fixed_streams(1, 2, 4), **multifd(2, multifd_compression="zstd")}, rounds=5),
     downtime(),
     *map(busy_guest, (25, 50, 100, 200)),
 ]

@@ -74,7 +74,7 @@ def start_qemu(hosts, index, writes):
     return Qemu(hosts, index, command, tls=True, capabilities=["pause-before-switchover"])
 
 
-def qemu(writes):
+def qemu(writes, copy_mode):
     """Follows `virsh migrate --copy-storage-all`, which mirrors the disk over NBD and then migrates the RAM."""
     with Hosts(RATE) as hosts:
         source, destination = (start_qemu(hosts, index, writes) for index in (0, 1))
@@ -90,7 +90,8 @@ def qemu(writes):
             source.time_of("BLOCK_JOB_COMPLETED")
 
         with warm_memory(DATA):
-            source.call("blockdev-mirror", {"job-id": "mirror", "device": "disk", "target": "copy", "sync": "full"})
+            source.call("blockdev-mirror", {"job-id": "mirror", "device": "disk", "target": "copy", "sync": "full",
+                                            "copy-mode": copy_mode})
             started = source.time_of("JOB_STATUS_CHANGE", "created")
             source.time_of("BLOCK_JOB_READY")
             return source.migrate(destination, started, finish_mirror)
@@ -98,9 +99,10 @@ def qemu(writes):
 
 def case(name, writes, downtime_ms, **more):
     return Case(name, f"Migrating a local disk with {DATA >> 20} MiB of data over 1 Gbit/s while the guest writes {writes} MB/s", [
-                    Metric("total_ms", "ms", goal=(1, "qemu")), Metric("downtime_ms", "ms", goal=downtime_ms),
+                    Metric("total_ms", "ms", goal=(1, "qemu*")), Metric("downtime_ms", "ms", goal=downtime_ms),
                     Metric("sent_mb", "MB"), Metric("link_use", "%")],
-                {"ferry": lambda: ferry(writes), **more, "qemu": lambda: qemu(writes)}, guest=ANY_GUEST, rounds=5)
+                {"ferry": lambda: ferry(writes), **more, "qemu": lambda: qemu(writes, "background"),
+                 "qemu write-blocking": lambda: qemu(writes, "write-blocking")}, guest=ANY_GUEST, rounds=5)
 
 
 CASES = [case("migrate-disk", 0, 20, **{"ferry, back": lambda: ferry(0, back=True)}), case("migrate-disk-25", 25, 50),

@@ -54,7 +54,7 @@ def qemu(append, tap, vhost="off"):
 def numbers(guest, pattern):
     found = [line for line in guest.output.splitlines() if re.search(pattern, line)]
     if not found:
-        raise RuntimeError(f"{' '.join(guest.command)}: no output matches {pattern!r}: {guest.what_it_said()}")
+        raise RuntimeError(f"{' '.join(guest.command)}: no output matches {pattern!r}: {guest.last_output()}")
     return {name.decode(): int(value) for name, value in re.findall(rb"(\w+)=(\d+)", found[-1])}
 
 

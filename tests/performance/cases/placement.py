@@ -22,8 +22,8 @@ def measure():
 
 CASES = [
     Case("placement", "Placement decisions with 1,000 hosts and 10,000 machines",
-         [Metric("decision_us_mean", "us", goal=1000), Metric("decision_us_p99", "us", goal=1000),
-          Metric("decision_us_max", "us"), Metric("imbalance", ""),
+         [Metric("decision_us_mean", "µs", goal=1000), Metric("decision_us_p99", "µs", goal=1000),
+          Metric("decision_us_max", "µs"), Metric("imbalance", ""),
           Metric("full_balanced", "", at_least=True),
           Metric("room_ms", "ms", goal=2000), Metric("room_copy_ms", "ms")],
          {"ferry": measure}, guest=NO_GUEST),

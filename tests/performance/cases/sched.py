@@ -234,15 +234,10 @@ def enter_cgroup(controller, undo):
 
 
 def take_priority(undo):
-    """Gives the benchmark priority over the host's other work, except in a quick run. A cgroup (v1) is preferable to a
-    nice value, which has no effect on the groups that the machines create."""
+    """Gives the benchmark priority over the host's other work, except in a quick run. This requires cgroup v1."""
     enter_cgroup("cpuset", undo)
     if group := enter_cgroup("cpu", undo):
         (group / "cpu.shares").write_text(sized("262144", "1024"))
-    elif not QUICK:
-        undo.callback(os.setpriority, os.PRIO_PROCESS, 0, os.nice(0))
-        with contextlib.suppress(PermissionError):
-            os.nice(-15)
 
 
 def case(name, title, metrics, measurement, *arguments, rounds=5):
@@ -263,7 +258,7 @@ def crowd(count):
 
 FOUR = {**{name: (weight, BUSY) for name, weight in WEIGHTS.items()}, "sleeper": (100, SLEEPER)}
 ERROR = [Metric("share_error", "%", goal=1)]
-WAKES = [Metric("wake_p50_us", "us"), Metric("wake_p99_us", "us", goal=2 * SLICE_US)]
+WAKES = [Metric("wake_p50_us", "µs"), Metric("wake_p99_us", "µs", goal=2 * SLICE_US)]
 OVERHEAD = [Metric("overhead", "%")]
 
 CASES = [

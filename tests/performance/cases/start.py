@@ -33,12 +33,20 @@ def count_calls(command):
 
 
 HELLO = "test=hello"
-COMMANDS = {"ferry": lambda: peers.ferry(HELLO), "microvm": lambda: peers.qemu(peers.MICROVM, HELLO),
-            "q35": lambda: peers.qemu(peers.Q35, HELLO)}
+COMMANDS = {"ferry": lambda: peers.ferry(HELLO), "microvm": lambda: peers.qemu(peers.MICROVM, HELLO)}
 
 
-def subjects(measurement, names=COMMANDS):
-    return {name: lambda name=name: measurement(COMMANDS[name]()) for name in names}
+def subjects(measurement):
+    return {name: lambda command=command: measurement(command()) for name, command in COMMANDS.items()}
+
+
+def minimal_qemu():
+    guest = Guest(peers.minimal_qemu(peers.MICROVM, HELLO))
+    try:
+        guest.wait_for(b"ferry-guest")
+        return {"first_byte_ms": (guest.first_byte - guest.start) / 1e6}
+    finally:
+        guest.kill()
 
 
 class SystemdHost:
@@ -74,12 +82,12 @@ class SystemdHost:
 SYSTEMD = SystemdHost()
 CASES = [
     Case("start", "Starting the test guest (1 vCPU, 128 MiB)",
-         [Metric("first_byte_ms", "ms", goal=(0.5, "microvm")), Metric("exit_ms", "ms", goal=(0.5, "microvm")),
+         [Metric("first_byte_ms", "ms", goal=(0.5, "microvm*")), Metric("exit_ms", "ms", goal=(0.5, "microvm*")),
           Metric("cpu_ms", "ms"), Metric("page_faults", "")],
-         subjects(measure)),
+         {**subjects(measure), "microvm-only build": minimal_qemu}),
     Case("start-calls", "System calls from launch to exit",
          [Metric("calls", ""), Metric("files_opened", ""), Metric("maps", ""), Metric("ioctls", "")],
-         subjects(count_calls, ["ferry", "microvm"]), rounds=5),  # q35 would mostly count its firmware's exits
+         subjects(count_calls), rounds=5),
     Case("start-systemd", "Starting a background machine with and without a systemd scope",
          [Metric("start_ms", "ms", goal=(1.25, "no scope"))],
          {"ferry": lambda: SYSTEMD.measure("on"), "no scope": lambda: SYSTEMD.measure("off")},

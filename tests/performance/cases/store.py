@@ -1,7 +1,7 @@
 """Compares ferry's store with etcd on the same disk: durable writes, linearizable reads, watches, memory and failover.
 
 Except in store-million, every measurement starts new members, so it isn't affected by what earlier ones wrote. Both systems
-send a heartbeat every 50 ms. The election timeout is 150 to 300 ms for ferry and 250 ms for etcd."""
+send a heartbeat every 50 ms, and have an election timeout of 250 to 500 ms."""
 
 import contextlib
 import functools
@@ -38,7 +38,7 @@ class Members:
         if self.system == "ferry":
             command = [FERRYD, "--store-only", "--data", data, "--name", f"m{number}", "--log-level", "error",
                        "--listen-peer", f"127.0.0.1:{peer + number}", "--listen-client", self.client(number),
-                       "--insecure", "--heartbeat", "50ms", "--election", sized("150ms-300ms", "1s-2s")]
+                       "--insecure", "--heartbeat", "50ms", "--election", sized("250ms-500ms", "1s-2s")]
             if number == 1:
                 command.append("--bootstrap")
             elif not os.path.exists(data):
@@ -148,7 +148,7 @@ def load_case(work, clients, count, title, goals=True):
             return members.load(work, sized(clients, min(clients, 10)))
 
     metrics = [Metric("per_second", "/s", goal=(2, "etcd") if goals else None, at_least=True),
-               Metric("p50_us", "us", goal=(0.5, "etcd") if goals else None), Metric("p99_us", "us"), Metric("p999_us", "us")]
+               Metric("p50_us", "µs", goal=(0.5, "etcd") if goals else None), Metric("p99_us", "µs"), Metric("p999_us", "µs")]
     return case(f"store-{work}-{clients}" + ("" if count == 1 else f"-of-{count}"), title, metrics, measure, rounds=7)
 
 
@@ -163,7 +163,7 @@ def million_case():
         return members
 
     return case("store-million", "Durable 256-byte writes from 32 clients to one member that holds a million keys",
-                [Metric("per_second", "/s"), Metric("p50_us", "us"), Metric("p999_us", "us", goal=(1, "etcd"))],
+                [Metric("per_second", "/s"), Metric("p50_us", "µs"), Metric("p999_us", "µs", goal=(1, "etcd"))],
                 lambda system: filled(system).load("put", 32, seconds=15), end=stack.close)
 
 

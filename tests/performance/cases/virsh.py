@@ -8,8 +8,10 @@ import subprocess
 import tempfile
 import time
 
-from harness import ANY_GUEST, FERRY, GUEST, KVM, Case, Metric, Unavailable, sized, stand_in
-from libvirt_peer import DAEMON_LIMIT, SIDE
+from harness import ANY_GUEST, FERRY, GUEST, KVM, ROOT, Case, Metric, Unavailable, sized, stand_in
+
+SIDE = os.path.join(ROOT, "tests/lib/libvirt_side.sh")
+DAEMON_LIMIT = 120  # seconds
 
 # ferry ignores the serial port's path, but this is where it writes the console log anyway.
 DOMAIN = """<domain type='{kind}'><name>bench</name><memory unit='MiB'>128</memory>

@@ -2,10 +2,9 @@
 # libvirt_side.sh FOLDER HOSTNAME: a libvirt daemon with everything of its own in FOLDER, so that two of them on one host
 # are two hosts to each other. To be run as root, as the first process of new mount, UTS and PID namespaces:
 #
-#   unshare --mount --uts --pid --fork --kill-child --mount-proc tests/performance/libvirt/libvirt_side.sh FOLDER NAME
+#   unshare --mount --uts --pid --fork --kill-child --mount-proc tests/lib/libvirt_side.sh FOLDER NAME
 #
-# All that it started ends with it. FOLDER/run/libvirt/libvirt-sock is its socket, reached from outside too. Certificates
-# of migrations by TLS are in FOLDER/tls.
+# All that it started ends with it. FOLDER/run/libvirt/libvirt-sock is its socket, reached from outside too.
 set -e
 folder=$1
 hostname "$2"
@@ -22,7 +21,6 @@ mount --bind "$(readlink -f "$folder/cache")" /var/cache/libvirt
 mount --bind "$folder/passwd" /etc/passwd
 mount --bind "$folder/group" /etc/group
 
-mkdir -p "$folder/tls" # it must be there
 cat >/etc/libvirt/qemu.conf <<END
 stdio_handler = "file"
 security_driver = "none"
@@ -31,8 +29,6 @@ group = "root"
 cgroup_controllers = [ ]
 namespaces = [ ]
 remember_owner = 0
-migrate_tls_x509_cert_dir = "$folder/tls"
-migrate_tls_x509_verify = 1
 END
 cat >/etc/libvirt/libvirtd.conf <<END
 host_uuid = "$(cat /proc/sys/kernel/random/uuid)"
