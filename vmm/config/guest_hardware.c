@@ -77,6 +77,7 @@ static void guest_hardware_take(struct guest_hardware *hardware, const struct ma
 {
     hardware->cpus = trial->cpus;
     hardware->memory = trial->memory;
+    hardware->boot_size = trial->boot_size;
     hardware->firmware = trial->firmware;
     hardware->balloon = trial->balloon;
     hardware->guest_agent = trial->guest_agent;

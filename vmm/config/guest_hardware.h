@@ -28,6 +28,7 @@ struct guest_hardware {
     config_members given; // which ones these are
     unsigned cpus;
     uint64_t memory; // bytes
+    struct boot_size boot_size;
     enum firmware firmware;
     bool balloon, guest_agent;
     bool has_kernel, has_initrd;

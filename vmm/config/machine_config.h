@@ -139,6 +139,14 @@ extern const char *const machine_on_panic_names[];
 extern const char *const machine_on_triple_fault_names[];
 extern const char *const machine_restart_names[];
 
+// The size at which a resizable machine was started, and how far it can grow. The guest's ACPI
+// tables, memory map and disk queues depend on these values, so they survive reboots, migrations
+// and snapshots, and only a cold start chooses new ones. All zero if the size is fixed.
+struct boot_size {
+    unsigned cpus, max_cpus;
+    uint64_t memory, max_memory; // bytes; the difference is the size of the virtio-mem region
+};
+
 struct machine_config {
     char name[NAME_LIMIT + 1];
     // What other machines of a named network call it, if that isn't `name`: the processes of a
@@ -163,9 +171,16 @@ struct machine_config {
     // One more such string, with the guest's private SSH key, or NULL. It is no part of the
     // configuration: only the machine's process has it (host/machines/login.h).
     char *secret_oem_string;
+    // While a machine is being resized, these are the larger of its requested and actual size.
     unsigned cpus;
     uint64_t memory; // bytes
-    char *cpu_model; // "host", "x86-64-v2", ... and optionally ",+feature,-feature"
+    // The user's limits for live resizing. A maximum of 0 means the default if `resizable` is set,
+    // and otherwise a fixed size.
+    bool resizable;
+    unsigned max_cpus;
+    uint64_t max_memory;        // bytes
+    struct boot_size boot_size; // only for running machines and saved memory
+    char *cpu_model;            // "host", "x86-64-v2", ... and optionally ",+feature,-feature"
     struct cpu_settings cpu_time;
     struct host_tuning tuning;
     struct disk_config disks[MACHINE_DISKS_LIMIT];

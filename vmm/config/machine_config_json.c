@@ -132,13 +132,18 @@ static json_t *write_lineage(const struct machine_config *config)
     return machine_lineage_to_json(&config->lineage);
 }
 
-static int read_cpus(struct machine_config *config, const json_t *value, struct error *err)
+static int config_read_cpu_count(unsigned *count, const json_t *value, struct error *err)
 {
     json_int_t n = json_integer_value(value);
     if (!json_is_integer(value) || n < 1 || n > MACHINE_CPUS_LIMIT)
         return error_set(err, EINVAL, "must be a number from 1 to %d", MACHINE_CPUS_LIMIT);
-    config->cpus = (unsigned)n;
+    *count = (unsigned)n;
     return 0;
+}
+
+static int read_cpus(struct machine_config *config, const json_t *value, struct error *err)
+{
+    return config_read_cpu_count(&config->cpus, value, err);
 }
 
 static json_t *write_cpus(const struct machine_config *config)
@@ -167,6 +172,51 @@ static int config_json_read_memory(struct machine_config *config, const json_t *
 static json_t *config_json_write_memory(const struct machine_config *config)
 {
     return json_integer((json_int_t)config->memory);
+}
+
+static int read_max_cpus(struct machine_config *config, const json_t *value, struct error *err)
+{
+    config->max_cpus = 0;
+    return json_is_null(value) ? 0 : config_read_cpu_count(&config->max_cpus, value, err);
+}
+
+static json_t *write_max_cpus(const struct machine_config *config)
+{
+    return config->max_cpus ? json_integer(config->max_cpus) : json_null();
+}
+
+static int read_max_memory(struct machine_config *config, const json_t *value, struct error *err)
+{
+    config->max_memory = 0;
+    return json_is_null(value) ? 0 : config_read_size(&config->max_memory, value, err);
+}
+
+static json_t *write_max_memory(const struct machine_config *config)
+{
+    return config->max_memory ? json_integer((json_int_t)config->max_memory) : json_null();
+}
+
+static int read_boot_size(struct machine_config *config, const json_t *value, struct error *err)
+{
+    struct boot_size size = {0};
+    if (!json_is_null(value) &&
+        (config_read_cpu_count(&size.cpus, json_object_get(value, "cpus"), err) ||
+         config_read_cpu_count(&size.max_cpus, json_object_get(value, "max_cpus"), err) ||
+         config_read_size(&size.memory, json_object_get(value, "memory"), err) ||
+         config_read_size(&size.max_memory, json_object_get(value, "max_memory"), err)))
+        return config_wrong_type(err, "an object with valid cpus, max_cpus, memory and max_memory");
+    config->boot_size = size;
+    return 0;
+}
+
+static json_t *write_boot_size(const struct machine_config *config)
+{
+    const struct boot_size *size = &config->boot_size;
+    if (!size->cpus)
+        return json_null();
+    return json_pack("{s:i, s:i, s:I, s:I}", "cpus", size->cpus, "max_cpus", size->max_cpus,
+                     "memory", (json_int_t)size->memory, "max_memory",
+                     (json_int_t)size->max_memory);
 }
 
 int config_unknown_key(struct error *err, const char *key)
@@ -339,6 +389,12 @@ static const struct config_field config_fields[] = {
      OWN(read_oem_strings, write_oem_strings), .newer = true},
     {"cpus", CONFIG_CPUS, ONE(cpus), OWN(read_cpus, write_cpus)},
     {"memory", CONFIG_MEMORY, ONE(memory), OWN(config_json_read_memory, config_json_write_memory)},
+    {"resizable", CONFIG_RESIZABLE, ONE(resizable), FIELD_BOOL, .newer = true},
+    {"max_cpus", CONFIG_MAX_CPUS, ONE(max_cpus), OWN(read_max_cpus, write_max_cpus), .newer = true},
+    {"max_memory", CONFIG_MAX_MEMORY, ONE(max_memory), OWN(read_max_memory, write_max_memory),
+     .newer = true},
+    {"boot_size", CONFIG_BOOT_SIZE, ONE(boot_size), OWN(read_boot_size, write_boot_size),
+     .newer = true},
     {"cpu", CONFIG_CPU_MODEL, ONE(cpu_model), .kind = FIELD_TEXT},
     {"cpu_time", CONFIG_CPU_TIME, ONE(cpu_time), OWN(read_cpu_time, write_cpu_time), .newer = true},
     {"tuning", CONFIG_TUNING, ONE(tuning), OWN(host_tuning_read, host_tuning_write), .newer = true},
