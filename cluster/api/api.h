@@ -123,6 +123,7 @@ struct api_call {
     const char *removed;            // the host that api_remove_host() removes
     bool leaves;                    // this host is removing itself
     struct restart_plan *restart;   // what vm.restart or vm.restore has tried
+    struct api_resize *resize;      // what vm.set applies to the running machine, or NULL
     struct machine_record *changed; // owns the strings of vm.set's change
     struct usage_report disk_usage; // for a stopped machine whose disks the call changes
     char disks[DISK_SIZES_SIZE];

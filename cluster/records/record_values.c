@@ -255,6 +255,8 @@ static const struct field machine_fields[] = {
      sizeof(enum restore_mode), .optional = true, .names = restore_modes},
     FIELD("next_cpus", machine_record, next_cpus, FIELD_SMALL, true),
     FIELD("next_memory", machine_record, next_memory, FIELD_NUMBER, true),
+    FIELD("shrink_cpus", machine_record, shrink_cpus, FIELD_SMALL, true),
+    FIELD("shrink_memory", machine_record, shrink_memory, FIELD_NUMBER, true),
     FIELD("ticket", machine_record, ticket, FIELD_TEXT, true),
     FIELD("removed_snapshots", machine_record, removed_snapshots, FIELD_TEXT, true),
     {0},

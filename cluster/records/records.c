@@ -90,8 +90,8 @@ void machine_record_advance(struct machine_record *machine)
     machine->next = NULL;
     machine->cpus = machine->next_cpus;
     machine->memory = machine->next_memory;
-    machine->next_cpus = 0;
-    machine->next_memory = 0;
+    machine->next_cpus = machine->shrink_cpus = 0;
+    machine->next_memory = machine->shrink_memory = 0;
 }
 
 void machine_record_set_desired(struct machine_record *machine, enum desired_state desired)

@@ -308,6 +308,10 @@ struct machine_record {
     struct end_request end;
     uint32_t next_cpus;
     uint64_t next_memory;
+    // The size to which the running guest has been asked to shrink, or 0. Until it complies, `cpus`
+    // and `memory` remain reserved (cluster/agent/resize_step.h).
+    uint32_t shrink_cpus;
+    uint64_t shrink_memory;
     // The secret shared with the cluster that the machine came from (cross_cluster.h), or "".
     char ticket[UUID_TEXT_SIZE];
     // Former hosts remove their copies of these snapshots when the machine returns.
@@ -721,7 +725,7 @@ enum {
     FORMAT_FAILSAFE = 4,
     FORMAT_NETWORKS = 8,  // machines with addresses, which an older host would forget
     FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
-    FORMAT_EDITS = 11,    // capability only: saved link states, and disks that grow at boot
+    FORMAT_EDITS = 11,    // capability only: saved link states, growth at boot, live resizing
     FORMAT_NEWEST = FORMAT_EDITS
 };
 
