@@ -40,6 +40,7 @@ static const struct test tests[] = {
     {"vsock", "connections to and from the host: echo", test_vsock},
     {"power", "waits for the power button", test_power},
     {"reset", "resets the machine", test_reset},
+    {"cpus", "uses vCPUs that are added and removed", test_cpus},
     {"crash", "each state that a machine cannot go on from", test_crash},
     {"input", "echoes lines from the serial port", test_input},
     {"keyboard", "prints the bytes from the PS/2 keyboard", test_keyboard},

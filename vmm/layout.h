@@ -87,10 +87,11 @@ enum {
     LAYOUT_PORT_SERIAL = 0x3f8,
     LAYOUT_PORT_PCI_CONFIG = 0xcf8,
     LAYOUT_PORT_RESET = 0xcf9,
-    LAYOUT_PORT_PM = 0x600,        // PM1 event block (4), PM1 control (2), PM timer at +8 (4)
-    LAYOUT_PORT_GPE0 = 0x620,      // GPE0 block: status and enable bytes
-    LAYOUT_PORT_HOTPLUG = 0x640,   // PCI hot plug: inserted, removal, present
-    LAYOUT_PORT_PANIC = 0x505,     // same port as on other hypervisors
-    LAYOUT_PORT_DEBUG_EXIT = 0xf4, // with --debug-exit
-    LAYOUT_PORT_FW_CFG = 0x510,    // with firmware: selector (2 bytes) and data at +1
+    LAYOUT_PORT_PM = 0x600,          // PM1 event block (4), PM1 control (2), PM timer at +8 (4)
+    LAYOUT_PORT_GPE0 = 0x620,        // GPE0 block: status and enable bytes
+    LAYOUT_PORT_HOTPLUG = 0x640,     // PCI hot plug: inserted, removal, present
+    LAYOUT_PORT_CPU_HOTPLUG = 0x660, // only in resizable machines
+    LAYOUT_PORT_PANIC = 0x505,       // same port as on other hypervisors
+    LAYOUT_PORT_DEBUG_EXIT = 0xf4,   // with --debug-exit
+    LAYOUT_PORT_FW_CFG = 0x510,      // with firmware: selector (2 bytes) and data at +1
 };

@@ -13,12 +13,14 @@
 #include "base/log.h"
 #include "devices/generation_id.h"
 #include "devices/pvpanic.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/cpu/cpuid.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
 #include "vmm/machine_processor.h"
+#include "vmm/machine_resize.h"
 
 void machine_emit(struct machine *m, enum machine_event event)
 {
@@ -130,6 +132,7 @@ int machine_renew_generation(struct machine *m, struct error *err)
 // Returns everything to its power-on state and loads the images again. The machine is halted.
 static int reset_halted(struct machine *m, struct error *err)
 {
+    machine_resize_reset(m);
     for (struct device *d = m->devices; d; d = d->next)
         if (d->ops->reset)
             d->ops->reset(d);
@@ -364,8 +367,9 @@ static int create_vcpus(struct machine *m, const struct cpuid_table *given, stru
     int rc = machine_processor_choose(m, given, err);
     if (rc < 0)
         return rc;
-    rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus, m->cpuid, &m->ports, &m->mmio, &listener,
-                      err);
+    rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus,
+                      machine_config_boot_size(&m->config).max_cpus, m->cpuid, &m->ports, &m->mmio,
+                      &listener, err);
     if (rc < 0)
         return rc;
     m->vcpus.lease = &m->lease;
@@ -392,14 +396,18 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     int rc = kvm_check(&m->kvm, m->files.kvm_fd, err);
     if (rc < 0)
         return rc;
-    rc = kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
+    if (!m->incoming)
+        machine_size_choose(&m->config, m->kvm.abilities.vcpus, UINT64_MAX);
+    rc =
+        machine_size_check(&m->config, err) ?: kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
     if (rc < 0)
         return rc;
     rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, &m->config.tuning,
                     &m->files.host_memory, err);
     if (rc < 0)
         goto close_vm;
-    cpu_time_create(&m->cpu_time, &m->ram.memory, m->config.cpus, &machine_bus_ops, m);
+    cpu_time_create(&m->cpu_time, &m->ram.memory, machine_config_boot_size(&m->config).max_cpus,
+                    &machine_bus_ops, m);
     rc = kvm_create_chips(&m->kvm, err);
     if (rc == 0)
         rc = interrupts_init(&m->interrupts, &m->kvm, err);

@@ -56,6 +56,7 @@ enum machine_event {
     MACHINE_EVENT_BALLOON,       // the balloon's size or its statistics have changed
     MACHINE_EVENT_AGENT,         // the port of the guest agent was opened, closed, or is free again
     MACHINE_EVENT_SCREEN,        // it may show something else (machine_screen_watch())
+    MACHINE_EVENT_RESIZE,        // the actual number of vCPUs or the memory size has changed
     MACHINE_EVENT_STOPPED,
     MACHINE_EVENT_LEASE_LOST,
     MACHINE_EVENT_REINSTATED, // paused or running again, as before

@@ -112,6 +112,7 @@ static int machine_boot_load(struct machine *m, const struct boot_images *images
     for (unsigned i = 0; i < m->config.cpus; i++)
         apic_ids[i] = i;
     struct acpi_tables_config tables = {.cpus = m->config.cpus,
+                                        .max_cpus = m->config.boot_size.max_cpus,
                                         .apic_ids = apic_ids,
                                         .firmware = m->config.firmware,
                                         .keyboard = m->config.screen};

@@ -127,6 +127,49 @@ int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct 
     return 0;
 }
 
+// Gives the vCPUs from `first` on the offset of vCPU 0, and returns whether that was possible. The
+// others' offsets are written again, because KVM only regards the TSCs as synchronized, and
+// kvmclock as stable, after it has seen the same offset for every vCPU in a row, including removed
+// ones.
+static bool machine_clock_copy_offset(const struct vcpus *vcpus, unsigned first)
+{
+    for (unsigned i = 0; i < vcpus->limit && vcpus->list[i].fd >= 0; i++) {
+        uint64_t offset;
+        if (tsc_offset_attribute(vcpus->list[i < first ? i : 0].fd, KVM_GET_DEVICE_ATTR, &offset) ||
+            tsc_offset_attribute(vcpus->list[i].fd, KVM_SET_DEVICE_ATTR, &offset))
+            return false;
+    }
+    return true;
+}
+
+static int machine_clock_copy_msr(const struct vcpus *vcpus, unsigned to, uint32_t index)
+{
+    uint64_t value;
+    return msr_read(vcpus->list[0].fd, index, &value)
+               ?: msr_write(vcpus->list[to].fd, index, value);
+}
+
+int machine_clock_synchronize(const struct vcpus *vcpus, unsigned first, struct error *err)
+{
+    int r = machine_clock_set_frequency(vcpus, kvm_get_tsc_khz(vcpus->list[0].fd), err);
+    if (r < 0)
+        return r;
+    const bool has_offsets = machine_clock_copy_offset(vcpus, first);
+    for (unsigned i = first; i < vcpus->count; i++) {
+        machine_clock_copy_msr(vcpus, i, MSR_IA32_TSC_ADJUST); // not every CPU model has it
+        if (!has_offsets && machine_clock_copy_msr(vcpus, i, MSR_IA32_TSC))
+            return error_set(err, EIO, "cannot set the TSC on vCPU %u", i);
+    }
+    // KVM may now derive kvmclock from the host's clock again, and it would jump by as much as the
+    // two have drifted apart. Setting it to its current value cancels that drift.
+    struct kvm_clock_data data = {0};
+    r = kvm_vm_ioctl(vcpus->kvm, KVM_GET_CLOCK, &data);
+    data.flags &= KVM_CLOCK_REALTIME; // makes KVM add the time between the two calls
+    if (r == 0)
+        r = kvm_vm_ioctl(vcpus->kvm, KVM_SET_CLOCK, &data);
+    return r < 0 ? error_set_errno(err, -r, "cannot set kvmclock") : 0;
+}
+
 // Old snapshots have the host's TSC unscaled. The first vCPU's TSC, which was read a moment later,
 // shows that, and replaces the value.
 static uint64_t machine_clock_saved_host_tsc(const struct machine_clock *clock)

@@ -48,6 +48,9 @@ struct machine_clock {
 int machine_clock_get(struct machine_clock *clock, const struct vcpus *vcpus, struct error *err);
 // Gives the vCPUs' TSCs this frequency; 0 changes nothing. Returns -ENOTSUP if this host cannot.
 int machine_clock_set_frequency(const struct vcpus *vcpus, uint32_t khz, struct error *err);
+// Gives the newly added vCPUs from `first` on the TSC frequency and value of vCPU 0. All vCPUs must
+// have been parked since before they were added.
+int machine_clock_synchronize(const struct vcpus *vcpus, unsigned first, struct error *err);
 // Sets the clocks. Returns -ENOTSUP if this host cannot keep the TSC's frequency.
 int machine_clock_put(const struct machine_clock *clock, const struct vcpus *vcpus,
                       const struct machine_gap *gap, struct error *err);

@@ -19,6 +19,7 @@
 #include "devices/virtio/virtio_fs.h"
 #include "devices/virtio/virtio_net.h"
 #include "devices/virtio/virtio_vsock.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/disks/machine_space.h"
 #include "vmm/layout.h"
@@ -27,6 +28,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_resize.h"
 #include "vmm/sched/sched_attributes.h"
 
 void machine_devices_append(struct machine *m, struct device *device)
@@ -196,7 +198,7 @@ static int create_disk_device(struct machine *m, unsigned index, struct block_ba
     const struct disk_config *disk = &m->config.disks[index];
     struct virtio_blk_options config = {.backend = connected,
                                         .serial = *disk->serial ? disk->serial : NULL,
-                                        .queues = m->config.cpus,
+                                        .queues = machine_config_boot_size(&m->config).cpus,
                                         .write_through = disk->cache == BLOCK_CACHE_WRITETHROUGH,
                                         .limits = disk->limits};
     int rc = connected ? 0 : create_backend(m, index, &config.backend, err);
@@ -421,7 +423,7 @@ static int create_all(struct machine *m, struct error *err)
     machine_slots_assign(&m->config);
     int rc = new_io_thread(m, "io", &shared, err);
     if (rc == 0)
-        rc = create_platform(m, err);
+        rc = create_platform(m, err) ?: machine_resize_create_device(m, err);
     if (rc == 0 && m->config.firmware)
         rc = machine_firmware_create(m, err);
     if (rc == 0)

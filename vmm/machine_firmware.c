@@ -199,12 +199,12 @@ static int add_screen(struct machine *m)
 static int add_settings(struct machine *m, struct error *err)
 {
     struct fw_cfg *settings = m->firmware.settings;
-    const uint8_t cpus[2] = {(uint8_t)m->config.cpus},
+    const uint8_t cpus[2] = {(uint8_t)m->config.cpus}, max_cpus[2] = {(uint8_t)m->vcpus.limit},
                   serial[2] = {LAYOUT_PORT_SERIAL & 0xff, LAYOUT_PORT_SERIAL >> 8};
     fw_cfg_clear(settings);
     int r = fw_cfg_add(settings, FW_CFG_CPUS, cpus, sizeof(cpus));
     if (r == 0)
-        r = fw_cfg_add(settings, FW_CFG_MAX_CPUS, cpus, sizeof(cpus));
+        r = fw_cfg_add(settings, FW_CFG_MAX_CPUS, max_cpus, sizeof(max_cpus));
     // SeaBIOS then also has its screen and keyboard on the serial port.
     if (r == 0)
         r = fw_cfg_add_file(settings, "etc/sercon-port", serial, sizeof(serial));
@@ -219,6 +219,7 @@ static int add_settings(struct machine *m, struct error *err)
     for (unsigned i = 0; i < m->config.cpus; i++)
         apic_ids[i] = i;
     const struct acpi_tables_config acpi = {.cpus = m->config.cpus,
+                                            .max_cpus = m->config.boot_size.max_cpus,
                                             .apic_ids = apic_ids,
                                             .firmware = true,
                                             .keyboard = m->config.screen};

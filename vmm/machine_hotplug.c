@@ -27,6 +27,7 @@
 #include "vmm/machine_internal.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_resize.h"
 
 static void hotplug_tell(struct machine *m, const char *event, const char *id)
 {
@@ -288,6 +289,7 @@ void machine_hotplug_serve(struct machine *m)
     }
     if (closed || (slots && running))
         machine_unpark_vcpus(m);
+    machine_resize_serve(m);
 }
 
 int machine_remove_device(struct machine *m, const char *id, bool force, bool *gone,

@@ -92,6 +92,7 @@ struct machine {
     struct machine_screen screen;
     struct acpi_pm *acpi_pm;
     struct pci_hotplug *hotplug;
+    struct device *cpu_hotplug; // NULL if the size is fixed
     struct serial *serial;
     struct device *virtio_console; // NULL if there is none
     struct device *balloon;        // NULL if there is none
@@ -112,6 +113,7 @@ struct machine {
     atomic_bool connections_changed; // the same for networks and disks
     atomic_bool agent_changed;       // the same for the port of the guest agent
     atomic_bool guest_changed;       // and for that of ferry-guest
+    atomic_bool size_changed;        // MACHINE_EVENT_RESIZE is due
     atomic_bool space_missing;       // set by a disk's thread (vmm/disks/machine_space.h)
     struct log_limit panic_log_limit, reset_log_limit; // on the main thread
 
@@ -177,6 +179,8 @@ void machine_renewal_stop(struct machine *machine);
 // machine_lease.c: checks whether the lease was lost, and stops the machine if so. Main thread
 // only.
 void machine_lease_check(struct machine *machine);
+// Gives the parked vCPUs from `first` on new slots in the execution trace, if there is one.
+void machine_lease_trace_vcpus(struct machine *machine, unsigned first);
 // Frees the lease's state. The loop must run once more before its handles are closed.
 void machine_lease_close(struct machine *machine);
 
@@ -210,8 +214,8 @@ struct device *machine_devices_find(struct machine *machine, const char *id);
 // `number` is that of struct disk_config.
 struct device *machine_devices_find_disk(struct machine *machine, unsigned number);
 
-// machine_hotplug.c: removes devices that the guest has ejected, except during a migration or
-// snapshot.
+// machine_hotplug.c: removes devices and vCPUs that the guest has ejected, except during a
+// migration or snapshot.
 void machine_hotplug_serve(struct machine *machine);
 // Call it when a device has connected or disconnected (devices/connection_state.h). Any thread.
 void machine_connection_changed(void *machine);

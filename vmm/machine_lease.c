@@ -87,13 +87,19 @@ static void machine_lease_arm(struct machine_lease *l, uint64_t deadline_ns)
 
 // ---- execution trace ----
 
+void machine_lease_trace_vcpus(struct machine *m, unsigned first)
+{
+    struct machine_lease *l = m->managed;
+    for (unsigned i = first; l && i < m->vcpus.count; i++)
+        m->vcpus.list[i].trace =
+            execution_trace_add_slot(l->trace, l->params.epoch, EXECUTION_TRACE_VCPU, i);
+}
+
 // Opens new trace slots for the epoch. The machine is halted, and nothing is in flight.
 static void begin_tenure(struct machine *m)
 {
     struct machine_lease *l = m->managed;
-    for (unsigned i = 0; i < m->vcpus.count; i++)
-        m->vcpus.list[i].trace =
-            execution_trace_add_slot(l->trace, l->params.epoch, EXECUTION_TRACE_VCPU, i);
+    machine_lease_trace_vcpus(m, 0);
     for (unsigned i = 0; i < m->config.disk_count; i++)
         m->disks[i]->trace =
             execution_trace_add_slot(l->trace, l->params.epoch, EXECUTION_TRACE_DISK, i);
@@ -356,5 +362,6 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     if (run)
         machine_resume_paused(m);
     machine_emit(m, MACHINE_EVENT_REINSTATED);
+    uv_async_send(m->wake_up); // the guest may have ejected a vCPU just before it was stopped
     return 0;
 }

@@ -4,6 +4,7 @@
 
 #include "base/cleanup.h"
 #include "base/log.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/cpu/cpu_host.h"
 #include "vmm/machine_clock.h"
 
@@ -43,8 +44,8 @@ static int machine_processor_build(struct machine *m, struct error *err)
         log_info("plain x86-64 levels don't include AES or guest kernel protections. Run `ferry "
                  "cpu-model` for a model that has both");
     cpuid_widen_model(supported, machine_processor_ram_end(m), &model);
-    return cpuid_build(supported, &model, m->config.cpus, m->kvm.abilities.tsc_deadline, m->cpuid,
-                       err);
+    return cpuid_build(supported, &model, machine_config_boot_size(&m->config).max_cpus,
+                       m->kvm.abilities.tsc_deadline, m->cpuid, err);
 }
 
 int machine_processor_choose(struct machine *m, const struct cpuid_table *given, struct error *err)

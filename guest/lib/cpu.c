@@ -43,8 +43,7 @@ static void cpu_tss_fill(struct cpu *cpu)
     descriptor[1] = base >> 32;
 }
 
-// Starts one vCPU and waits for it. Returns false if it doesn't answer within a second.
-static bool cpu_start(uint32_t apic_id)
+bool cpu_start(uint32_t apic_id)
 {
     struct cpu *cpu = pages_allocate(CPU_BLOCK_SIZE, CPU_BLOCK_SIZE);
     if (!cpu)
@@ -54,6 +53,7 @@ static bool cpu_start(uint32_t apic_id)
     cpu->apic_id = apic_id;
     cpu_tss_fill(cpu);
     cpus[count] = cpu;
+    memcpy((void *)TRAMPOLINE, trampoline_start, (size_t)(trampoline_end - trampoline_start));
     *(volatile uint64_t *)(TRAMPOLINE + (trampoline_cpu - trampoline_start)) = (uint64_t)cpu;
 
     lapic_send_init(apic_id);
@@ -91,11 +91,15 @@ unsigned cpu_start_all(void)
     uint64_t wanted = option_number("cpus", CPU_MAX);
     if (listed < 2 || wanted < 2)
         return count;
-    memcpy((void *)TRAMPOLINE, trampoline_start, (size_t)(trampoline_end - trampoline_start));
     for (unsigned i = 0; i < listed && count < wanted; i++)
         if (apic_ids[i] != self->apic_id && !cpu_start(apic_ids[i]))
             break;
     return count;
+}
+
+void cpu_forget_last(void)
+{
+    count--;
 }
 
 unsigned cpu_count(void)

@@ -37,6 +37,10 @@ static inline struct cpu *this_cpu(void)
 // Starts the other vCPUs that the MADT lists, up to `cpus=` in all. Returns how many run. Further
 // calls only return the number.
 unsigned cpu_start_all(void);
+// Starts one vCPU and waits for it. Returns false if it doesn't answer within a second.
+bool cpu_start(uint32_t apic_id);
+// Stops using the vCPU that was started last, which must be idle.
+void cpu_forget_last(void);
 unsigned cpu_count(void);
 struct cpu *cpu_get(unsigned index);
 

@@ -17,6 +17,7 @@ bool test_program(void);
 bool test_balloon(void);
 bool test_console(void);
 bool test_blk(void);
+bool test_cpus(void);
 bool test_crash(void);
 bool test_dirty(void);
 bool test_exits(void);

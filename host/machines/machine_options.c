@@ -101,6 +101,11 @@ int machine_option_set_cpus(void *config, const char *text, struct error *err)
     return machine_config_parse_cpus(text, &((struct machine_config *)config)->cpus, err);
 }
 
+int machine_option_set_max_cpus(void *config, const char *text, struct error *err)
+{
+    return machine_config_parse_cpus(text, &((struct machine_config *)config)->max_cpus, err);
+}
+
 int machine_option_add_disk(void *config, const char *text, struct error *err)
 {
     int r = machine_config_add_disk(config, text, err);

@@ -10,6 +10,7 @@ int machine_option_set_initrd(void *config, const char *text, struct error *err)
 int machine_option_set_append(void *config, const char *text, struct error *err);
 int machine_option_set_cpu(void *config, const char *text, struct error *err);
 int machine_option_set_cpus(void *config, const char *text, struct error *err);
+int machine_option_set_max_cpus(void *config, const char *text, struct error *err);
 int machine_option_add_disk(void *config, const char *text, struct error *err);
 int machine_option_add_net(void *config, const char *text, struct error *err);
 // Without console=ttyS0, Linux prints nothing to ferry's console. Adds that argument if a Linux
@@ -47,6 +48,12 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
         MEMORY_OPTION("memory", "SIZE", type, config.memory,                                       \
                       "Memory size; 1024 means 1024M (default: 1G for images, otherwise 512M)",    \
                       .letter = 'm'),                                                              \
+        MEMBER_CALL_OPTION(                                                                        \
+            "max-cpus", "N", machine_option_set_max_cpus, type, config,                            \
+            "Limit for adding vCPUs while the machine runs (default: 16 for images)"),             \
+        MEMORY_OPTION("max-memory", "SIZE", type, config.max_memory,                               \
+                      "Limit for adding memory while the machine runs (default: 64G more than "    \
+                      "--memory for images)"),                                                     \
         MEMBER_CALL_OPTION("cpu", "MODEL", machine_option_set_cpu, type, config,                   \
                            "CPU model: host, common, x86-64-v2 to -v4, or the output of `ferry "   \
                            "cpu-model`. Append ,+FEATURE or ,-FEATURE to customize it (default: "  \

@@ -34,6 +34,7 @@
 #include "host/snapshots/saved_changes.h"
 #include "programs/ferry-machine/snapshot_receiver.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/disks/change_file.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/disks/variables_owner.h"
@@ -172,7 +173,11 @@ static int prepare_cpu_time(struct process *p, struct error *err)
 {
     if (p->request->trial) // it creates no control groups, and doesn't join the run queue
         return cpu_control_choose(&p->config->cpu_time, &p->cpu.backend, err);
-    int r = cpu_control_prepare(&p->config->cpu_time, p->config->cpus, &p->cpu, err);
+    // The sandbox prevents creating control groups for vCPUs that are added later.
+    const unsigned vcpus = p->request->incoming || p->request->snapshot
+                               ? machine_config_boot_size(p->config).max_cpus
+                               : machine_size_max_cpus(p->config);
+    int r = cpu_control_prepare(&p->config->cpu_time, vcpus, &p->cpu, err);
     if (!r && p->cpu.backend == CPU_BACKEND_OWN) {
         r = runtime_dir_open_run_queue(&p->dir, err);
         p->cpu.run_queue_fd = r < 0 ? -1 : r;

@@ -411,6 +411,10 @@ static int run_complete_config(struct run_options *o, struct error *err)
     new_machine_set_agent(&o->new_machine.options, config);
     int r = o->cpu_time ? cpu_settings_from_json(&config->cpu_time, o->cpu_time, err) : 0;
     json_decref(o->cpu_time);
+    if (!r && config->max_cpus && config->max_cpus < config->cpus)
+        r = error_set(err, EINVAL, "--max-cpus must be at least as large as --cpus");
+    if (!r && config->max_memory && config->max_memory < config->memory)
+        r = error_set(err, EINVAL, "--max-memory must be at least as large as --memory");
     if (!r)
         r = host_path_resolve_machine(config, NULL, err);
     if (!r)

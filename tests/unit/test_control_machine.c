@@ -16,6 +16,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_resize.h"
 
 struct machine {
     enum machine_state state;
@@ -57,6 +58,15 @@ int machine_set_cpu_time(struct machine *machine, const struct cpu_settings *set
     (void)settings;
     (void)prepared;
     return error_set(why, ENOTSUP, "no CPU time here");
+}
+
+int machine_resize(struct machine *machine, uint64_t cpus, uint64_t memory, struct error *why)
+{
+    return error_set(why, ENOTSUP, "the size is fixed");
+}
+json_t *machine_size_status(struct machine *machine)
+{
+    return json_object();
 }
 
 bool machine_is_held(const struct machine *machine)

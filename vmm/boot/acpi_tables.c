@@ -1,6 +1,8 @@
 #include "vmm/boot/acpi_tables.h"
 
+#include <stdarg.h>
 #include <stdbool.h>
+#include <stdio.h>
 #include <string.h>
 
 #include "base/bytes.h"
@@ -9,6 +11,7 @@
 #include "vmm/boot/dsdt_firmware.h"
 #include "vmm/boot/dsdt_firmware_keyboard.h"
 #include "vmm/boot/dsdt_keyboard.h"
+#include "vmm/boot/processors.h"
 #include "vmm/config/machine_config.h"
 #include "vmm/layout.h"
 
@@ -24,6 +27,7 @@ enum {
     FACS_SIZE = 64,
     HEADER_LENGTH = 4, // offsets of the length and of the checksum
     HEADER_CHECKSUM = 9,
+    HEADER_SIZE = 36,
 
     // FADT (5.2.9): flags.
     FADT_WBINVD = 1 << 0,
@@ -57,6 +61,7 @@ enum {
     MADT_LOCAL_X2APIC = 9,
     MADT_LOCAL_X2APIC_NMI = 10,
     MADT_ENABLED = 1,
+    MADT_ONLINE_CAPABLE = 2,
     MADT_ACTIVE_HIGH_LEVEL = 1 | 3 << 2,
     MADT_ALL_PROCESSORS = 0xff,
     X2APIC_FROM = 255, // larger IDs do not fit an 8-bit APIC
@@ -196,20 +201,20 @@ static uint64_t write_fadt(struct area *area, uint64_t dsdt, bool keyboard)
     return table_end(area, start);
 }
 
-static void write_cpu(struct byte_writer *w, uint32_t uid, uint32_t apic_id)
+static void write_cpu(struct byte_writer *w, uint32_t uid, uint32_t apic_id, uint32_t flags)
 {
     if (apic_id < X2APIC_FROM) {
         byte_writer_u8(w, MADT_LOCAL_APIC);
         byte_writer_u8(w, 8);
         byte_writer_u8(w, (uint8_t)uid);
         byte_writer_u8(w, (uint8_t)apic_id);
-        byte_writer_u32(w, MADT_ENABLED);
+        byte_writer_u32(w, flags);
     } else {
         byte_writer_u8(w, MADT_LOCAL_X2APIC);
         byte_writer_u8(w, 16);
         byte_writer_u16(w, 0);
         byte_writer_u32(w, apic_id);
-        byte_writer_u32(w, MADT_ENABLED);
+        byte_writer_u32(w, flags);
         byte_writer_u32(w, uid);
     }
 }
@@ -233,9 +238,11 @@ static uint64_t write_madt(struct area *area, const struct acpi_tables_config *c
     byte_writer_u32(w, (uint32_t)LAYOUT_LAPIC);
     byte_writer_u32(w, MADT_PCAT_COMPATIBLE);
     for (unsigned i = 0; i < config->cpus; i++) {
-        write_cpu(w, i, config->apic_ids[i]);
+        write_cpu(w, i, config->apic_ids[i], MADT_ENABLED);
         any_x2apic |= config->apic_ids[i] >= X2APIC_FROM;
     }
+    for (unsigned i = config->cpus; i < config->max_cpus; i++)
+        write_cpu(w, i, i, MADT_ONLINE_CAPABLE);
     byte_writer_u8(w, MADT_IO_APIC);
     byte_writer_u8(w, 12);
     byte_writer_u8(w, 0); // its ID, as in KVM's register
@@ -257,6 +264,90 @@ static uint64_t write_madt(struct area *area, const struct acpi_tables_config *c
         byte_writer_u8(w, NMI_LINT);
         write_zeros(w, 3);
     }
+    return table_end(area, start);
+}
+
+// AML encodings (20.2).
+#define AML_NAME   "\x08"
+#define AML_BYTE   "\x0a"
+#define AML_STRING "\x0d"
+#define AML_SCOPE  "\x10"
+#define AML_METHOD "\x14"
+#define AML_DEVICE "\x5b\x82"
+#define AML_ARG0   "\x68"
+#define AML_ARG1   "\x69"
+#define AML_NOTIFY "\x86"
+#define AML_EQUAL  "\x93"
+#define AML_IF     "\xa0"
+#define AML_RETURN "\xa4"
+
+// Appends AML from a format string, in which %c stands for any byte, including 0.
+__attribute__((format(printf, 2, 3))) static void aml_write(struct byte_writer *w,
+                                                            const char *format, ...)
+{
+    char code[64];
+    va_list arguments;
+    va_start(arguments, format);
+    byte_writer_bytes(w, code, (size_t)vsnprintf(code, sizeof(code), format, arguments));
+    va_end(arguments);
+}
+
+// Starts a package, and returns the position of its three-byte PkgLength (20.2.4) for aml_end().
+static size_t aml_begin(struct byte_writer *w, const char *opcode)
+{
+    byte_writer_bytes(w, opcode, strlen(opcode));
+    write_zeros(w, 3);
+    return w->length - 3;
+}
+
+static void aml_end(struct byte_writer *w, size_t start)
+{
+    if (w->failed)
+        return;
+    const size_t length = w->length - start;
+    w->data[start] = 2 << 6 | (length & 0xf);
+    bytes_put_u16(w->data + start + 1, (uint16_t)(length >> 4));
+}
+
+// Writes a processor device (8.4), whose methods pass its index to those of processors.asl.
+static void write_processor(struct byte_writer *w, uint8_t index)
+{
+    static const struct {
+        const char *name, *call;
+        uint8_t arguments;
+    } methods[] = {
+        {"_STA", AML_RETURN "CSTA", 0}, {"_MAT", AML_RETURN "CMAT", 0}, {"_EJ0", "CEJC", 1}};
+    const size_t device = aml_begin(w, AML_DEVICE);
+    aml_write(w, "C%03X" AML_NAME "_HID" AML_STRING "ACPI0007%c", index, 0);
+    aml_write(w, AML_NAME "_UID" AML_BYTE "%c", index);
+    for (unsigned i = 0; index && i < 3; i++) { // vCPU 0 is always present
+        const size_t method = aml_begin(w, AML_METHOD);
+        aml_write(w, "%s%c%s" AML_BYTE "%c", methods[i].name, methods[i].arguments, methods[i].call,
+                  index);
+        aml_end(w, method);
+    }
+    aml_end(w, device);
+}
+
+static uint64_t write_ssdt(struct area *area, unsigned max_cpus)
+{
+    struct byte_writer *w = &area->writer;
+    const size_t start = table_begin(area, "SSDT", 2);
+    byte_writer_bytes(w, processors_aml_code + HEADER_SIZE,
+                      sizeof(processors_aml_code) - HEADER_SIZE);
+    const size_t scope = aml_begin(w, AML_SCOPE);
+    aml_write(w, "\\_SB_");
+    for (unsigned i = 0; i < max_cpus; i++)
+        write_processor(w, (uint8_t)i);
+    const size_t method = aml_begin(w, AML_METHOD);
+    aml_write(w, "CNTF%c", 2);
+    for (unsigned i = 1; i < max_cpus; i++) {
+        const size_t branch = aml_begin(w, AML_IF);
+        aml_write(w, AML_EQUAL AML_ARG0 AML_BYTE "%c" AML_NOTIFY "C%03X" AML_ARG1, (int)i, i);
+        aml_end(w, branch);
+    }
+    aml_end(w, method);
+    aml_end(w, scope);
     return table_end(area, start);
 }
 
@@ -309,9 +400,12 @@ static int write_tables(struct area *area, const struct acpi_tables_config *conf
         return error_set(err, EINVAL, "cannot build ACPI tables for %u vCPUs (supported: 1 to %d)",
                          config->cpus, MACHINE_CPUS_LIMIT);
     uint64_t dsdt = write_dsdt(area, config);
-    const uint64_t tables[] = {write_fadt(area, dsdt, config->keyboard), write_madt(area, config),
-                               write_mcfg(area)};
-    *xsdt = write_xsdt(area, tables, sizeof(tables) / sizeof(tables[0]));
+    uint64_t tables[4] = {write_fadt(area, dsdt, config->keyboard), write_madt(area, config),
+                          write_mcfg(area)};
+    unsigned count = 3;
+    if (config->max_cpus)
+        tables[count++] = write_ssdt(area, config->max_cpus);
+    *xsdt = write_xsdt(area, tables, count);
     return 0;
 }
 

@@ -14,6 +14,8 @@ struct acpi_tables_config {
     const uint32_t *apic_ids; // one for each CPU, the boot CPU first
     bool firmware;            // for a machine with firmware
     bool keyboard;            // it has a PS/2 keyboard
+    // 0, or the limit for vCPU hotplug, which adds an SSDT. Each APIC ID must then equal its index.
+    unsigned max_cpus;
 };
 
 // Writes the tables to guest RAM at LAYOUT_ACPI_TABLES. *rsdp returns the gpa of the RSDP, which

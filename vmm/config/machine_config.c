@@ -11,12 +11,12 @@
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_mac.h"
 #include "vmm/config/machine_config_internal.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/layout.h"
 
 // The command line has 64 KiB below 1 MiB, including its terminating zero (vmm/layout.h). "_PORT"
 // is appended to the path of a vsock, which must still fit into a socket address.
 enum { APPEND_LIMIT = 65535, SOCKET_PATH_LIMIT = 96 };
-#define MEMORY_LIMIT (UINT64_C(1) << 46) // the physical address width that CPUs commonly have
 
 const uint32_t config_sector_sizes[] = {512, 4096, 0};
 const char *const config_disk_cache_names[] = {[BLOCK_CACHE_WRITEBACK] = "writeback",
@@ -319,7 +319,7 @@ int machine_config_check(const struct machine_config *config, struct error *err)
         return error_set(err, EINVAL, "invalid vCPU count %u: expected 1 to %d", config->cpus,
                          MACHINE_CPUS_LIMIT);
     char size[32];
-    if (config->memory < LAYOUT_RAM_MINIMUM || config->memory > MEMORY_LIMIT)
+    if (config->memory < LAYOUT_RAM_MINIMUM || config->memory > MACHINE_MEMORY_LIMIT)
         return error_set(
             err, EINVAL,
             "invalid memory size %s: must be between 16 MiB and 64 TiB (for example, 512M or 4G)",

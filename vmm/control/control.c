@@ -26,6 +26,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_lease.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_resize.h"
 
 enum { MEMORY_READ_LIMIT = 256 * 1024 };
 
@@ -123,6 +124,8 @@ static json_t *machine_summary(const struct control *control)
                             json_boolean(machine_has_booted(control->machine)));
         json_object_set_new(summary, "disk_identities", control_list_disk_identities(config));
     }
+    if (config->boot_size.cpus)
+        json_object_set_new(summary, "size", machine_size_status(control->machine));
     json_t *sizes = machine_disk_sizes(control->machine);
     uint64_t bytes = 0;
     for (size_t i = 0; i < json_array_size(sizes); i++)
@@ -386,6 +389,23 @@ static void cpu(void *opaque, struct control_request *request, json_t *params)
     control_cpu(((struct control *)opaque)->machine, request, params);
 }
 
+// {"cpus": N, "memory": BYTES} requests a new size. Without either, it only returns the status.
+static void control_resize(void *opaque, struct control_request *request, json_t *params)
+{
+    struct machine *machine = ((struct control *)opaque)->machine;
+    const json_t *cpus = json_object_get(params, "cpus"),
+                 *memory = json_object_get(params, "memory");
+    const json_int_t count = json_integer_value(cpus), bytes = json_integer_value(memory);
+    struct error err = {0};
+    if ((cpus && count < 1) || (memory && bytes < 1))
+        control_request_fail(request, "invalid-params",
+                             "\"cpus\" and \"memory\" must be positive integers");
+    else if ((cpus || memory) && machine_resize(machine, (uint64_t)count, (uint64_t)bytes, &err))
+        control_request_fail_error(request, &err);
+    else
+        control_request_reply(request, machine_size_status(machine));
+}
+
 static json_t *hex_string(const uint8_t *bytes, size_t length)
 {
     auto_free char *text = malloc(2 * length + 1);
@@ -449,6 +469,7 @@ static const struct control_method machine_methods[] = {
     {"kill", control_kill_machine},
     {"console.connect", control_connect_console},
     {"cpu", cpu},
+    {"resize", control_resize},
     {"memory.read", control_memory_read},
     {"lease.renew", lease_renew_machine},
     {"lease.lift", lease_lift_machine},
@@ -457,8 +478,9 @@ static const struct control_method machine_methods[] = {
     {NULL, NULL},
 };
 
-static const char *const machine_features[] = {
-    "events", "descriptors", "memory.read", "lease", "console", "keeps-deleted-disks", NULL};
+static const char *const machine_features[] = {"events", "descriptors", "memory.read",
+                                               "lease",  "console",     "keeps-deleted-disks",
+                                               "resize", NULL};
 
 // ---- events ----
 
@@ -492,6 +514,7 @@ void control_machine_event(struct control *control, enum machine_event event)
         [MACHINE_EVENT_POWER_BUTTON] = "power-button",
         [MACHINE_EVENT_CRASHED] = "crashed",
         [MACHINE_EVENT_GUEST_CRASHED] = "guest-crashed",
+        [MACHINE_EVENT_RESIZE] = "resize",
         [MACHINE_EVENT_STOPPED] = "stopped",
         [MACHINE_EVENT_LEASE_LOST] = "lease-lost",
         [MACHINE_EVENT_REINSTATED] = "reinstated",
@@ -519,6 +542,8 @@ void control_machine_event(struct control *control, enum machine_event event)
         data = lease_summary(control->machine);
     else if (event == MACHINE_EVENT_PAUSED && machine_space_reason(control->machine))
         data = json_pack("{s:s}", "reason", machine_space_reason(control->machine));
+    else if (event == MACHINE_EVENT_RESIZE)
+        data = machine_size_status(control->machine);
     else if (event == MACHINE_EVENT_CRASHED)
         data = json_pack("{s:s?}", "crash_report", machine_crash_report(control->machine));
     control_server_event(control->server, names[event], data);

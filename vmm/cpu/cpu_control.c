@@ -104,19 +104,20 @@ static int make_slicer(struct cpu_control *c, int run_queue_fd, struct error *er
     if (run_queue_fd >= 0)
         cpu_list_allowed(&cpus);
     else
-        for (unsigned i = 0; i < c->vcpus->count; i++)
+        for (unsigned i = 0; i < c->vcpus->limit; i++)
             sched_cpus_add(&cpus, i);
     int r = run_queue_open(&run_queue, run_queue_fd, &cpus, err);
     if (r < 0)
         return r;
-    for (unsigned i = 0; i < c->vcpus->count; i++)
+    for (unsigned i = 0; i < c->vcpus->limit; i++)
         list[i] = &c->vcpus->list[i];
-    r = slicer_create(&c->slicer, c->vcpus->count, list, &vcpu_slicer_ops, run_queue, &c->settings,
+    r = slicer_create(&c->slicer, c->vcpus->limit, list, &vcpu_slicer_ops, run_queue, &c->settings,
                       run_queue_fd < 0, err);
     if (r < 0) {
         run_queue_close(run_queue);
         return r;
     }
+    slicer_set_count(c->slicer, c->vcpus->count);
     stop_halt_polling(c->vcpus);
     vcpus_set_slicer(c->vcpus, c->slicer);
     return 0;
@@ -238,6 +239,19 @@ int cpu_control_started(struct cpu_control *c, struct error *err)
         return 0;
     vcpus_park(c->vcpus); // threads that are parked have stored their thread ID
     return cpu_control_apply(c, err);
+}
+
+int cpu_control_resized(struct cpu_control *c, const struct cpu_settings *settings,
+                        struct error *err)
+{
+    pthread_mutex_lock(&c->lock);
+    c->settings = *settings;
+    if (c->slicer) {
+        slicer_set_count(c->slicer, c->vcpus->count);
+        slicer_configure(c->slicer, &c->settings);
+    }
+    pthread_mutex_unlock(&c->lock);
+    return check_affinity(&c->settings, c->vcpus->count, err) ?: cpu_control_apply(c, err);
 }
 
 void cpu_control_init(struct cpu_control *c, struct vcpus *vcpus)

@@ -55,6 +55,9 @@ int cpu_control_set(struct cpu_control *control, const struct cpu_settings *sett
                     struct cpu_prepared *prepared, struct error *err);
 // Starts backends that work on threads. Call it after the vCPU threads have started.
 int cpu_control_started(struct cpu_control *control, struct error *err);
+// Applies the settings after the number of vCPUs has changed. The vCPUs must be parked.
+int cpu_control_resized(struct cpu_control *control, const struct cpu_settings *settings,
+                        struct error *err);
 
 // These throttle a machine for a migration. cpu_control_sample() records how much each vCPU has
 // written and how much CPU time it has used. cpu_control_writers_share() finds the vCPUs that have

@@ -203,7 +203,8 @@ static bool vcpu_stay_parked(struct vcpu *v, bool *finish)
     all->parked++;
     all->unfinished += v->unfinished;
     pthread_cond_broadcast(&all->changed);
-    while (atomic_load(&all->must_park) && !atomic_load(&all->ending) && !*finish) {
+    while ((atomic_load(&all->must_park) || v->index >= all->count) && !atomic_load(&all->ending) &&
+           !*finish) {
         pthread_cond_wait(&all->changed, &all->lock);
         *finish = v->unfinished && atomic_load(&all->must_park) && lease_holds(all->lease);
     }
@@ -411,7 +412,7 @@ void vcpus_request_park(struct vcpus *vcpus)
 static unsigned threads_started(const struct vcpus *vcpus)
 {
     unsigned started = 0;
-    for (unsigned i = 0; i < vcpus->count; i++)
+    for (unsigned i = 0; i < vcpus->limit; i++)
         started += vcpus->list[i].thread_started;
     return started;
 }
@@ -438,7 +439,7 @@ void vcpus_set_deadline(struct vcpus *vcpus, uint64_t deadline_ns)
 {
     pthread_mutex_lock(&vcpus->lock);
     vcpus->timers_deadline_ns = deadline_ns;
-    for (unsigned i = 0; i < vcpus->count; i++)
+    for (unsigned i = 0; i < vcpus->limit; i++)
         if (vcpus->list[i].has_lease_timer)
             arm_lease_timer(&vcpus->list[i], deadline_ns);
     pthread_mutex_unlock(&vcpus->lock);
@@ -506,15 +507,18 @@ static void vcpu_set_initial_msrs(const struct vcpu *v, const struct cpuid_table
         msr_write(v->fd, MSR_IA32_ARCH_CAPABILITIES, cpuid->arch_capabilities);
 }
 
+// KVM creates each vCPU only once, so a call after a failure continues where that one stopped.
 static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct cpuid_table *cpuid,
                        struct error *err)
 {
     v->all = all;
     v->index = index;
-    v->fd = ioctl(all->kvm->vm_fd, KVM_CREATE_VCPU, index);
+    if (v->fd < 0)
+        v->fd = ioctl(all->kvm->vm_fd, KVM_CREATE_VCPU, index);
     if (v->fd < 0)
         return error_set_errno(err, errno, "cannot create vCPU %u", index);
-    v->run = mmap(NULL, all->kvm->run_size, PROT_READ | PROT_WRITE, MAP_SHARED, v->fd, 0);
+    if (!v->run)
+        v->run = mmap(NULL, all->kvm->run_size, PROT_READ | PROT_WRITE, MAP_SHARED, v->fd, 0);
     if (v->run == MAP_FAILED) {
         v->run = NULL;
         return error_set_errno(err, errno, "cannot map vCPU %u", index);
@@ -532,6 +536,13 @@ static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct
         // A restore may set another value, which belongs to the CPU model and so outlasts a reset.
         vcpu_state_forget_msr(&v->reset_state, MSR_IA32_ARCH_CAPABILITIES);
     }
+    // The wall clock's address belongs to the whole VM. Restoring the value that a late vCPU found
+    // would make KVM write to that address, even after the guest has rebooted.
+    enum { WALL_CLOCK = 0x11, WALL_CLOCK_NEW = 0x4b564d00 };
+    if (r == 0 && index > 0) {
+        vcpu_state_forget_msr(&v->reset_state, WALL_CLOCK);
+        vcpu_state_forget_msr(&v->reset_state, WALL_CLOCK_NEW);
+    }
     return r;
 }
 
@@ -547,7 +558,7 @@ static void destroy_vcpu(struct vcpu *v)
     cleanup_close(&v->stats_fd);
 }
 
-int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
+int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count, unsigned limit,
                  struct cpuid_table *cpuid, struct bus *ports, struct bus *mmio,
                  const struct vcpus_listener *listener, struct error *err)
 {
@@ -558,10 +569,11 @@ int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
     atomic_init(&vcpus->must_park, true);
     pthread_mutex_init(&vcpus->lock, NULL);
     pthread_cond_init(&vcpus->changed, NULL);
-    vcpus->list = calloc(count, sizeof(vcpus->list[0]));
+    vcpus->list = calloc(limit, sizeof(vcpus->list[0]));
     if (!vcpus->list)
         return error_set_errno(err, ENOMEM, "cannot create vCPUs");
-    for (unsigned i = 0; i < count; i++)
+    vcpus->limit = limit;
+    for (unsigned i = 0; i < limit; i++)
         vcpus->list[i].fd = vcpus->list[i].schedstat_fd = vcpus->list[i].stats_fd = -1;
     for (unsigned i = 0; i < count; i++) {
         vcpus->count = i + 1;
@@ -595,6 +607,8 @@ int vcpus_start(struct vcpus *vcpus, struct error *err)
     int r = 0;
     for (unsigned i = 0; i < vcpus->count && r == 0; i++) {
         struct vcpu *v = &vcpus->list[i];
+        if (v->thread_started)
+            continue;
         r = pthread_create(&v->thread, &attributes, vcpu_main, v);
         if (r == 0)
             v->thread_started = true;
@@ -633,11 +647,11 @@ void vcpus_destroy(struct vcpus *vcpus)
     atomic_store(&vcpus->ending, true);
     pthread_cond_broadcast(&vcpus->changed);
     pthread_mutex_unlock(&vcpus->lock);
-    for (unsigned i = 0; i < vcpus->count; i++)
+    for (unsigned i = 0; i < vcpus->limit; i++)
         if (vcpus->list[i].thread_started)
             pthread_join(vcpus->list[i].thread, NULL);
     slicer_destroy(atomic_load(&vcpus->slicer));
-    for (unsigned i = 0; i < vcpus->count; i++)
+    for (unsigned i = 0; i < vcpus->limit; i++)
         destroy_vcpu(&vcpus->list[i]);
     free(vcpus->list);
     vcpus->list = NULL;
@@ -645,9 +659,9 @@ void vcpus_destroy(struct vcpus *vcpus)
     pthread_mutex_destroy(&vcpus->lock);
 }
 
-int vcpus_reset(struct vcpus *vcpus, struct error *err)
+static int vcpus_reset_range(struct vcpus *vcpus, unsigned first, unsigned end, struct error *err)
 {
-    for (unsigned i = 0; i < vcpus->count; i++) {
+    for (unsigned i = first; i < end; i++) {
         struct vcpu *v = &vcpus->list[i];
         // Reading the MP state makes KVM process a pending INIT or SIPI now. Otherwise it would
         // stay pending and start this vCPU in the new guest.
@@ -661,4 +675,37 @@ int vcpus_reset(struct vcpus *vcpus, struct error *err)
         v->failure = VCPU_OK;
     }
     return 0;
+}
+
+int vcpus_reset(struct vcpus *vcpus, struct error *err)
+{
+    return vcpus_reset_range(vcpus, 0, vcpus->count, err);
+}
+
+int vcpus_grow(struct vcpus *vcpus, unsigned count, struct cpuid_table *cpuid, struct error *err)
+{
+    const unsigned before = vcpus->count;
+    for (unsigned i = before; i < count; i++) {
+        // The guest may have sent INIT and SIPI to a vCPU while it was removed.
+        struct vcpu *v = &vcpus->list[i];
+        int r = v->reset_state.msrs ? vcpus_reset_range(vcpus, i, i + 1, err)
+                                    : create_vcpu(v, vcpus, i, cpuid, err);
+        if (r < 0)
+            return r;
+    }
+    vcpus->count = count;
+    int r = vcpus_start(vcpus, err);
+    vcpus_park(vcpus); // waits for the new threads
+    if (r < 0)
+        vcpus->count = before;
+    return r;
+}
+
+void vcpus_shrink(struct vcpus *vcpus, unsigned count)
+{
+    struct error why = {0};
+    // This disables their local APICs, which would otherwise keep accepting interrupts.
+    if (vcpus_reset_range(vcpus, count, vcpus->count, &why) < 0)
+        log_warning("%s", why.message);
+    vcpus->count = count;
 }

@@ -98,7 +98,10 @@ struct vcpus {
     struct lease *lease; // set between create and start
     struct vcpus_listener listener;
     struct vcpu *list;
-    unsigned count;
+    // Only the first `count` of the list's `limit` vCPUs can run. The others either don't exist yet
+    // or were removed, in which case they stay parked, because KVM can't destroy a vCPU.
+    _Atomic unsigned count;
+    unsigned limit;
     atomic_bool must_park;
     atomic_bool ending;   // threads exit instead of waiting
     pthread_mutex_t lock; // guards parked, unfinished, and the lease timers against each other
@@ -112,12 +115,16 @@ struct vcpus {
 };
 
 // Creates the vCPUs with their CPUID, saves their power-on state, and sets `must_park`.
-// Changes the APIC IDs in `cpuid`.
-int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count,
+// Changes the APIC IDs in `cpuid`. vcpus_grow() can add vCPUs up to a total of `limit`.
+int vcpus_create(struct vcpus *vcpus, const struct kvm *kvm, unsigned count, unsigned limit,
                  struct cpuid_table *cpuid, struct bus *ports, struct bus *mmio,
                  const struct vcpus_listener *listener, struct error *err);
 // Starts the threads, which then park.
 int vcpus_start(struct vcpus *vcpus, struct error *err);
+// These change the number of vCPUs, which must be parked and remain so. Added vCPUs wait for the
+// guest to start them. If growing fails, the number is unchanged.
+int vcpus_grow(struct vcpus *vcpus, unsigned count, struct cpuid_table *cpuid, struct error *err);
+void vcpus_shrink(struct vcpus *vcpus, unsigned count);
 // Asks all vCPUs to park, and returns immediately. Any thread may call it.
 void vcpus_request_park(struct vcpus *vcpus);
 // Asks all vCPUs to park, and waits until each is parked.

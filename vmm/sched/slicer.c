@@ -64,14 +64,14 @@ struct slicer {
     struct slicer_ops ops;
     struct run_queue *run_queue;
     struct sched_cpus allowed; // CPUs that this process may use
-    unsigned count;
-    bool dedicated; // there is a CPU for each vCPU
+    bool dedicated;            // there is a CPU for each vCPU
     // Serializes calls to the run queue, and guards what follows. It is taken before the run
     // queue's own lock.
     pthread_mutex_t lock;
     struct cpu_settings settings;
     uint64_t generation; // + 1, of the run queue that has our group
     uint32_t group;
+    unsigned count, joined; // vCPUs that are in use, and that were added to the group
     bool warned;
     struct slot slots[];
 };
@@ -112,20 +112,26 @@ static void slicer_join(struct slicer *s, struct sched_policy *p, uint64_t gener
     struct sched_cap_limits cap = cpu_cap_limits(s->settings.machine.cap);
     s->generation = generation + 1;
     s->group = run_queue_add_group(s->run_queue);
-    for (unsigned i = 0; i < s->count; i++) {
+    s->joined = 0;
+    if (s->group != SCHED_NONE)
+        sched_policy_set_group_cap(p, s->group, &cap, now);
+}
+
+static void slicer_join_vcpus(struct slicer *s, struct sched_policy *p)
+{
+    while (s->joined < s->count) {
+        const unsigned i = s->joined++;
         struct sched_params params;
         s->slots[i].lost = true;
         s->slots[i].id = SCHED_NONE;
         params_of(s, p, i, &params);
         if (s->group != SCHED_NONE)
-            s->slots[i].id = sched_policy_add(p, s->group, &params, now);
+            s->slots[i].id = sched_policy_add(p, s->group, &params, clock_monotonic_ns());
         if (s->slots[i].id == SCHED_NONE && !s->warned) {
             log_warning("the shared run queue is full; using the host scheduler for vCPU %u", i);
             s->warned = true;
         }
     }
-    if (s->group != SCHED_NONE)
-        sched_policy_set_group_cap(p, s->group, &cap, now);
 }
 
 static struct sched_policy *lock(struct slicer *s)
@@ -135,6 +141,7 @@ static struct sched_policy *lock(struct slicer *s)
     struct sched_policy *p = run_queue_lock(s->run_queue, &generation);
     if (s->generation != generation + 1)
         slicer_join(s, p, generation);
+    slicer_join_vcpus(s, p);
     return p;
 }
 
@@ -571,7 +578,7 @@ static void update_policy(struct slicer *s, struct sched_policy *p)
     struct sched_cap_limits cap = cpu_cap_limits(s->settings.machine.cap);
     if (s->group != SCHED_NONE)
         sched_policy_set_group_cap(p, s->group, &cap, now);
-    for (unsigned i = 0; i < s->count; i++) {
+    for (unsigned i = 0; i < s->joined; i++) {
         struct sched_params params;
         params_of(s, p, i, &params);
         if (s->slots[i].id != SCHED_NONE)
@@ -580,13 +587,20 @@ static void update_policy(struct slicer *s, struct sched_policy *p)
     run_queue_grant_all(s->run_queue, SCHED_NONE);
 }
 
+void slicer_set_count(struct slicer *s, unsigned count)
+{
+    pthread_mutex_lock(&s->lock);
+    s->count = count;
+    pthread_mutex_unlock(&s->lock);
+}
+
 void slicer_configure(struct slicer *s, const struct cpu_settings *settings)
 {
     struct sched_policy *p = lock(s);
     s->settings = *settings;
     update_policy(s, p);
     // Each thread changes its own affinity when it gets its next grant.
-    for (unsigned i = 0; i < s->count; i++)
+    for (unsigned i = 0; i < s->joined; i++)
         s->slots[i].placement = (struct sched_cpus){0};
     slicer_unlock(s);
 }
@@ -594,7 +608,7 @@ void slicer_configure(struct slicer *s, const struct cpu_settings *settings)
 void slicer_throttle(struct slicer *s, uint64_t vcpus, unsigned thousandths)
 {
     struct sched_policy *p = lock(s);
-    for (unsigned i = 0; i < s->count; i++)
+    for (unsigned i = 0; i < s->joined; i++)
         s->slots[i].throttle = vcpus >> i & 1 ? thousandths : 1000;
     update_policy(s, p);
     slicer_unlock(s);

@@ -46,6 +46,9 @@ int slicer_create(struct slicer **slicer, unsigned count, void *const *vcpus,
 // Call it after all vCPU threads have exited.
 void slicer_destroy(struct slicer *slicer);
 
+// Declares that only the first `count` vCPUs are in use, so that the others take up no space in the
+// run queue until they're needed.
+void slicer_set_count(struct slicer *slicer, unsigned count);
 void slicer_configure(struct slicer *slicer, const struct cpu_settings *settings);
 // Sets an additional cap for some vCPUs (a bit each), in thousandths of a CPU. 1000 removes it.
 void slicer_throttle(struct slicer *slicer, uint64_t vcpus, unsigned thousandths);

@@ -1,0 +1,47 @@
+#include "vmm/config/machine_size.h"
+
+#include <sys/param.h>
+
+#include "vmm/layout.h"
+
+enum { DEFAULT_MAX_CPUS = 16 };
+#define DEFAULT_GROWTH (UINT64_C(64) << 30)
+
+unsigned machine_size_max_cpus(const struct machine_config *config)
+{
+    const unsigned standard = config->resizable ? DEFAULT_MAX_CPUS : 0;
+    return MAX(config->cpus, config->max_cpus ?: standard);
+}
+
+void machine_size_choose(struct machine_config *config, unsigned vcpu_limit, uint64_t growth_limit)
+{
+    config->boot_size = (struct boot_size){0};
+    if (!config->resizable && !config->max_cpus && !config->max_memory)
+        return;
+    uint64_t growth = config->resizable ? DEFAULT_GROWTH : 0;
+    if (config->max_memory)
+        growth = MAX(config->max_memory, config->memory) - config->memory;
+    if (config->tuning.prealloc) // also set with huge pages
+        growth = 0;
+    growth = MIN(growth, MIN(growth_limit, MACHINE_MEMORY_LIMIT - config->memory));
+    config->boot_size = (struct boot_size){
+        .cpus = config->cpus,
+        .max_cpus = MAX(config->cpus, MIN(machine_size_max_cpus(config), vcpu_limit)),
+        .memory = config->memory,
+        .max_memory = config->memory + growth - growth % MEMORY_BLOCK_SIZE};
+}
+
+int machine_size_check(const struct machine_config *config, struct error *err)
+{
+    const struct boot_size boot = machine_config_boot_size(config);
+    if (MAX(boot.cpus, config->cpus) > boot.max_cpus)
+        return error_set(err, EINVAL, "the machine has more vCPUs than its maximum of %u",
+                         boot.max_cpus);
+    if (boot.memory < LAYOUT_RAM_MINIMUM || boot.memory > config->memory ||
+        config->memory > boot.max_memory || boot.max_memory > MACHINE_MEMORY_LIMIT ||
+        (config->memory - boot.memory) % MEMORY_BLOCK_SIZE ||
+        (boot.max_memory - boot.memory) % MEMORY_BLOCK_SIZE)
+        return error_set(err, EINVAL,
+                         "the machine's memory size doesn't match its boot size and maximum");
+    return 0;
+}

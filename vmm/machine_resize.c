@@ -1,0 +1,164 @@
+#include "vmm/machine_resize.h"
+
+#include <inttypes.h>
+#include <sys/param.h>
+
+#include "devices/cpu_hotplug.h"
+#include "vmm/config/machine_size.h"
+#include "vmm/layout.h"
+#include "vmm/machine_clock.h"
+#include "vmm/machine_hotplug.h"
+#include "vmm/machine_internal.h"
+#include "vmm/machine_migration.h"
+
+// ---- vCPUs ----
+
+static void machine_resize_on_ejected(void *opaque)
+{
+    uv_async_send(((struct machine *)opaque)->wake_up);
+}
+
+int machine_resize_create_device(struct machine *m, struct error *err)
+{
+    if (!m->config.boot_size.cpus)
+        return 0;
+    const struct cpu_hotplug_config config = {.port = LAYOUT_PORT_CPU_HOTPLUG,
+                                              .cpus = m->config.cpus,
+                                              .pm = m->acpi_pm,
+                                              .ejected = machine_resize_on_ejected,
+                                              .opaque = m};
+    int r = cpu_hotplug_create(&m->cpu_hotplug, &m->ports, &config, err);
+    if (!r)
+        machine_devices_append(m, m->cpu_hotplug);
+    return r;
+}
+
+static struct cpu_hotplug_counts machine_resize_cpu_counts(const struct machine *m)
+{
+    if (m->cpu_hotplug)
+        return cpu_hotplug_get(m->cpu_hotplug);
+    return (struct cpu_hotplug_counts){m->vcpus.count, m->vcpus.count};
+}
+
+// Returns whether it's up to the caller to unpark the vCPUs.
+static bool machine_resize_park(struct machine *m)
+{
+    const bool were_running = !atomic_load(&m->vcpus.must_park);
+    vcpus_park(&m->vcpus);
+    return were_running;
+}
+
+// Keeps only the first `count` vCPUs. All of them must be parked.
+static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
+{
+    struct error why = {0};
+    vcpus_shrink(&m->vcpus, count);
+    // A configuration with settings for a missing vCPU would be invalid on the next host.
+    for (unsigned i = count; i < CPU_SETTINGS_VCPUS; i++)
+        m->config.cpu_time.vcpu[i] = (struct cpu_setting){0};
+    if (cpu_control_resized(&m->cpu, &m->config.cpu_time, &why))
+        log_warning("cannot update the CPU settings after removing vCPUs: %s", why.message);
+    m->config.cpus = count;
+    m->size_changed = true;
+}
+
+// Grows to `count` vCPUs, or changes nothing. All of them must be parked.
+static int machine_resize_add_vcpus(struct machine *m, unsigned count, struct error *err)
+{
+    const unsigned before = m->vcpus.count;
+    int r = vcpus_grow(&m->vcpus, count, m->cpuid, err)
+                ?: machine_clock_synchronize(&m->vcpus, before, err);
+    if (!r)
+        r = cpu_control_resized(&m->cpu, &m->config.cpu_time, err);
+    if (r) {
+        machine_resize_remove_vcpus(m, before);
+        return r;
+    }
+    machine_lease_trace_vcpus(m, before);
+    m->config.cpus = count;
+    m->size_changed = true;
+    return 0;
+}
+
+static int machine_resize_request_cpus(struct machine *m, unsigned count, struct error *err)
+{
+    const bool unparks = machine_resize_park(m);
+    const unsigned present = MAX(count, cpu_hotplug_get(m->cpu_hotplug).present);
+    int r = count > m->vcpus.count ? machine_resize_add_vcpus(m, count, err) : 0;
+    if (!r)
+        cpu_hotplug_set(m->cpu_hotplug, (struct cpu_hotplug_counts){present, count});
+    if (unparks)
+        machine_unpark_vcpus(m);
+    return r;
+}
+
+// A migration or snapshot has already recorded the number of vCPUs, so an ejected vCPU is kept
+// until it finishes. The device's state tells the destination to remove that vCPU too.
+static void machine_resize_serve_ejects(struct machine *m)
+{
+    if (machine_is_held(m) || machine_resize_cpu_counts(m).present == m->vcpus.count)
+        return;
+    const bool unparks = machine_resize_park(m);
+    machine_resize_remove_vcpus(m, machine_resize_cpu_counts(m).present);
+    if (unparks)
+        machine_unpark_vcpus(m);
+}
+
+void machine_resize_reset(struct machine *m)
+{
+    const unsigned requested = machine_resize_cpu_counts(m).requested;
+    if (requested == m->vcpus.count)
+        return;
+    if (!machine_is_held(m))
+        machine_resize_remove_vcpus(m, requested);
+    // Firmware counts the vCPUs that respond, so any that had to be kept are present again.
+    cpu_hotplug_set(m->cpu_hotplug, (struct cpu_hotplug_counts){m->vcpus.count, requested});
+    uv_async_send(m->wake_up);
+}
+
+// ---- the whole machine ----
+
+void machine_resize_serve(struct machine *m)
+{
+    if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
+        return;
+    machine_resize_serve_ejects(m);
+    if (atomic_exchange(&m->size_changed, false))
+        machine_emit(m, MACHINE_EVENT_RESIZE);
+}
+
+int machine_resize(struct machine *m, uint64_t cpus, uint64_t memory, struct error *err)
+{
+    const struct boot_size boot = m->config.boot_size;
+    if (!boot.cpus)
+        return error_set(err, ENOTSUP,
+                         "the machine has a fixed size. Start it with --max-cpus or --max-memory");
+    if (cpus > boot.max_cpus)
+        return error_set(err, EINVAL, "invalid vCPU count %" PRIu64 ": expected 1 to %u", cpus,
+                         boot.max_cpus);
+    if (memory && memory != m->config.memory)
+        return error_set(err, EINVAL, "the machine's memory size is fixed");
+    int r = machine_devices_may_change(m, err);
+    if (!r && cpus)
+        r = machine_resize_request_cpus(m, (unsigned)cpus, err);
+    machine_resize_serve(m);
+    return r;
+}
+
+static json_t *machine_size_to_json(uint64_t boot, uint64_t max, uint64_t requested,
+                                    uint64_t actual)
+{
+    return json_pack("{s:I, s:I, s:I, s:I}", "boot", (json_int_t)boot, "max", (json_int_t)max,
+                     "requested", (json_int_t)requested, "actual", (json_int_t)actual);
+}
+
+json_t *machine_size_status(struct machine *m)
+{
+    const struct boot_size boot = machine_config_boot_size(&m->config);
+    json_t *cpus = machine_size_to_json(boot.cpus, boot.max_cpus,
+                                        machine_resize_cpu_counts(m).requested, m->vcpus.count);
+    json_t *memory =
+        machine_size_to_json(boot.memory, boot.max_memory, m->config.memory, m->config.memory);
+    json_object_set_new(memory, "driver", json_false());
+    return json_pack("{s:o, s:o}", "cpus", cpus, "memory", memory);
+}
