@@ -10,10 +10,10 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/file_symbol.h"
 #include "base/files/file_range.h"
 #include "base/process/run_program.h"
 #include "base/text/printable.h"
-#include "host/images/file_symbol.h"
 #include "host/machines/host_path.h"
 #include "host/machines/machine_options.h"
 #include "host/machines/machine_spawn.h"

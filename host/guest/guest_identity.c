@@ -2,11 +2,11 @@
 
 #include <sys/param.h>
 
+#include "base/file_symbol.h"
 #include "base/text/hex.h"
 #include "devices/net/net_mac.h"
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
-#include "host/images/file_symbol.h"
 #include "host/images/seed.h"
 
 FILE_SYMBOL("ferry_guest_identity", "programs/ferry-guest/identity.sh");

@@ -8,7 +8,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
-#include "host/images/file_symbol.h"
+#include "base/file_symbol.h"
 #include "host/images/seed.h"
 #include "host/images/store_internal.h"
 #include "host/images/work_files.h"

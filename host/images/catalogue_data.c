@@ -1,7 +1,7 @@
 #include <string.h>
 
+#include "base/file_symbol.h"
 #include "host/images/catalogue.h"
-#include "host/images/file_symbol.h"
 
 FILE_SYMBOL("ferry_image_catalogue", "host/images/catalogue.json");
 extern const char ferry_image_catalogue[];

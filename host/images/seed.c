@@ -9,12 +9,12 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/file_symbol.h"
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/text/base64.h"
 #include "base/text/hex.h"
 #include "devices/net/net_mac.h"
-#include "host/images/file_symbol.h"
 #include "host/images/iso9660.h"
 
 FILE_SYMBOL("seed_login_script", "programs/ferry-guest/prepare_login.sh");

@@ -1,4 +1,4 @@
-#include "host/images/file_symbol.h"
+#include "base/file_symbol.h"
 #include "host/images/seed.h"
 
 FILE_SYMBOL("ferry_guest_program", "guest/ferry-guest");

@@ -50,10 +50,12 @@ int machine_options_add_devices(struct machine_config *config, const struct mach
                       .letter = 'm'),                                                              \
         MEMBER_CALL_OPTION(                                                                        \
             "max-cpus", "N", machine_option_set_max_cpus, type, config,                            \
-            "Limit for adding vCPUs while the machine runs (default: 16 for images)"),             \
+            "Limit for adding vCPUs while the machine runs (default: 16 for images)",              \
+            .excludes = "fixed-size"),                                                             \
         MEMORY_OPTION("max-memory", "SIZE", type, config.max_memory,                               \
                       "Limit for adding memory while the machine runs (default: 64G more than "    \
-                      "--memory for images)"),                                                     \
+                      "--memory for images)",                                                      \
+                      .excludes = "fixed-size"),                                                   \
         MEMBER_CALL_OPTION("cpu", "MODEL", machine_option_set_cpu, type, config,                   \
                            "CPU model: host, common, x86-64-v2 to -v4, or the output of `ferry "   \
                            "cpu-model`. Append ,+FEATURE or ,-FEATURE to customize it (default: "  \

@@ -116,13 +116,14 @@ static int next_start_apply(struct machine_config *next, const struct machine_co
                             const struct machine_config *saved, struct error *err)
 {
     int r = machine_config_copy(next, arrived, err);
+    next->boot_size = (struct boot_size){0};
     if (r || !saved)
         return r;
     config_members changed = machine_config_differences(running, saved);
     // A change of the firmware doesn't migrate, so the kernel must keep its command line.
     if (changed & CONFIG_FIRMWARE)
         changed &= ~(config_members)CONFIG_APPEND;
-    r = machine_config_take(next, saved, changed & ~HOST_MEMBERS, err);
+    r = machine_config_take(next, saved, changed & ~(HOST_MEMBERS | CONFIG_BOOT_SIZE), err);
     if (!r)
         r = next_start_merge_nics(next, arrived, running, saved, err);
     if (r)
@@ -156,6 +157,7 @@ void next_start_forget_details(struct machine_config *config)
 {
     machine_slots_sort_disks(config); // a running machine lists hot-plugged disks last
     machine_slots_forget(config);
+    config->boot_size = (struct boot_size){0};
     for (unsigned i = 0; i < config->disk_count; i++)
         config->disks[i].size = 0;
 }

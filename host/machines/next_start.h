@@ -23,6 +23,7 @@ config_members next_start_differences(const struct machine_config *a,
 // Lists the members that the merge changes, such as "cpus, memory", for a message.
 void next_start_list_changes(const struct machine_config *running,
                              const struct machine_config *saved, char *list, size_t size);
-// Prepares a configuration for a comparison. Removes the slots, which a saved configuration may not
-// have, and the disks' sizes, which only matter until the image has been created or grown.
+// Prepares a configuration for a comparison. Removes the slots and the boot size, which a saved
+// configuration may not have, and the disks' sizes, which only matter until the image has been
+// created or grown.
 void next_start_forget_details(struct machine_config *config);

@@ -5,6 +5,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/stat.h>
 #include <unistd.h>
 
@@ -15,6 +16,7 @@
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 #include "host/machines/saved_machine.h"
+#include "vmm/config/machine_size.h"
 
 int running_machine_ask(struct control_client *machine, struct machine_offer *offer,
                         struct error *err)
@@ -212,17 +214,35 @@ static int running_machine_add_nics(struct machine_config *config,
 
 // ---- the configuration ----
 
-// Takes the settings from `record`, with two exceptions that the process reports. One is the boot
-// order, which changes when a disk is removed. The other applies if `is_saved`: the guest's
-// hardware settings, which may have been changed in the saved configuration for the next start.
+// Only the process knows a resizable machine's size, because a guest releases vCPUs and memory at
+// its own pace. Its claim is accepted within the limits that the user set.
+static bool running_machine_admits_size(const struct machine_config *record,
+                                        const struct guest_hardware *seen)
+{
+    struct machine_config started = *record; // shares its strings
+    machine_size_choose(&started, MACHINE_CPUS_LIMIT, UINT64_MAX);
+    const struct boot_size limits = started.boot_size, *claimed = &seen->boot_size;
+    const struct boot_size *arrived = &record->boot_size; // with a migration or saved memory
+    return MAX(seen->cpus, claimed->max_cpus) <= MAX(limits.max_cpus, arrived->max_cpus) &&
+           MAX(seen->memory, claimed->max_memory) <= MAX(limits.max_memory, arrived->max_memory);
+}
+
+// Takes the settings from `record`, with three exceptions that the process reports: the size, and
+// the boot order, which changes when a disk is removed. The third applies if `is_saved`: the
+// guest's hardware settings, which may have been changed in the saved configuration for the next
+// start.
 static int running_machine_add_settings(struct machine_config *config,
                                         const struct machine_config *record, bool is_saved,
                                         const struct guest_hardware *hardware, struct error *err)
 {
+    config_members live = CONFIG_BOOT;
+    if (running_machine_admits_size(record, hardware))
+        live |= CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE;
     int r = machine_config_take(config, record, CONFIG_ALL & ~CONFIG_DEVICES, err);
+    for (unsigned i = hardware->cpus; live & CONFIG_CPUS && i < CPU_SETTINGS_VCPUS; i++)
+        config->cpu_time.vcpu[i] = (struct cpu_setting){0}; // the vCPU was removed
     return r ? r
-             : guest_hardware_apply(hardware, is_saved ? CONFIG_GUEST_SETTINGS : CONFIG_BOOT,
-                                    config, err);
+             : guest_hardware_apply(hardware, is_saved ? CONFIG_GUEST_SETTINGS : live, config, err);
 }
 
 int running_machine_describe(struct control_client *machine, const char *runtime_dir,

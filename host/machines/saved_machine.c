@@ -218,7 +218,8 @@ static int saved_machine_print(const char *runtime_dir, const struct machine_con
         r = inventory_detach_others(root, config, err);
     if (r)
         return r;
-    struct machine_config placed = *config; // shares its strings
+    struct machine_config placed = *config;   // shares its strings
+    placed.boot_size = (struct boot_size){0}; // every cold start chooses its own
     machine_slots_assign(&placed);
     json_auto_t *object = machine_config_to_json(&placed);
     relocation_note_root(object, root);

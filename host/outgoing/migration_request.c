@@ -392,6 +392,25 @@ static bool request_is_outdated(const struct migration_request *q)
            (*q->saved.name && machine_config_differences(&now.saved, &q->saved));
 }
 
+// 0.4.0 exits at the first unknown key, before it reports its version or a plan.
+bool migration_request_explain_refusal(const struct migration_request *q, const struct error *err)
+{
+    static const char *const keys[] = {"resizable", "max_cpus", "max_memory", "boot_size", NULL};
+    char message[80];
+    for (const char *const *key = keys; *key; key++) {
+        snprintf(message, sizeof(message), "'%s' is not a key that is known here", *key);
+        if (!strstr(err->message, message))
+            continue;
+        request_report(
+            q->obstacles,
+            "the machine is resizable, which ferry 0.4.0 on the destination doesn't support. "
+            "Upgrade the destination, or run `ferry set %s --fixed-size` and restart the machine",
+            q->name);
+        return true;
+    }
+    return false;
+}
+
 static void request_check_answer(const struct migration_request *q, const json_t *answer)
 {
     if (json_field_number(answer, "version") < 1)
@@ -460,7 +479,8 @@ json_t *migration_request_plan(const struct migration_request *q,
     json_array_extend(obstacles, json_object_get(theirs, "obstacles"));
     const uint64_t bytes =
         request_check_space(q, theirs, snapshots, obstacles) + json_field_number(theirs, "bytes");
-    request_check_answer(q, target->answer);
+    if (target->answer)
+        request_check_answer(q, target->answer);
     json_t *plan = json_from_fields((struct json_field[]){
         {"name", json_string(q->name)},
         {"target", json_string(target->host)},

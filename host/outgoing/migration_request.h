@@ -35,6 +35,9 @@ int migration_request_describe(struct migration_request *request, struct error *
 void migration_request_note_remains(const struct migration_request *request);
 // Sets all members. An obstacle is no error. Returns 0 or -errno with a message.
 int migration_request_build(struct migration_request *request, struct error *err);
+// If `err` shows that the target is too old to read the request, adds an obstacle and returns true.
+// The plan then needs no answer from the target.
+bool migration_request_explain_refusal(const struct migration_request *q, const struct error *err);
 
 struct migration_answer {
     const char *host;

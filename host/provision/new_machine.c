@@ -252,6 +252,7 @@ static int new_machine_prepare_image(struct new_machine *machine, struct machine
     machine->from_export = json_object_get(machine->imported, "export") != NULL;
     // Memory that the guest doesn't use returns to the host.
     config->balloon |= !machine->from_export && !config->tuning.prealloc;
+    config->resizable |= !machine->imported && !machine->options.fixed_size;
     const bool allows_program = machine->options.agent != AGENT_OFF;
     r = machine->imported ? imported_machine_describe(machine, config, err) : 0;
     config->guest_program = allows_program && (config->guest_program || !machine->from_export);

@@ -31,6 +31,7 @@ struct new_machine_options {
     enum block_cache disk_cache; // of the disks that are made from the image
     int agent;                   // enum agent_choice
     bool no_screen;              // add no screen, even for an ISO image
+    bool fixed_size;             // don't make an image-based machine resizable
     struct login_options login;
 };
 
@@ -50,6 +51,11 @@ struct new_machine_options {
         "publish", "[ADDRESS:]PORT[:GUESTPORT][/udp]", new_machine_option_publish, type, options,  \
         "Forward a host port to the guest over --net user or a named network (repeatable)",        \
         .letter = 'p'),                                                                            \
+        FLAG_OPTION("resizable", type, config.resizable,                                           \
+                    "Let `ferry set` grow the running machine to 16 vCPUs and by 64G (default "    \
+                    "for images)"),                                                                \
+        FLAG_OPTION("fixed-size", type, options.fixed_size,                                        \
+                    "Disable live resizing, even for an image", .excludes = "resizable"),          \
         FLAG_OPTION(                                                                               \
             "screen", type, config.screen,                                                         \
             "Add a display, keyboard and pointer for `ferry screen`, `screenshot` and `type`"),    \

@@ -112,7 +112,9 @@ static int clone_build_config(struct clone *c, struct error *err)
         if (machine_config_find_disk(config, next->boot[i]))
             config->boot[config->boot_count++] = next->boot[i];
     return r ? r
-             : machine_config_take(config, next, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_APPEND, err);
+             : machine_config_take(config, next,
+                                   CONFIG_CPUS | CONFIG_MEMORY | CONFIG_MAXIMUMS | CONFIG_APPEND,
+                                   err);
 }
 
 // Copies the kernel or initrd, if a migration has put it into the original machine's directory.

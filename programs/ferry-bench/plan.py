@@ -154,6 +154,10 @@ def combine(request, values):
     # Memory that the template has never touched would cause page faults, too.
     if not {"prealloc", "balloon"} & dict(options).keys():
         options.append(("prealloc", "on"))
+    # Spare CPU slots would change the guest's per-CPU data and the mapping of its disk queues.
+    resizing = [option for option in options if option[0] in ("resizable", "max-cpus", "max-memory")]
+    if "fixed-size" not in dict(options) and not option_words(request, resizing):
+        options.append(("fixed-size", "on"))
     return {"parameters": values, "image": fill(request["arguments"][0]),
             "machine_options": option_words(request, [o for o in options if o[0] not in (*COMMAND_OPTIONS, "in")]),
             "environment": option_words(request, [o for o in options if o[0] in ("env", "workdir", "user")]),

@@ -13,6 +13,7 @@
 #include "base/files/directory_names.h"
 #include "base/guest_link/guest_stream.h"
 #include "base/retry.h"
+#include "programs/ferry-guest/hotplug.h"
 #include "programs/ferry-guest/login_session.h"
 #include "programs/ferry-guest/requests.h"
 
@@ -26,6 +27,7 @@ struct session {
 
 struct server {
     int port;
+    int device_events; // from hotplug_watch(), or -1
     bool owns_kernel;
     struct session *sessions[SESSIONS_LIMIT];
     unsigned count;
@@ -168,7 +170,7 @@ static void server_write_port(struct server *s)
 
 static void server_wait(const struct server *s)
 {
-    struct pollfd fds[1 + SESSIONS_LIMIT];
+    struct pollfd fds[2 + SESSIONS_LIMIT];
     uint64_t end = UINT64_MAX, now = clock_monotonic_ns();
     fds[0] = (struct pollfd){.fd = s->port,
                              .events = guest_port_queued(&s->output) ? POLLIN | POLLOUT : POLLIN};
@@ -179,7 +181,10 @@ static void server_wait(const struct server *s)
     int timeout_ms = -1;
     if (end != UINT64_MAX)
         timeout_ms = end > now ? clock_poll_ms(end - now) : 0;
-    poll(fds, 1 + s->count, timeout_ms);
+    struct pollfd *devices = &fds[1 + s->count];
+    *devices = (struct pollfd){.fd = s->device_events, .events = POLLIN};
+    if (poll(fds, 2 + s->count, timeout_ms) > 0 && devices->revents)
+        hotplug_serve(s->device_events);
 }
 
 // Not every guest has the udev rule for /dev/virtio-ports.
@@ -231,6 +236,7 @@ int main(int argc, char **argv)
     umask(022);
     signal(SIGCHLD, SIG_IGN);
     request_protect_from_oom_killer(true);
+    server.device_events = server.owns_kernel ? hotplug_watch() : -1;
     server_send(&server, GUEST_FRAME_READY, 0);
     while (server_read_port(&server) && !server.output.bytes.failed) {
         server_serve_sessions(&server);

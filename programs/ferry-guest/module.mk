@@ -19,8 +19,10 @@ $(B)/obj/host/images/seed_program.o: ALL_CFLAGS += -Wa,-I$(BUILD_ROOT)
 $(B)/obj/host/guest/guest_identity.o: programs/ferry-guest/identity.sh
 $(B)/obj/programs/ferry/guest/login_check.o: programs/ferry-guest/ssh_status.sh
 $(B)/obj/programs/ferry/guest/guest_boot.o: programs/ferry-guest/boot_result.sh programs/ferry-guest/mount_shares.sh
+ONLINE_SCRIPT_OBJS := $(B)/obj/programs/ferry/set_size.o $(filter %/hotplug.o,$(GUEST_PROGRAM_OBJS))
+$(ONLINE_SCRIPT_OBJS): programs/ferry-guest/online.sh
 # ccache's depend mode doesn't notice the files that the assembler includes.
 $(addprefix $(B)/obj/,host/images/seed_program.o host/guest/guest_identity.o programs/ferry/guest/guest_boot.o \
-	programs/ferry/guest/login_check.o): private export CCACHE_DISABLE = 1
+	programs/ferry/guest/login_check.o) $(ONLINE_SCRIPT_OBJS): private export CCACHE_DISABLE = 1
 
 -include $(GUEST_PROGRAM_OBJS:.o=.d)

@@ -200,6 +200,8 @@ static json_t *info_list_pending(const json_t *devices, const struct machine_con
             continue;
         if (member == CONFIG_MEMORY)
             units_format_size(next->memory, text, sizeof(text));
+        else if (member == CONFIG_MAX_MEMORY && next->max_memory)
+            units_format_size(next->max_memory, text, sizeof(text));
         else if (member == CONFIG_SHARES)
             info_format_shares(next, text);
         else
@@ -226,6 +228,23 @@ static void info_print_line(const char *label, const char *value)
     json_auto_t *text = json_string(value);
     if (*value)
         printf("%-10s %s\n", label, output_text(text));
+}
+
+// `size` is the status of a resizable machine, or NULL.
+static void info_print_size(const json_t *size)
+{
+    const json_t *cpus = json_object_get(size, "cpus"), *memory = json_object_get(size, "memory");
+    static const char *const lines[][2] = {
+        {"Maximum:", "max"}, {"Requested:", "requested"}, {"Actual:", "actual"}};
+    const bool is_resizing =
+        json_field_number(cpus, "requested") != json_field_number(cpus, "actual") ||
+        json_field_number(memory, "requested") != json_field_number(memory, "actual");
+    char text[NUMBER_SIZE];
+    for (unsigned i = 0; size && i < (is_resizing ? 3 : 1); i++) {
+        const unsigned count = (unsigned)json_field_number(cpus, lines[i][1]);
+        printf("%-10s %u CPU%s, %s\n", lines[i][0], count, count == 1 ? "" : "s",
+               units_format_size(json_field_number(memory, lines[i][1]), text, sizeof(text)));
+    }
 }
 
 static void info_print(const json_t *machine, const struct machine_config *now)
@@ -257,6 +276,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     if (target && target < now->memory)
         printf("%-10s guest limited to %s\n",
                "Balloon:", units_format_size(target, text, sizeof(text)));
+    info_print_size(json_object_get(machine, "size"));
     info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');
     struct table *table = table_create(columns, true);

@@ -75,7 +75,7 @@ static int inspect_running(const struct common_options *common, struct control_c
         fprintf(stderr, "note: %s\n", unknown.disk.message);
     if (unknown.nic.code)
         fprintf(stderr, "note: %s\n", unknown.nic.message);
-    json_auto_t *config_json = machine_config_to_json(&config);
+    json_auto_t *config_json = machine_config_part_to_json(&config, CONFIG_ALL & ~CONFIG_BOOT_SIZE);
     if (!config_json)
         return error_set(err, ENOMEM, "out of memory");
     output_json(config_json);

@@ -394,7 +394,7 @@ static int migrate_log_in(const struct migrate_options *o, const char *name,
     int r = migration_request_build(&request, err);
     if (!r)
         r = ssh_target_open(target, &login, request.details, err);
-    if (r)
+    if (r && !migration_request_explain_refusal(&request, err))
         return r;
     if (o->dry_run && migrate_command_stays(o->command, client, target->answer))
         json_array_append_new(request.notes, json_string(COMMAND_STAYS_TEXT));

@@ -188,7 +188,8 @@ static const struct option_group run_groups[] = {
     {"Devices", "disk net screen no-screen balloon vsock agent"},
     {"Boot options", "kernel initrd append firmware firmware-vars boot"},
     {"Restarts and crashes", "restart on-reboot on-panic on-triple-fault"},
-    {"CPUs and memory", "cpu cpu-weight cpu-cap cpu-slice cpu-affinity cpu-backend cpu-group "
+    {"CPUs and memory", "resizable fixed-size max-cpus max-memory cpu cpu-weight cpu-cap cpu-slice "
+                        "cpu-affinity cpu-backend cpu-group "
                         "io-affinity numa-node prealloc hugepages ram-margin"},
     {0},
 };

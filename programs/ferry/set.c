@@ -24,6 +24,7 @@
 #include "programs/ferry/commands.h"
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/report/set_report.h"
+#include "programs/ferry/set_size.h"
 #include "programs/ferry/start.h"
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
@@ -55,6 +56,7 @@ struct change {
     unsigned new_disks;        // one bit for each of `added` whose image was created
     uint64_t old_sizes[MACHINE_DISKS_LIMIT]; // for disks that will grow; else 0
     int janitors[SET_REMOVALS_LIMIT];        // each saves one removal if this process is killed
+    struct live_resize resize;
     json_t *report;
     const char *name;
 };
@@ -94,9 +96,8 @@ static const struct option_spec options[] = {
                 "Remove a disk or NIC by ID (see `ferry info`), a shared folder by path, or a "
                 "setting such as vsock or balloon. Disk files are kept (repeatable)"),
     TIMEOUT_OPTION("timeout", "TIME", struct set_options, timeout_ns,
-                   "How long to wait for the guest to release a device; at most 60s in a cluster "
-                   "(default: 30s)",
-                   .needs = "remove"),
+                   "How long to wait for the guest to resize or to release a device; at most 60s "
+                   "in a cluster (default: 30s)"),
     CALL_OPTION("restart", "no|on-failure[:N]|always|unless-stopped|on-boot", cli_set_restart,
                 "Restart policy; 'no' takes effect immediately, others at the next start. Clusters "
                 "support no, always and on-failure, and apply them immediately",
@@ -220,27 +221,6 @@ static enum set_effect set_effect_of(const struct change *change, const char *id
     if (!change->client || (id && !set_is_plugged(change, id)))
         return SET_AT_NEXT_START;
     return change->is_unnamed || (id && !set_is_known(change, id)) ? SET_NOW_UNSAVED : SET_NOW;
-}
-
-// A balloon can take memory from the guest, but not give it more than it had at its start.
-static int set_change_memory(struct change *change, struct error *err)
-{
-    const struct guest_hardware *live = &change->live.hardware;
-    const uint64_t wanted = change->set->added.memory;
-    const uint64_t possible = wanted < live->memory ? wanted : live->memory;
-    json_auto_t *balloon = NULL;
-    int r = 0;
-    if (live->balloon)
-        r = control_client_call(change->client, "balloon",
-                                json_pack("{s:I}", "size", (json_int_t)possible), NULL, 0,
-                                ACCESS_TIMEOUT_MS, &balloon, err);
-    const bool now = possible == wanted && json_is_true(json_object_get(balloon, "driver"));
-    if (!r && !now && change->is_unnamed)
-        return error_set(err, ENOTSUP, "the guest has no balloon driver");
-    if (!r)
-        set_report_memory(change->report, now ? set_effect_of(change, NULL) : SET_AT_NEXT_START,
-                          wanted);
-    return r;
 }
 
 // A disk or network of a configuration.
@@ -468,10 +448,17 @@ static int set_resize(struct change *change, const struct device_edit *edit, str
 static int set_apply(struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
-    int r = set_options_have(o, "memory") ? set_change_memory(change, err) : 0;
-    if (r)
-        error_prefix(err, "cannot change the memory of '%s'%s", change->name,
+    struct error size_error = {0}; // doesn't prevent the other changes
+    json_auto_t *outcome = NULL;
+    int r = 0, resized = change->client ? set_size_apply(o, change->name, change->client,
+                                                         &change->resize, &outcome, &size_error)
+                                        : 0;
+    if (resized)
+        error_prefix(&size_error, "cannot resize '%s'%s", change->name,
                      change->is_unnamed ? "" : " until its next start");
+    else
+        resized = set_size_report(o, change->name, outcome, set_effect_of(change, NULL),
+                                  change->report, &size_error);
     set_options_report_deferred(o, change->report);
     if (change->restart != UNCHANGED)
         set_report_add(change->report,
@@ -484,7 +471,9 @@ static int set_apply(struct change *change, struct error *err)
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].resize)
             r = set_resize(change, &o->edits[i], err);
-    return r;
+    if (!r && resized)
+        *err = size_error;
+    return r ? r : resized;
 }
 
 // ---- the command ----
@@ -570,18 +559,13 @@ static int set_load(struct change *change, struct error *err)
 static int set_refuse_deferred(const struct change *change, struct error *err)
 {
     const struct set_options *o = change->set;
-    const struct guest_hardware *live = &change->live.hardware;
     json_auto_t *deferred = json_array();
     set_options_report_deferred(o, deferred);
-    if (set_options_have(o, "memory") && (!live->balloon || o->added.memory > live->memory))
-        set_report_memory(deferred, SET_AT_NEXT_START, o->added.memory);
     if (o->restart)
         set_report_add(deferred, SET_AT_NEXT_START, NULL, "restart policy");
     if (!json_array_size(deferred))
         return 0;
-    return error_set(err, ENOTSUP,
-                     "this change (%s) requires a restart, but this machine can't be restarted "
-                     "because it was started without --name and has no saved configuration",
+    return error_set(err, ENOTSUP, SET_NEEDS_RESTART,
                      output_text_of(json_array_get(deferred, 0), "change"));
 }
 
@@ -620,6 +604,8 @@ static int set_check(struct change *change, struct set_options *o, struct error 
                 ?: host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
+    if (!r && change->client)
+        r = set_size_plan(o, change->client, change->is_unnamed, &change->resize, err);
     if (!r)
         r = set_check_files(change->set, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)
@@ -770,7 +756,10 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
     if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
         status = options_usage_error(command,
                                      "nothing to change. Specify an option, such as --memory 2G");
-
+    if (status == OPTIONS_GO && set_options_have(&o, "timeout") &&
+        !set_options_have(&o, "remove") && !set_options_have(&o, "cpus") &&
+        !set_options_have(&o, "memory"))
+        status = options_usage_error(command, "--timeout requires --remove, --cpus or --memory");
     if (status == OPTIONS_GO)
         status = machine_access_each(command, &o.common, names, NEED_CHANGE, set_one, vm_set, &o);
     for (unsigned i = 0; i < o.edit_count; i++)
@@ -818,19 +807,21 @@ const struct subcommand command_set = {
     .short_help = set_short_help,
     .arguments = "NAME",
     .summary = "Change a running or stopped machine's configuration",
-    .details = "Settings that you don't specify are left unchanged (the defaults above apply to "
-               "`ferry run`), and changes are always saved. While a machine is running, you can "
-               "add or remove disks and NICs, change disk sizes, I/O limits, link states, open "
-               "ports and CPU time, and reduce its memory if it has a balloon. Other changes take "
-               "effect at the next start, and `ferry info` lists them as pending.\n\n"
-               "To change a device, specify its ID from `ferry info`, followed by options. Disks "
-               "accept size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD "
-               "export), limits, cache, serial, backup, backing and reconnect-delay. NICs accept "
-               "link=up|down, open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 "
-               "to remove a limit. To move a NIC to a different network while keeping its MAC "
-               "address, use --net net0=NETWORK.\n\n"
-               "A new placement rule replaces any rules set with the same option, but doesn't "
-               "migrate the machine." DEVICE_SYNTAX_HELP,
+    .details =
+        "Settings that you don't specify are left unchanged (the defaults above apply to "
+        "`ferry run`), and changes are always saved. While a machine is running, you can "
+        "add or remove disks and NICs, change disk sizes, I/O limits, link states, open "
+        "ports and CPU time. Image-based and --resizable machines also gain or lose vCPUs and "
+        "memory immediately, and the command fails if the guest falls short. Other changes take "
+        "effect at the next start, and `ferry info` lists them as pending.\n\n"
+        "To change a device, specify its ID from `ferry info`, followed by options. Disks "
+        "accept size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD "
+        "export), limits, cache, serial, backup, backing and reconnect-delay. NICs accept "
+        "link=up|down, open=RULE|all|none, limits, allow, ip, router, queues and mac. Use 0 "
+        "to remove a limit. To move a NIC to a different network while keeping its MAC "
+        "address, use --net net0=NETWORK.\n\n"
+        "A new placement rule replaces any rules set with the same option, but doesn't "
+        "migrate the machine." DEVICE_SYNTAX_HELP,
     .examples = "# Give the machine more memory and CPUs\n"
                 "ferry set web --memory 4G --cpus 2\n"
                 "# Grow the root disk\n"

@@ -36,7 +36,7 @@ const struct xml_rest_rule xml_rest_rules[] = {
      .text = "ferry's CPU model is used instead"},
     {XML_CHANGED, "cpu/topology", .text = "the vCPU topology is chosen automatically"},
     {XML_CHANGED, "cpu/numa", .text = "all vCPUs and memory are in a single NUMA node"},
-    {XML_CHANGED, "domain/vcpus", .text = "vCPUs can't be hot-plugged"},
+    {XML_CHANGED, "domain/vcpus", .text = "vCPUs can't be hot-plugged individually"},
 
     // ---- domains: booting ----
     {XML_IMPLIED, .path = "domain/os"},

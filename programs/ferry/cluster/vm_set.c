@@ -16,6 +16,7 @@
 #include "programs/ferry/cluster/vm.h"
 #include "programs/ferry/options/set_options.h"
 #include "programs/ferry/report/set_report.h"
+#include "programs/ferry/set_size.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/config/machine_spec.h"
@@ -75,8 +76,7 @@ static void vm_set_report_saved(const struct vm_change *change, const struct mac
 {
     const struct set_options *o = &change->rest;
     const enum set_effect later = SET_AT_NEXT_START;
-    if (set_options_have(o, "memory"))
-        set_report_memory(change->report, later, o->added.memory);
+    set_size_report(o, change->name, NULL, later, change->report, NULL);
     set_options_report_deferred(o, change->report);
     for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++)
         set_report_edit(change->report, later, edit);

@@ -2,11 +2,11 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/file_symbol.h"
 #include "base/retry.h"
 #include "base/text/printable.h"
 #include "host/guest/guest_requests.h"
 #include "host/guest/guest_script.h"
-#include "host/images/file_symbol.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 #include "programs/ferry/text/start_phases.h"

@@ -1,10 +1,10 @@
 #include "programs/ferry/guest/login_check.h"
 
 #include "base/clock.h"
+#include "base/file_symbol.h"
 #include "base/text/message.h"
 #include "base/text/printable.h"
 #include "host/guest/guest_script.h"
-#include "host/images/file_symbol.h"
 #include "host/machines/login.h"
 #include "host/machines/ssh_server.h"
 #include "programs/ferry/guest/guest_access.h"

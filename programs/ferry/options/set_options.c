@@ -26,6 +26,10 @@ static const struct set_setting {
 } settings[] = {
     {.option = "memory", .member = CONFIG_MEMORY},
     {.option = "cpus", .member = CONFIG_CPUS},
+    {.option = "max-cpus", .member = CONFIG_MAX_CPUS, .is_removable = true},
+    {.option = "max-memory", .member = CONFIG_MAX_MEMORY, .is_removable = true},
+    {.option = "resizable", .member = CONFIG_RESIZABLE, .is_removable = true},
+    {.option = "fixed-size", .member = CONFIG_MAXIMUMS},
     {.option = "cpu", .member = CONFIG_CPU_MODEL},
     {.option = "kernel", .member = CONFIG_KERNEL},
     {.option = "initrd", .member = CONFIG_INITRD, .is_removable = true},
@@ -401,15 +405,12 @@ int set_options_edit(const struct set_options *o, const struct machine_config *r
 static void set_options_report_setting(const struct set_options *o, json_t *report,
                                        const struct set_setting *setting)
 {
-    const unsigned cpus = o->added.cpus;
-    if (setting->member == CONFIG_CPUS)
-        set_report_add(report, SET_AT_NEXT_START, NULL, "%u CPU%s", cpus, cpus == 1 ? "" : "s");
-    else if (setting->member == CONFIG_CPU_MODEL)
+    if (setting->member == CONFIG_CPU_MODEL)
         set_report_add(report, SET_AT_NEXT_START, NULL, "CPU model");
     else if (setting->member == CONFIG_SCREEN)
         set_report_add(report, SET_AT_NEXT_START, NULL,
                        o->added.screen ? "screen on" : "screen off");
-    else if (setting->member != CONFIG_MEMORY)
+    else if (!(setting->member & (CONFIG_CPUS | CONFIG_MEMORY))) // see set_size.h
         set_report_add(report, SET_AT_NEXT_START, NULL, "%s", setting->option);
 }
 

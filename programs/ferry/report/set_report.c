@@ -23,12 +23,6 @@ json_t *set_report_add(json_t *report, enum set_effect effect, const char *id, c
     return json_array_append_new(report, entry) == 0 ? entry : NULL;
 }
 
-void set_report_memory(json_t *report, enum set_effect effect, uint64_t bytes)
-{
-    char size[32];
-    set_report_add(report, effect, NULL, "memory %s", units_format_size(bytes, size, sizeof(size)));
-}
-
 void set_report_size(json_t *report, enum set_effect effect, const char *id, uint64_t bytes)
 {
     char size[32];
@@ -82,7 +76,17 @@ static void set_report_print_entry(const json_t *entry, const char *name)
         printf("%s: created %s for %s\n", name, output_text_of(entry, "created_file"), id);
     if (json_object_get(entry, "guest_path"))
         printf("%s: the guest sees %s as %s\n", name, id, output_text_of(entry, "guest_path"));
+    if (json_object_get(entry, "rounded_to"))
+        printf("%s: the guest has %s until its next start, because memory is plugged in blocks\n",
+               name, output_text_of(entry, "rounded_to"));
     fflush(stdout);
+    if (json_object_get(entry, "reason"))
+        fprintf(stderr, "note: not applied live because %s\n", output_text_of(entry, "reason"));
+    if (json_object_get(entry, "guest_command"))
+        fprintf(stderr,
+                "note: ferry's guest agent isn't available, so you may need to run this as root in "
+                "the guest: %s\n",
+                output_text_of(entry, "guest_command"));
     if (json_object_get(entry, "next_guest_name"))
         fprintf(stderr,
                 "warning: the /dev/vdX name of %s will change to %s at the next start, so use the "

@@ -8,10 +8,14 @@
 
 enum set_effect { SET_AT_NEXT_START, SET_NOW, SET_NOW_UNSAVED };
 
+// The error for a change, %s, that an unnamed machine can't apply live.
+#define SET_NEEDS_RESTART                                                                          \
+    "this change (%s) requires a restart, but this machine can't be restarted because it was "     \
+    "started without --name and has no saved configuration"
+
 // Adds a change, and returns its object, which the report owns. `id` is the device's ID, or NULL.
 __attribute__((format(printf, 4, 5))) json_t *
 set_report_add(json_t *report, enum set_effect effect, const char *id, const char *format, ...);
-void set_report_memory(json_t *report, enum set_effect effect, uint64_t bytes);
 void set_report_size(json_t *report, enum set_effect effect, const char *id, uint64_t bytes);
 // Adds the limits, the link state and the open ports that `edit` changes.
 void set_report_edit(json_t *report, enum set_effect effect, const struct device_edit *edit);

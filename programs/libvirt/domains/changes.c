@@ -4,6 +4,8 @@
 
 #include "devices/net/net_mac.h"
 #include "host/machines/device_calls.h"
+#include "host/machines/live_resize.h"
+#include "host/machines/machine_client.h"
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/metadata.h"
 #include "programs/libvirt/procedures.h"
@@ -309,18 +311,49 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
                                    CONFIG_MEMORY);
 }
 
+static int change_live_cpus(struct libvirt_call *call, struct domain *domain, unsigned count)
+{
+    struct live_resize resize = {.cpus.wanted = count};
+    json_auto_t *outcome = NULL;
+    if (call->flags & MAXIMUM)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                            "cannot change the maximum vCPU count of a running domain. Use "
+                            "--config and restart the domain");
+    // The first call fails cleanly if the machine is unresponsive.
+    if (domain_call(call, domain, "query", NULL, NULL) ||
+        live_resize_plan(&resize, domain->client, call->err))
+        return -call->err->code;
+    if (resize.cpus.deferred.code)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the vCPU count: %s",
+                            resize.cpus.deferred.message);
+    if (live_resize_request(domain->client, resize.cpus.target, 0, ACCESS_TIMEOUT_MS, call->err) ||
+        live_resize_finish(&resize, domain->client, DEVICE_REMOVE_NS, &outcome, call->err))
+        return -call->err->code;
+    const unsigned actual = (unsigned)json_field_number(json_object_get(outcome, "cpus"), "actual");
+    return actual == count
+               ? 0
+               : error_set(call->err, ETIMEDOUT,
+                           "timed out waiting for the guest, which still has %u vCPUs", actual);
+}
+
 static int change_cpus(struct libvirt_call *call, struct domain *domain)
 {
-    const uint64_t count = call->arguments[1].number;
+    const unsigned count = (unsigned)call->arguments[1].number;
+    if (!count || count > MACHINE_CPUS_LIMIT)
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the vCPU count must be from 1 to %d",
+                            MACHINE_CPUS_LIMIT);
     int r = change_choose(call, domain);
-    if (!r && call->flags & DOMAIN_LIVE && count != domain->running->config.cpus)
-        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
-                            "CPU hotplug isn't supported. Use --config and restart the domain");
-    return r || !(call->flags & DOMAIN_CONFIG)
-               ? r
-               : definition_change(call, domain,
-                                   &(struct machine_config){.cpus = (unsigned)MIN(count, UINT_MAX)},
-                                   CONFIG_CPUS);
+    if (!r && call->flags & DOMAIN_LIVE)
+        r = change_live_cpus(call, domain, count);
+    if (r || !(call->flags & DOMAIN_CONFIG))
+        return r;
+    const struct machine_config *saved = &domain_select_config(domain, true)->config;
+    struct machine_config changes = {.cpus = count, .max_cpus = saved->max_cpus};
+    if (call->flags & MAXIMUM) {
+        changes.cpus = MIN(saved->cpus, count);
+        changes.max_cpus = count;
+    }
+    return definition_change(call, domain, &changes, CONFIG_CPUS | CONFIG_MAX_CPUS);
 }
 
 // ---- the title, the description and <metadata> ----
@@ -388,10 +421,9 @@ const struct libvirt_procedure libvirt_change_procedures[] = {
      .flags = BOTH | MAXIMUM,
      .note = "current and maximum memory are the same in the saved configuration"},
     {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
-     .note = "hotplug isn't supported"},
+     .note = "fails unless the guest releases the vCPUs within 30 seconds"},
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,
-     .flags = BOTH | MAXIMUM,
-     .note = "current and maximum vCPU counts are the same in the saved configuration"},
+     .flags = BOTH | MAXIMUM, .note = "a saved count above the maximum raises the maximum"},
     {265, "DomainGetMetadata", "Duof", .on_domain = change_get_label, .flags = BOTH},
     {264, "DomainSetMetadata", "Duooof", .on_domain = change_set_label, DOMAIN_EDITS, .flags = BOTH,
      .note = "shared by the live and saved configurations"},

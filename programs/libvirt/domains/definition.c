@@ -15,6 +15,7 @@
 #include "programs/libvirt/domains/variables.h"
 #include "programs/libvirt/networks/networks.h"
 #include "programs/libvirt/storage/volume.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/cpu/cpu_model.h"
 
@@ -381,6 +382,12 @@ int definition_merge(struct libvirt_call *call, const struct domain *domain, str
         definition_complete(call, domain, xml, DOMAIN_XML_MEMBERS, merged) ||
         variables_choose(call, domain, xml, config))
         return -EINVAL;
+    // A maximum that's implied anyway isn't stored, so redefining a domain keeps its hardware.
+    const unsigned max_cpus = xml->described.config.max_cpus;
+    if (config->max_cpus != max_cpus)
+        config->max_cpus = 0;
+    if (machine_size_max_cpus(config) != max_cpus)
+        config->max_cpus = max_cpus;
     // The disks are in the order that the XML asks for. ISO images are last, and keep their slots.
     unsigned count = 0;
     while (count < config->disk_count &&

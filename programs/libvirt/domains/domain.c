@@ -16,6 +16,7 @@
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/transient.h"
 #include "programs/libvirt/xml_take.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/machine_lease.h"
 
@@ -152,6 +153,12 @@ int domain_config_copy(struct domain_config *described, const struct domain_conf
     memcpy(described->targets, from->targets, sizeof(described->targets));
     domain_copy_drives(described, from->drives);
     return machine_config_copy(&described->config, &from->config, err);
+}
+
+unsigned domain_max_cpus(const struct domain *domain, const struct domain_config *described)
+{
+    return described == domain->running ? machine_config_boot_size(&described->config).max_cpus
+                                        : machine_size_max_cpus(&described->config);
 }
 
 struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved)

@@ -97,6 +97,8 @@ bool domain_has_autostart(const struct domain *domain);
 
 // Returns the saved configuration if it is wanted and exists, or if the domain doesn't run.
 struct domain_config *domain_select_config(const struct domain *domain, bool wants_saved);
+// Returns how many vCPUs the domain can have with `described`, one of its two configurations.
+unsigned domain_max_cpus(const struct domain *domain, const struct domain_config *described);
 // Both replace `described`. `names` has the "targets" and "drives" that clients have chosen.
 int domain_describe(struct domain_config *described, const struct machine_config *config,
                     const json_t *names, struct error *err);

@@ -487,15 +487,19 @@ static int reading_cpus(struct reading *reading, const struct xml_node *root)
 {
     const char *all = reading_optional(root, "vcpu") ?: "1";
     const char *current = reading_optional(root, "vcpu/@current") ?: all;
-    uint64_t count;
+    uint64_t count = 0;
     if (!appliance_parse_number(current, 1, &count) || !count || count > MACHINE_CPUS_LIMIT)
         xml_note(reading->xml->refused, "invalid <vcpu> value '%.40s': expected 1 to %d", current,
                  MACHINE_CPUS_LIMIT);
     else
         reading->config->cpus = (unsigned)count;
-    if (strcmp(current, all) != 0)
-        domain_xml_add_message(reading->xml,
-                               "<vcpu current>: additional vCPUs can't be hot-plugged");
+    if (!appliance_parse_number(all, 1, &count) || count < reading->config->cpus)
+        xml_note(reading->xml->refused,
+                 "invalid <vcpu> value '%.40s': expected at least the current count", all);
+    else if (count > MACHINE_CPUS_LIMIT)
+        domain_xml_add_message(reading->xml, "<vcpu>: the maximum is reduced to %d",
+                               MACHINE_CPUS_LIMIT);
+    reading->config->max_cpus = count < MACHINE_CPUS_LIMIT ? (unsigned)count : MACHINE_CPUS_LIMIT;
     const bool is_own = xml_take_if(root, "cpu/model", "x86-64-v*|host,*");
     return machine_config_set_text(&reading->config->cpu_model,
                                    is_own ? xml_text(root, "cpu/model") : "host", reading->err);

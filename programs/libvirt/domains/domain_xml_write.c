@@ -306,7 +306,11 @@ void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
     xml_line(xml, "<memory unit='KiB'>%" PRIu64 "</memory>", memory);
     xml_line(xml, "<currentMemory unit='KiB'>%" PRIu64 "</currentMemory>",
              is_live ? domain_current_memory(domain) >> 10 : memory);
-    xml_line(xml, "<vcpu placement='static'>%u</vcpu>", config->cpus);
+    const unsigned max_cpus = domain_max_cpus(domain, described);
+    if (max_cpus > config->cpus)
+        xml_line(xml, "<vcpu placement='static' current='%u'>%u</vcpu>", config->cpus, max_cpus);
+    else
+        xml_line(xml, "<vcpu placement='static'>%u</vcpu>", config->cpus);
     dump_boot(xml, config, dump_find_boot_drive(described) != NULL);
     xml_line(xml, "<features>\n<acpi/>\n<apic/>\n</features>");
     if (strcmp(config->cpu_model, "host") == 0)

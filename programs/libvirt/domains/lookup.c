@@ -178,8 +178,11 @@ static int lookup_get_cpus(struct libvirt_call *call, struct domain *domain)
 {
     if (call->flags & DOMAIN_LIVE && !domain->running)
         return domain_check_running(call, domain);
-    return libvirt_reply_u32(
-        call, domain_select_config(domain, call->flags & DOMAIN_CONFIG)->config.cpus);
+    const struct domain_config *described =
+        domain_select_config(domain, call->flags & DOMAIN_CONFIG);
+    const bool wants_maximum = (call->flags | (uint32_t)call->procedure->variant) & VCPUS_MAXIMUM;
+    return libvirt_reply_u32(call, wants_maximum ? domain_max_cpus(domain, described)
+                                                 : described->config.cpus);
 }
 
 static int lookup_get_messages(struct libvirt_call *call, struct domain *domain)
@@ -215,7 +218,7 @@ const struct libvirt_procedure libvirt_lookup_procedures[] = {
     {212, "DomainGetState", "Df", .on_domain = lookup_get_state},
     {19, "DomainGetOSType", "D", .on_domain = lookup_get_os},
     {17, "DomainGetMaxMemory", "D", .on_domain = lookup_get_memory},
-    {18, "DomainGetMaxVcpus", "D", .on_domain = lookup_get_cpus},
+    {18, "DomainGetMaxVcpus", "D", .on_domain = lookup_get_cpus, .variant = VCPUS_MAXIMUM},
     {200, "DomainGetVcpusFlags", "Df", .on_domain = lookup_get_cpus,
      .flags = DOMAIN_LIVE | DOMAIN_CONFIG | VCPUS_MAXIMUM},
     {150, "DomainIsActive", "D", PROPERTY(LIST_ACTIVE)},

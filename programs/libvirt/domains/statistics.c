@@ -301,11 +301,14 @@ static void statistics_add_memory(struct xdr_list *list, const struct domain *do
                         statistics_memory(domain, NULL) >> 10);
 }
 
-static void statistics_add_vcpus(struct xdr_list *list, unsigned count, const json_t *stats)
+static void statistics_add_vcpus(struct xdr_list *list, const struct domain *domain,
+                                 const json_t *stats)
 {
+    const unsigned count = statistics_count_cpus(domain);
     char prefix[PREFIX_SIZE];
     xdr_list_add_number(list, "vcpu.", "current", XDR_UINT, count);
-    xdr_list_add_number(list, "vcpu.", "maximum", XDR_UINT, count);
+    xdr_list_add_number(list, "vcpu.", "maximum", XDR_UINT,
+                        domain_max_cpus(domain, domain_select_config(domain, false)));
     for (unsigned i = 0; stats && i < count; i++) {
         snprintf(prefix, sizeof(prefix), "vcpu.%u.", i);
         xdr_list_add_number(list, prefix, "state", XDR_INT, VCPU_RUNNING);
@@ -372,7 +375,7 @@ static int statistics_add_domain(struct libvirt_call *call, struct domain *domai
     if (groups & GROUP_BALLOON)
         statistics_add_memory(&list, domain, stats);
     if (groups & GROUP_VCPUS)
-        statistics_add_vcpus(&list, statistics_count_cpus(domain), stats);
+        statistics_add_vcpus(&list, domain, stats);
     if (groups & GROUP_NICS && stats)
         statistics_add_nics(&list, &domain->running->config, stats);
     if (groups & GROUP_DISKS)

@@ -17,13 +17,14 @@ truncate -s 9M "$work/two"
 require "there are a network and a tap" eval 'ferry net create office --subnet 10.9.0.0/24 --no-dhcp && ip tuntap add tap7 mode tap multi_queue'
 require "three machines are made" eval 'stopped full idle && stopped firmware idle && stopped gone idle'
 require "one has nearly all options" ferry set full --initrd "$work/initrd" --cpus 2 --memory 64M --cpu x86-64-v2 \
+    --resizable --max-cpus 4 --max-memory 1G \
     --disk "$work/one,format=raw,bps=10M,iops=500,burst=1s,cache=unsafe" --disk "$work/two,format=raw,ro,sector=4096,serial=two" \
     --net user,allow=internet,allow=host,udp=5353:53,bps=1M --net tap=tap7,queues=2,mac=52:54:00:00:00:07 \
     --net "socket=$work/peer,listen" --net office,ip=10.9.0.7,open=tcp:22,router,iops=100 --publish 8080:80 \
     --screen --agent on --vsock "cid=7,socket=$work/vsock" --share "$work/folder:/srv,ro" --restart on-failure:3 \
     --cpu-weight 200 --cpu-weight 1=50 --cpu-cap 150% --cpu-slice 5ms --cpu-affinity 0 --cpu-backend own --cpu-group own \
     --io-affinity 0 --numa-node 0 --prealloc --hugepages --on-reboot exit --on-triple-fault reset --on-panic pause --debug-exit --force
-require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon \
+require "another has the rest" ferry set firmware --firmware uefi --firmware-vars "$work/variables" --no-screen --balloon --fixed-size \
     --disk "$work/three,format=raw" --disk "$work/scratch,format=raw" --boot disk1,disk0
 untried=$(ferry set --help-all | sed -n '/^Cluster options/q; s/^ \+\(-., \)\?\(--[a-z-]*\) .*/\2/p' | while read -r option; do
     case $option in --kernel | --append | --unpublish | --remove | --timeout | --disk-size | --format | --runtime-dir | --help) continue ;; esac

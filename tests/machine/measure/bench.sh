@@ -32,7 +32,7 @@ first() {
 says "a benchmark shows progress and tables" 0 "*run 4 of 4, *left*n, higher is better*cpus=2*+100.0%*too few runs*took_ms*time (s), lower*user*system*took_ms has no verdict*" first -r 2
 says "the set-up has run once, and the combinations in turns" 0 "setup 1 2 2 1" xargs -a "$guest_home/log"
 check "each clone had its parameter, and all its memory" has one/results.json \
-    '[.combinations[] | .machine.cpus, .machine.tuning.prealloc, .runs[1].values.n] == [1, true, 1, 2, true, 2]'
+    '[.combinations[] | .machine.cpus, (.machine.tuning.prealloc and .machine.resizable == null), .runs[1].values.n] == [1, true, 1, 2, true, 2]'
 says "the CSV has the medians" 0 "*2,took_ms,2,7.5,*" cat one/summary.csv
 check "the page has plots" grep -q 'src="data:image/svg' one/report.html
 check "nothing is left" is_clean

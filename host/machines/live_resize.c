@@ -1,0 +1,232 @@
+#include "host/machines/live_resize.h"
+
+#include <string.h>
+#include <sys/param.h>
+
+#include "base/json_fields.h"
+#include "base/retry.h"
+#include "base/units.h"
+#include "host/machines/machine_client.h"
+#include "host/machines/machine_scope.h"
+#include "host/machines/run_record.h"
+#include "host/machines/running_machine.h"
+#include "vmm/config/machine_size.h"
+#include "vmm/host_memory.h"
+#include "vmm/sched/cpu_cgroup.h"
+
+enum { FIRST_PAUSE_MS = 2, LONGEST_PAUSE_MS = 100 };
+
+// Replaces *status, which may be NULL, with the result of a method that takes no parameters.
+static int live_resize_ask(struct control_client *machine, const char *method, json_t **status,
+                           struct error *err)
+{
+    json_decref(*status);
+    *status = NULL;
+    return control_client_call(machine, method, NULL, NULL, 0, ACCESS_TIMEOUT_MS, status, err);
+}
+
+static uint64_t live_resize_actual(const json_t *status, const char *resource)
+{
+    return json_field_number(json_object_get(status, resource), "actual");
+}
+
+// ---- planning ----
+
+static void live_resize_defer_fixed(struct size_change *change, const char *condition)
+{
+    error_set(&change->deferred, ENOTSUP,
+              "the machine was started with a fixed size. To enable live resizing from its next "
+              "start, use `ferry set --resizable`%s",
+              condition);
+}
+
+static void live_resize_plan_cpus(struct size_change *cpus, const struct boot_size *boot)
+{
+    if (!boot->cpus && cpus->wanted != cpus->previous)
+        live_resize_defer_fixed(cpus, "");
+    else if (boot->cpus && cpus->wanted > boot->max_cpus)
+        error_set(&cpus->deferred, ERANGE, "the machine was started with --max-cpus %u",
+                  boot->max_cpus);
+    else if (boot->cpus)
+        cpus->target = cpus->wanted;
+}
+
+static void live_resize_plan_memory(struct live_resize *resize, const struct guest_hardware *now,
+                                    const json_t *status, const json_t *balloon)
+{
+    struct size_change *memory = &resize->memory;
+    const bool has_region = now->boot_size.max_memory > now->boot_size.memory;
+    const uint64_t base = has_region ? now->boot_size.memory : now->memory;
+    const uint64_t target = base + roundup(MAX(memory->wanted, base) - base, MEMORY_BLOCK_SIZE);
+    char size[32];
+    if (target > base && !has_region)
+        live_resize_defer_fixed(memory, " (without --prealloc or --hugepages)");
+    else if (has_region && target > now->boot_size.max_memory)
+        error_set(&memory->deferred, ERANGE, "the machine was started with a maximum of %s",
+                  units_format_size(now->boot_size.max_memory, size, sizeof(size)));
+    else if (target > now->memory && !json_field_flag(json_object_get(status, "memory"), "driver"))
+        error_set(&memory->deferred, ENODEV, "the guest hasn't loaded a virtio-mem driver");
+    else if (has_region)
+        memory->target = target;
+    resize->needs_balloon = memory->wanted < base;
+    if (resize->needs_balloon && !json_field_flag(balloon, "driver"))
+        error_set(&memory->deferred, ENODEV,
+                  "the guest has no balloon driver, so it can't shrink below its boot size of %s",
+                  units_format_size(base, size, sizeof(size)));
+}
+
+static void live_resize_defer_paused(struct size_change *change)
+{
+    if (!change->wanted || change->wanted == change->previous || change->deferred.code)
+        return;
+    change->target = 0;
+    error_set(&change->deferred, EAGAIN, "the machine is paused");
+}
+
+int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err)
+{
+    auto_offer struct machine_offer offer = {0};
+    const struct guest_hardware *now = &offer.hardware;
+    json_auto_t *summary = NULL, *status = NULL, *balloon = NULL;
+    if (running_machine_ask(machine, &offer, err) ||
+        live_resize_ask(machine, "query", &summary, err) ||
+        (now->boot_size.cpus && live_resize_ask(machine, "resize", &status, err)))
+        return -err->code;
+    resize->has_balloon = now->balloon && resize->memory.wanted;
+    if (resize->has_balloon && live_resize_ask(machine, "balloon", &balloon, err))
+        return -err->code;
+    resize->cpus.previous = live_resize_actual(status, "cpus") ?: now->cpus;
+    resize->memory.previous = live_resize_actual(status, "memory") ?: now->memory;
+    if (resize->cpus.wanted)
+        live_resize_plan_cpus(&resize->cpus, &now->boot_size);
+    if (resize->memory.wanted)
+        live_resize_plan_memory(resize, now, status, balloon);
+    if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
+        live_resize_defer_paused(&resize->cpus);
+        live_resize_defer_paused(&resize->memory);
+    }
+    return 0;
+}
+
+// ---- the request ----
+
+int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t memory,
+                        int timeout_ms, struct error *err)
+{
+    if (!cpus && !memory)
+        return 0;
+    auto_config struct machine_config config = {0};
+    json_auto_t *record = run_record_read(machine), *status = NULL;
+    if ((record && run_record_describe(record, &config, err)) ||
+        control_client_call(machine, "resize", NULL, NULL, 0, timeout_ms, &status, err))
+        return -err->code;
+    const uint64_t plugged = live_resize_actual(status, "memory");
+    if (memory > plugged &&
+        host_memory_check(&config.tuning, memory - plugged, "the machine needs another", err))
+        return -err->code;
+    json_t *params = json_pack("{s:o*, s:o*}", "cpus", cpus ? json_integer((json_int_t)cpus) : NULL,
+                               "memory", memory ? json_integer((json_int_t)memory) : NULL);
+    const int r = control_client_call(machine, "resize", params, NULL, 0, timeout_ms, NULL, err);
+    if (r || !cpus || !cpu_cgroup_is_wanted(&config.cpu_time))
+        return r;
+    // Weights are per vCPU. A guest gains nothing by keeping a vCPU that it was asked to release.
+    return machine_scope_update_weight(control_client_peer_pid(machine), &config.cpu_time,
+                                       (unsigned)MIN(cpus, MACHINE_CPUS_LIMIT), err);
+}
+
+// ---- waiting for the guest ----
+
+// Leaves the guest `bytes` of its memory, or all of it if it has less.
+static int live_resize_set_balloon(struct control_client *machine, uint64_t bytes,
+                                   struct error *err)
+{
+    json_auto_t *balloon = NULL;
+    uint64_t size = UINT64_MAX;
+    int r = 0;
+    // The machine rejects a size that it no longer has, so try again if a block was just unplugged.
+    for (unsigned attempts = 100; attempts--;) {
+        if (live_resize_ask(machine, "balloon", &balloon, err))
+            return -err->code;
+        const uint64_t possible = MIN(bytes, json_field_number(balloon, "size_bytes"));
+        if (possible == json_field_number(balloon, "target_bytes"))
+            return 0;
+        if (possible >= size)
+            break;
+        size = possible;
+        r = control_client_call(machine, "balloon", json_pack("{s:I}", "size", (json_int_t)size),
+                                NULL, 0, ACCESS_TIMEOUT_MS, NULL, err);
+        if (!r)
+            break;
+    }
+    return r;
+}
+
+// Polls, because the connection belongs to the caller, who may not want events on it.
+static int live_resize_await(struct control_client *machine, const char *resource,
+                             const struct size_change *change, struct retry retry, uint64_t *actual,
+                             struct error *err)
+{
+    json_auto_t *status = NULL;
+    *actual = change->previous;
+    while (change->target) {
+        if (live_resize_ask(machine, "resize", &status, err))
+            return -err->code;
+        *actual = live_resize_actual(status, resource);
+        if (*actual == change->target || !retry_pause(&retry))
+            break;
+    }
+    return 0;
+}
+
+static int live_resize_await_memory(const struct live_resize *resize,
+                                    struct control_client *machine, struct retry retry,
+                                    uint64_t *actual, struct error *err)
+{
+    const struct size_change *memory = &resize->memory;
+    json_auto_t *balloon = NULL;
+    // The balloon holds a fixed amount, which the guest would lose on top of the unplugged blocks.
+    const bool unplugs = memory->target && memory->target < memory->previous;
+    const bool deflates =
+        unplugs || memory->wanted >= memory->previous || (memory->target && !resize->needs_balloon);
+    if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
+        live_resize_await(machine, "memory", memory, retry, actual, err))
+        return -err->code;
+    if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
+        return 0;
+    int r = live_resize_set_balloon(machine, memory->wanted, err);
+    // A driver that loads later still finds the target.
+    while (!r && !memory->deferred.code &&
+           !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
+        *actual = json_field_number(balloon, "current_bytes");
+        if (*actual == memory->wanted || !retry_pause(&retry))
+            break;
+    }
+    return r;
+}
+
+static json_t *live_resize_describe(const struct size_change *change, uint64_t goal,
+                                    uint64_t actual)
+{
+    if (!change->wanted)
+        return NULL;
+    return json_pack("{s:I, s:I, s:I, s:b, s:s*}", "wanted", (json_int_t)change->wanted, "previous",
+                     (json_int_t)change->previous, "actual", (json_int_t)actual, "reached",
+                     actual == (goal ?: change->wanted), "deferred",
+                     change->deferred.code ? change->deferred.message : NULL);
+}
+
+int live_resize_finish(const struct live_resize *resize, struct control_client *machine,
+                       uint64_t timeout_ns, json_t **outcome, struct error *err)
+{
+    struct retry retry = retry_begin(timeout_ns / NSEC_PER_MSEC, FIRST_PAUSE_MS);
+    retry.longest_pause_ns = LONGEST_PAUSE_MS * NSEC_PER_MSEC;
+    uint64_t cpus = 0, memory = 0;
+    if (live_resize_await_memory(resize, machine, retry, &memory, err) ||
+        live_resize_await(machine, "cpus", &resize->cpus, retry, &cpus, err))
+        return -err->code;
+    const uint64_t goal = resize->needs_balloon ? resize->memory.wanted : resize->memory.target;
+    *outcome = json_pack("{s:o*, s:o*}", "cpus",
+                         live_resize_describe(&resize->cpus, resize->cpus.target, cpus), "memory",
+                         live_resize_describe(&resize->memory, goal, memory));
+    return *outcome ? 0 : error_set(err, ENOMEM, "out of memory");
+}

@@ -1,0 +1,50 @@
+#!/bin/sh
+# Brings hot-plugged CPUs and memory online, which Debian 12 and many other distributions don't do themselves. ferry-guest runs
+# this script automatically, and `ferry set` sends it to confirm the result. It uses only shell builtins.
+#
+# $RESOURCE is "cpus" or "memory". `ferry set` also passes the expected $SIZE, and the script then prints how many CPUs or
+# bytes are still missing.
+exec 2>/dev/null
+[ -n "$SIZE" ] || exec >/dev/null
+read -r command_line </proc/cmdline
+system=/sys/devices/system policy=/sys/module/memory_hotplug/parameters
+[ -w $system/cpu/uevent ] || exit # a container doesn't own its kernel
+
+contains() { # FILE VALUE
+    read -r value <"$1" && [ "$value" = "$2" ]
+}
+
+# Counts the devices in $online and $offline. A device without an "online" file is always online.
+bring_online() { # DIRECTORY...
+    online=0 offline=0
+    for device; do
+        if contains "$device/online" 0 && ! echo 1 >"$device/online"; then
+            offline=$((offline + 1))
+        else
+            online=$((online + 1))
+        fi
+    done
+}
+
+online_cpus() {
+    case $command_line in
+    *maxcpus=*) [ -n "$SIZE" ] || exit ;; # the administrator wants some CPUs to stay offline
+    esac
+    bring_online $system/cpu/cpu[0-9]*
+    echo $((SIZE > online ? SIZE - online : 0))
+}
+
+# Only movable memory can be unplugged reliably, but too much of it starves the kernel. Linux's memory hotplug guide considers
+# up to 4:1 safe, whereas the default of 3:1 falls just short for a guest that grows to four times its boot size.
+online_memory() {
+    [ -e /sys/bus/virtio/drivers/virtio_mem ] && read -r block_size <$system/memory/block_size_bytes || exit
+    case $command_line in
+    *memory_hotplug.*) ;; # the administrator chose a policy
+    *) contains $policy/online_policy contig-zones && echo 401 >$policy/auto_movable_ratio && echo auto-movable >$policy/online_policy ;;
+    esac
+    contains $system/memory/auto_online_blocks offline && echo online >$system/memory/auto_online_blocks
+    bring_online $system/memory/memory[0-9]*
+    echo $((offline * 0x$block_size))
+}
+
+"online_$RESOURCE"

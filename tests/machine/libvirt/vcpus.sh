@@ -1,0 +1,25 @@
+#!/bin/sh
+# test: check kvm
+# virsh adds and removes a running domain's vCPUs, and distinguishes the current count from the maximum.
+. tests/lib/libvirt.sh
+libvirt_serve
+counts() { virsh vcpucount web | awk 'NF { printf "%s ", $3 }'; } # maximum: saved, live; current: saved, live
+redefines() { virsh dumpxml --inactive "$1" >"$work/again.xml" && virsh define "$work/again.xml"; }
+
+require "a domain has spare vCPUs" virsh "define $(domain_xml web cpus '' "<vcpu current='1'>4</vcpu>"); start web"
+await has_printed web online=1
+check "it grows" eval 'virsh setvcpus web 3 --live && await has_printed web online=3'
+says "without changing its definition" 0 "4 4 1 3 " counts
+says "the XML has both counts" 0 "*current='3'>4</vcpu>*" virsh dumpxml web
+says "the maximum applies" 1 "*--max-cpus 4*" virsh setvcpus web 5 --live --config
+check "its memory is saved and restored" eval 'virsh managedsave web && virsh start web'
+says "with the same counts" 0 "4 4 1 3 " counts
+check "it shrinks permanently, with a new maximum" eval 'virsh setvcpus web 2 --live --config && virsh setvcpus web 8 --maximum --config'
+check "and is redefined" redefines web
+says "each count is right" 0 "8 4 2 2 " counts
+
+require "an ordinary domain starts" virsh "define $(domain_xml plain idle '' '<vcpu>2</vcpu>'); start plain"
+says "its size is fixed" 1 "*fixed size*" virsh setvcpus plain 1 --live
+check "redefining a domain keeps the default maximum" eval 'ferry set plain --resizable && redefines plain &&
+    ferry inspect --next plain | jq -e ".resizable and .max_cpus == null"'
+finish
