@@ -59,29 +59,52 @@ static int cpuid_from_json(struct cpuid_table *table, const json_t *list, struct
     return 0;
 }
 
-// What the table has besides CPUID. The MSR is split, because not every reader of JSON keeps 64
-// bits.
+// The value is split, because not every reader of JSON keeps 64 bits.
+static json_t *msr_to_json(uint64_t value)
+{
+    return json_pack("[I, I]", (json_int_t)(value & UINT32_MAX), (json_int_t)(value >> 32));
+}
+
+// Returns whether the value is valid. A missing one counts as 0.
+static bool msr_from_json(uint64_t *value, json_t *halves)
+{
+    json_int_t low = 0, high = 0;
+    if (halves && json_unpack(halves, "[I, I]", &low, &high))
+        return false;
+    *value = (uint64_t)high << 32 | (uint64_t)low;
+    return (uint64_t)(low | high) <= UINT32_MAX;
+}
+
+// What the table has besides CPUID.
 static json_t *processor_to_json(const struct cpuid_table *table)
 {
-    json_t *halves = table->knows_arch_capabilities
-                         ? json_pack("[I, I]", (json_int_t)(table->arch_capabilities & UINT32_MAX),
-                                     (json_int_t)(table->arch_capabilities >> 32))
-                         : NULL;
-    return json_pack("{s:I, s:o*}", "tsc_khz", (json_int_t)table->tsc_khz, "arch_capabilities",
-                     halves);
+    json_t *halves = table->knows_arch_capabilities ? msr_to_json(table->arch_capabilities) : NULL;
+    json_t *object = json_pack("{s:I, s:o*}", "tsc_khz", (json_int_t)table->tsc_khz,
+                               "arch_capabilities", halves);
+    if (!cpuid_nesting(table))
+        return object;
+    json_t *vmx = json_array();
+    for (size_t i = 0; i < CPUID_VMX_MSRS; i++)
+        json_array_append_new(vmx, msr_to_json(table->vmx[i]));
+    // Version 0.4.0 can't read this form, so it rejects the machine before any memory is sent.
+    return json_pack("{s:o, s:o}", "nested", object, "vmx", vmx);
 }
 
 // `object` is NULL in an old snapshot.
 static int processor_from_json(struct cpuid_table *table, json_t *object, struct error *err)
 {
-    json_int_t khz = 0, low = 0, high = 0;
-    if ((object && json_unpack(object, "{s:I, s?[I, I]}", "tsc_khz", &khz, "arch_capabilities",
-                               &low, &high)) ||
-        (uint64_t)(khz | low | high) > UINT32_MAX)
+    json_int_t khz = 0;
+    const json_t *vmx = json_object_get(object, "vmx");
+    object = json_object_get(object, "nested") ?: object;
+    json_t *halves = json_object_get(object, "arch_capabilities");
+    bool is_valid = msr_from_json(&table->arch_capabilities, halves);
+    for (size_t i = 0; i < CPUID_VMX_MSRS; i++)
+        is_valid &= msr_from_json(&table->vmx[i], json_array_get(vmx, i));
+    if (!is_valid || (object && json_unpack(object, "{s:I}", "tsc_khz", &khz)) ||
+        (uint64_t)khz > UINT32_MAX)
         return error_set(err, EPROTO, "malformed CPU configuration");
     table->tsc_khz = (uint32_t)khz;
-    table->knows_arch_capabilities = json_object_get(object, "arch_capabilities") != NULL;
-    table->arch_capabilities = (uint64_t)high << 32 | (uint64_t)low;
+    table->knows_arch_capabilities = halves != NULL;
     return 0;
 }
 

@@ -17,6 +17,7 @@
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/nic_changes.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
@@ -506,6 +507,10 @@ static int grants_apply_machine(const struct machine_config *granted, struct mac
                          "configuration specifies %u vCPUs and %llu MiB",
                          config->cpus, (unsigned long long)config->memory >> 20, granted->cpus,
                          (unsigned long long)granted->memory >> 20);
+    if (cpu_model_is_nested(config->cpu_model) && !cpu_model_is_nested(granted->cpu_model))
+        return error_set(err, EACCES,
+                         "the machine uses nested virtualization, but the local configuration "
+                         "doesn't enable it");
     if (!granted->kernel && !config->firmware)
         return error_set(err, EINVAL, "the machine's local configuration doesn't specify a kernel");
     int r = machine_config_set_text(&config->kernel, granted->kernel, err);

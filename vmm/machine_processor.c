@@ -6,6 +6,7 @@
 #include "base/log.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/cpu/cpu_host.h"
+#include "vmm/cpu/nested.h"
 #include "vmm/machine_clock.h"
 
 // Returns a table that the caller frees, or NULL with a message.
@@ -62,6 +63,8 @@ int machine_processor_choose(struct machine *m, const struct cpuid_table *given,
             return -err->code;
     }
     int r = given ? machine_processor_check(m, err) : machine_processor_build(m, err);
+    if (!r && cpuid_nesting(m->cpuid))
+        r = nested_enable(&m->kvm, err);
     return r ? r : cpuid_check_ram(m->cpuid, machine_processor_ram_end(m), err);
 }
 

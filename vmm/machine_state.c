@@ -7,6 +7,8 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/log.h"
+#include "vmm/cpu/nested.h"
 #include "vmm/machine_agent.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_counters.h"
@@ -46,6 +48,8 @@ static int save_vcpus(struct machine *m, struct byte_writer *w, struct error *er
             error_prefix(err, "vCPU %u", i);
             break;
         }
+        if (nested_is_in_guest(state.nested))
+            log_info("saving vCPU %u inside an inner guest", i);
         state.steal_ns = cpu_time_total(&m->cpu_time, i);
         char name[NAME_SIZE];
         snprintf(name, sizeof(name), "vcpu%u", i);

@@ -295,6 +295,8 @@ static const struct api_field limit_fields[] = {
      "networks that the tenant's machines can reach with `--net user`, such as "
      "`internet,10.1.0.0/16`; applies from their next start",
      OPTIONAL, .nullable = true},
+    {"nested", API_STRING, "`allow` lets the tenant's machines use nested virtualization", OPTIONAL,
+     .nullable = true},
     {"accept_from", API_STRING, "the tenant's client that may offer machines from another cluster",
      OPTIONAL, .nullable = true},
     {"accept_pool", API_STRING, "the pool for the disks of those machines", OPTIONAL,

@@ -14,6 +14,7 @@
 #include "host/pools/pools.h"
 #include "vmm/config/machine_slots.h"
 #include "vmm/config/machine_spec.h"
+#include "vmm/cpu/cpu_model.h"
 
 static bool record_rules_same_text(const char *a, const char *b)
 {
@@ -180,18 +181,19 @@ static bool record_rules_enlarges(struct machine_record before, struct machine_r
     return after.cpus > before.cpus || after.memory > before.memory;
 }
 
-// Hosts of version 0.4.0 can't read a configuration in which a link is down.
-static int record_rules_check_links(struct api_call *call, const struct machine_config *config)
+// Hosts of version 0.4.0 can't read a configuration with nesting, or in which a link is down.
+static int record_rules_check_format(struct api_call *call, const struct machine_config *config)
 {
     struct record_view own;
     bool is_down = false;
     for (unsigned i = 0; i < config->net_count; i++)
         is_down |= config->nets[i].link_down;
-    if (!is_down)
+    if (!is_down && !cpu_model_is_nested(config->cpu_model))
         return 0;
     int r = api_all_begin(call, &own);
     if (!r)
-        r = api_check_format(call, FORMAT_EDITS, "saving a NIC's up/down state");
+        r = api_check_format(call, FORMAT_EDITS,
+                             is_down ? "saving a NIC's up/down state" : "nested virtualization");
     api_all_end(call, &own);
     return r;
 }
@@ -212,7 +214,7 @@ static int record_rules_check_config(struct api_call *call, const char *before_t
         r = api_blame_caller(call, record_rules_check_difference(call, &before, &after));
     if (!r && !record_rules_same_image(&before, &after))
         r = api_image_check_version(call, after.image);
-    return r ? r : record_rules_check_links(call, &after.config);
+    return r ? r : record_rules_check_format(call, &after.config);
 }
 
 static int record_rules_check_texts(struct api_call *call, const struct machine_entry *entry,

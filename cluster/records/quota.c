@@ -8,6 +8,7 @@
 #include "base/units.h"
 #include "cluster/records/facts.h"
 #include "cluster/worker/cluster_copy.h"
+#include "vmm/cpu/cpu_model.h"
 
 static const char *const numbers[] = {"machines", "cpus", "memory", "disk"};
 enum { NUMBERS = sizeof(numbers) / sizeof(numbers[0]), LABELS_LIMIT = 32 };
@@ -61,6 +62,13 @@ static int quota_check_agreement(const char *key, const json_t *value, struct er
                      is_path ? "an absolute path" : "a name of " NAME_RULE);
 }
 
+static int quota_check_permission(const char *key, const json_t *value, struct error *err)
+{
+    if (json_is_null(value) || strcmp(json_string_value(value) ?: "", "allow") == 0)
+        return 0;
+    return error_set(err, EINVAL, "\"%s\" must be 'allow', or 'none' (null in JSON)", key);
+}
+
 static bool quota_is_agreement(const char *key)
 {
     return strcmp(key, QUOTA_ACCEPT_FROM) == 0 || strcmp(key, QUOTA_ACCEPT_POOL) == 0 ||
@@ -82,6 +90,8 @@ int quota_check_limits(const json_t *limits, struct error *err)
             r = check_networks(value, err);
         else if (quota_is_agreement(key))
             r = quota_check_agreement(key, value, err);
+        else if (strcmp(key, "nested") == 0)
+            r = quota_check_permission(key, value, err);
         else if (known)
             r = quota_check_number(key, value, err);
         else
@@ -264,6 +274,36 @@ static int quota_check(const struct record_view *view, const char *uuid,
     return r;
 }
 
+static bool quota_is_nested(const char *config_text)
+{
+    auto_spec struct machine_spec spec = {0};
+    // If memory runs out, the answer errs on the safe side.
+    return config_text && (machine_spec_parse(&spec, config_text, NULL) == -ENOMEM ||
+                           cpu_model_is_nested(spec.config.cpu_model));
+}
+
+// This is the only check of a tenant's permission: saved state can't use nesting unless the record
+// does (vmm/grants.h). After a revocation, a machine can still be edited and stopped.
+static int quota_check_nesting(const struct machine_entry *entry,
+                               const struct machine_record *after, const json_t *limits,
+                               struct error *err)
+{
+    static const struct machine_record none;
+    if (json_object_get(limits, "nested"))
+        return 0;
+    const struct machine_record *before = entry ? &entry->machine : &none;
+    const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
+    const bool now = quota_is_nested(after->config_text) && !quota_is_nested(before->config_text);
+    const bool later = quota_is_nested(after->next ?: after->config_text) &&
+                       (starts || !quota_is_nested(before->next ?: before->config_text));
+    if (!now && !later)
+        return 0;
+    return error_refuse(err, "quota", EPERM,
+                        "tenant '%s' isn't allowed to use nested virtualization. Ask an "
+                        "administrator to run: ferry cluster tenant set %s --nested allow",
+                        after->tenant, after->tenant);
+}
+
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err)
 {
@@ -277,7 +317,9 @@ int quota_reserve(const struct record_view *view, const char *uuid,
                          name, name);
     json_auto_t *limits = quota_limits(view, name);
     const struct machine_entry *before = record_view_machine(view, uuid);
-    int r = json_object_size(limits) ? quota_check(view, uuid, before, after, limits, err) : 0;
+    int r = quota_check_nesting(before, after, limits, err);
+    if (!r && json_object_size(limits))
+        r = quota_check(view, uuid, before, after, limits, err);
     if (!r)
         change_compare(change, RECORD_TENANT, name, tenant->tenant.mod);
     // Without limits, only a new machine must conflict with another change: the tenant's removal.
@@ -295,14 +337,17 @@ int quota_check_restart(const struct record_view *view, const struct machine_ent
                         struct error *err)
 {
     json_auto_t *limits = quota_limits(view, entry->machine.tenant);
-    if (!json_object_size(limits))
+    if (!entry->machine.tenant[0])
         return 0;
     struct machine_entry stopped = *entry;
     struct machine_record started = entry->machine;
     stopped.machine.desired = DESIRED_STOPPED;
     started.desired = DESIRED_RUNNING;
     machine_record_advance(&started);
-    return quota_check(view, entry->uuid, &stopped, &started, limits, err);
+    const int r = quota_check_nesting(&stopped, &started, limits, err);
+    return r || !json_object_size(limits)
+               ? r
+               : quota_check(view, entry->uuid, &stopped, &started, limits, err);
 }
 
 uint64_t quota_free_disk(const struct record_view *view, const char *tenant)

@@ -7,6 +7,8 @@
 // "networks" is what its machines reach by --net user (base/net/net_reach.h). It isn't an amount,
 // and holds from a machine's next start on.
 //
+// "nested": "allow" permits nested virtualization, which is forbidden if the field is missing.
+//
 // Machines and their disks count as long as they exist. CPUs, memory and labels count while a
 // machine runs or should run. So a stopped machine needs no license.
 //
@@ -47,7 +49,8 @@ json_t *quota_use(const struct record_view *view, const char *tenant, const json
 // Adds the quota check to a change that sets the record of machine `uuid` to `after`. Fails with
 // -EDQUOT if the tenant's machines would use more than they may. The view must have all machines of
 // the tenant, and be the one that the change was made from. Changes that only use less needn't call
-// this.
+// this. Fails with -EPERM if the change enables nested virtualization, or starts a machine that has
+// it, without the tenant's permission.
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err);
 // Fails with -EDQUOT if the machine, once stopped, couldn't start again, as after a limit was

@@ -368,6 +368,8 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
     if (!r && machine->image)
         r = describe_image(machine, image, err);
     new_machine_set_agent(options, config);
+    if (!r && options->nested)
+        r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r)
         r = machine_option_complete_append(config, err);
     if (!r)

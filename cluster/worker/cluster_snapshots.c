@@ -30,6 +30,7 @@
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot/snapshot.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_migration.h"
 
@@ -424,7 +425,8 @@ bool snapshot_op_memory_fits(const struct machine_config *then, const struct mac
 {
     bool fits = then->cpus == now->cpus && then->memory == now->memory &&
                 then->disk_count == now->disk_count && then->net_count == now->net_count &&
-                then->screen == now->screen;
+                then->screen == now->screen &&
+                cpu_model_is_nested(then->cpu_model) == cpu_model_is_nested(now->cpu_model);
     for (unsigned i = 0; fits && i < now->disk_count; i++)
         fits = then->disks[i].number == now->disks[i].number &&
                then->disks[i].read_only == now->disks[i].read_only &&

@@ -10,6 +10,7 @@
 #include "host/machines/saved_machine.h"
 #include "vmm/config/guest_hardware.h"
 #include "vmm/config/machine_slots.h"
+#include "vmm/cpu/cpu_model.h"
 
 // A placeholder for a file's path, until the machine's directory exists.
 #define IMPORTED_FILE "/(imported)"
@@ -85,7 +86,14 @@ static int imported_apply_settings(struct new_machine *machine, struct machine_c
     if ((hardware->given & CONFIG_GUEST_AGENT || machine->from_export) &&
         machine->options.agent == AGENT_AUTO)
         machine->options.agent = hardware->guest_agent ? AGENT_ON : AGENT_OFF;
-    return guest_hardware_apply(hardware, open, config, err);
+    const int r = guest_hardware_apply(hardware, open, config, err);
+    if (r || chosen->cpu || machine->options.nested || !cpu_model_is_nested(config->cpu_model))
+        return r;
+    // Only the user may expose more of the host's kernel, not an image's author.
+    fprintf(
+        stderr,
+        "note: this image asks for nested virtualization, which is off unless you pass --nested\n");
+    return cpu_model_set_nested(&config->cpu_model, false, err);
 }
 
 // Keeps the imported MAC addresses. Duplicates are harmless, because each NIC has its own network.

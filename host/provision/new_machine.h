@@ -32,6 +32,7 @@ struct new_machine_options {
     int agent;                   // enum agent_choice
     bool no_screen;              // add no screen, even for an ISO image
     bool fixed_size;             // don't make an image-based machine resizable
+    bool nested; // add +nested to the CPU model, whichever option or image chooses it
     struct login_options login;
 };
 
@@ -59,6 +60,8 @@ struct new_machine_options {
         FLAG_OPTION(                                                                               \
             "screen", type, config.screen,                                                         \
             "Add a display, keyboard and pointer for `ferry screen`, `screenshot` and `type`"),    \
+        FLAG_OPTION("nested", type, options.nested,                                                \
+                    "Enable nested virtualization, so that the guest can run its own VMs"),        \
         CHOICE_OPTION("firmware", "uefi|bios", firmware_names, type, config.firmware,              \
                       "Firmware to use when booting without --kernel (default: uefi if a disk is " \
                       "UEFI-bootable)"),                                                           \

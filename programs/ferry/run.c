@@ -37,6 +37,7 @@
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/start_phases.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
 
 struct run_options {
@@ -416,6 +417,8 @@ static int run_complete_config(struct run_options *o, struct error *err)
         r = error_set(err, EINVAL, "--max-cpus must be at least as large as --cpus");
     if (!r && config->max_memory && config->max_memory < config->memory)
         r = error_set(err, EINVAL, "--max-memory must be at least as large as --memory");
+    if (!r && o->new_machine.options.nested)
+        r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r)
         r = host_path_resolve_machine(config, NULL, err);
     if (!r)

@@ -30,8 +30,6 @@ const struct xml_rest_rule xml_rest_rules[] = {
     {XML_DROPPED, .path = "cpu/@mode|@match|@check|@migratable|@deprecated_features|cache"},
     {XML_DROPPED, "cpu/model", .when = {"", ""}},
     {XML_DROPPED, .path = "cpu/model/@fallback"},
-    {XML_REFUSED, "cpu/feature", .when = {"@name", "vmx|svm"},
-     .also = {"@policy", "|require|force"}, .text = "nested virtualization isn't supported"},
     {XML_CHANGED, "cpu/model|vendor|feature|maxphysaddr",
      .text = "ferry's CPU model is used instead"},
     {XML_CHANGED, "cpu/topology", .text = "the vCPU topology is chosen automatically"},

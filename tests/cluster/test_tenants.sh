@@ -43,6 +43,18 @@ quiet host_store put "ferry/states/$(machine_field zeta/web uuid)" \
     '{"v":1,"state":"stopped","host":"","reason":"zwölf lines\nin one","since_ms":1,"restarts":0}'
 has_row() { on 1 vm ls | grep -q "^zeta/web .* zwölf lines?in one$"; }
 check "a reason makes no row of its own" has_row
+
+# ---- nested virtualization ----
+forbidden() { refuses "nested allow" "$@"; }
+check "a tenant needs permission for --nested" forbidden stopped inner --tenant acme --nested
+check "for the CPU flag" forbidden stopped inner --tenant acme --cpu host,+svm
+check "and for changing a machine" forbidden on 1 set acme/web --nested
+check "only 'allow' grants it" refuses "allow" on 1 cluster tenant set acme --nested no
+check "an administrator grants it" quiet on 1 cluster tenant set acme --nested allow
+check "then the change is accepted" quiet on 1 set acme/web --nested
+check "the permission is revoked" quiet on 1 cluster tenant set acme --nested none
+check "then the machine can't start" forbidden on 1 start acme/web
+check "but nesting can be removed" quiet on 1 set acme/web --remove nested
 check "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
 check "a tenant with machines stays" refuses "still has machines" on 1 cluster tenant remove acme
 quiet on 1 vm delete acme/web zeta/web --wait

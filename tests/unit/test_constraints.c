@@ -145,6 +145,10 @@ static void add(struct record_view *view, enum record_kind kind, const char *nam
 static const struct {
     const char *machine, *owner, *host; // where it goes; NULL: nowhere
 } placer_cases[] = {
+    {MACHINE("\"description\":{\"cpu\":\"host,+nested\"}"), "\"stage\":\"none\",\"host\":\"\"",
+     "b"},
+    {MACHINE("\"description\":{\"cpu\":\"host,+nested,+gfni\"}"),
+     "\"stage\":\"none\",\"host\":\"\"", NULL},
     {MACHINE("\"placement\":{\"host_labels\":[\"fast\"]}"), "\"stage\":\"none\",\"host\":\"\"",
      "b"},
     {MACHINE("\"placement\":{\"nets\":[\"lan\"]}"), "\"stage\":\"none\",\"host\":\"\"", "a"},
@@ -184,7 +188,8 @@ static void add_hosts(struct record_view *view)
         "\"path\":\"/a\",\"shared\":false}]}}");
     add(view, RECORD_HOST, "b",
         "{\"v\":1,\"cpus\":4,\"memory\":100,\"facts\":{\"labels\":[\"fast\"],"
-        "\"cpu_features\":[\"pni\",\"ssse3\",\"cx16\",\"sse4_1\",\"sse4_2\",\"popcnt\",\"lahf_lm\"]"
+        "\"cpu_features\":[\"nested\",\"pni\",\"ssse3\",\"cx16\",\"sse4_1\",\"sse4_2\",\"popcnt\","
+        "\"lahf_lm\"]"
         ","
         "\"cpu_id\":\"y\",\"pools\":[{\"name\":\"data\",\"path\":\"/b\",\"shared\":false}]}}");
 }

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "tests/unit/run_suite.h"
+#include "vmm/cpu/cpu_host.h"
 #include "vmm/cpu/cpuid.h"
 
 static void add(struct cpuid_table *t, uint32_t leaf, uint32_t subleaf, uint32_t flags,
@@ -84,7 +85,7 @@ START_TEST(model_text)
         {"x86-64-v5", -EINVAL, "x86-64-v5"},
         {"host,avx", -EINVAL, "avx"},
         {"host,+", -EINVAL, "''"},
-        {"host,+svm", -EINVAL, "svm"},
+        {"host,+sgx", -EINVAL, "sgx"},
         {"x86-64-v2,+sse3,vendor=GenuineIntel,signature=0x306c3,phys-bits=39,tsc-khz=2400000", 0,
          NULL},
         {"host,phys-bits=53", -EINVAL, "36 to 52"},
@@ -360,6 +361,33 @@ START_TEST(ram_must_fit_the_addresses)
 }
 END_TEST
 
+START_TEST(nesting_is_only_enabled_on_request)
+{
+    struct cpuid_table *host = eager_host(), t;
+    struct error err = {0};
+    struct cpu_model best;
+    char text[CPU_MODEL_TEXT_SIZE];
+    host->entries[1].ecx &= ~(1u << 5); // leaves only SVM
+    cpuid_best_model(host, true, &best);
+    ck_assert(!cpu_model_is_nested(cpu_model_format(&best, text)));
+    ck_assert_ptr_null(strstr(text, "npt")); // hosts that run 0.4.0 parse this text
+    ck_assert_int_eq(build(host, "host,+npt", 1, &t, &err), 0);
+    ck_assert(!cpuid_nesting(&t) && !leaf(&t, 0x8000000a, 0));
+
+    ck_assert_int_eq(build(host, "x86-64-v2,+nested,-vgif", 1, &t, &err), 0);
+    ck_assert_int_eq(cpuid_nesting(&t), NESTING_SVM);
+    ck_assert_uint_eq(leaf(&t, 0x8000000a, 0)->edx & 0x12001, 1); // NPT, but no AVIC or vGIF
+    ck_assert_int_eq(cpu_host_compare(&t, "host,+svm", host, true, &err), 0);
+    ck_assert_int_eq(cpu_host_compare(&t, "host", host, true, &err), -EPERM);
+
+    // KVM would use a forged first entry for this leaf, whatever its subleaf.
+    ck_assert_int_eq(build(host, "host", 1, &t, &err), 0);
+    add(&t, 1, 7, KVM_CPUID_FLAG_SIGNIFCANT_INDEX, 0, 0, 1u << 5, 0);
+    ck_assert_int_eq(cpu_host_compare(&t, "host", host, true, &err), -EPERM);
+    free(host);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("cpuid");
@@ -375,6 +403,7 @@ int main(void)
                         sizeof(refusals) / sizeof(refusals[0]));
     tcase_add_test(tests, older_machines_keep_their_features);
     tcase_add_test(tests, ram_must_fit_the_addresses);
+    tcase_add_test(tests, nesting_is_only_enabled_on_request);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

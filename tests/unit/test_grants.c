@@ -293,6 +293,8 @@ START_TEST(a_config_of_this_side_decides)
     ck_assert_str_eq(config.disks[0].path, "/ours");
     describe("{" MACHINE ", \"memory\": \"64G\"}");
     refused("65536 MiB of memory");
+    describe("{" MACHINE ", \"memory\": \"64M\", \"cpu\": \"host,+vmx\"}");
+    refused("nested virtualization");
 }
 END_TEST
 

@@ -2,6 +2,7 @@
 // wrong one loses state.
 #include <check.h>
 #include <stdarg.h>
+#include <stdlib.h>
 #include <string.h>
 #include <sys/ioctl.h>
 
@@ -9,7 +10,7 @@
 #include "vmm/cpu/vcpu_state.h"
 #include "vmm/machine_clock.h"
 
-enum { HOST_KHZ = 2000000, CALLS = 64 };
+enum { HOST_KHZ = 2000000, CALLS = 128 };
 
 static unsigned long calls[CALLS];
 static int call_count;
@@ -91,6 +92,61 @@ START_TEST(test_refused_msrs)
 }
 END_TEST
 
+START_TEST(test_nested_state)
+{
+    struct kvm nesting = kvm;
+    struct vcpu_state state = {0};
+    struct error err = {0};
+    nesting.nested_size = 4096;
+    ck_assert_int_eq(vcpu_state_get(&state, &nesting, 0, &err), 0);
+    ck_assert_int_eq(vcpu_state_put(&state, &nesting, 0, false, &err), 0);
+    assert_before(KVM_SET_SREGS, KVM_SET_NESTED_STATE);
+    assert_before(KVM_SET_MSRS, KVM_SET_NESTED_STATE);
+    assert_before(KVM_SET_NESTED_STATE, KVM_SET_VCPU_EVENTS);
+    call_count = 0;
+    ck_assert_int_eq(vcpu_state_put(&state, &nesting, 0, true, &err), 0);
+    assert_before(KVM_SET_NESTED_STATE, KVM_SET_REGS);
+
+    refuses_msrs = true;
+    state.msrs->nmsrs = 1;
+    state.msrs->entries[0] = (struct kvm_msr_entry){.index = 0xc0010117, .data = 4096};
+    ck_assert_int_eq(vcpu_state_put(&state, &nesting, 0, false, &err), -ENOTSUP);
+    refuses_msrs = false;
+
+    struct byte_writer w;
+    struct byte_reader reader;
+    byte_writer_init(&w);
+    vcpu_state_save(&state, kvm.abilities.xsave_size, &w);
+    byte_reader_init(&reader, w.data, w.length);
+    ck_assert_int_eq(vcpu_state_load(&state, kvm.abilities.xsave_size, &reader, &err), 0);
+    ck_assert_uint_eq(state.nested->size, 4096);
+    w.data[w.length - 4096 + offsetof(struct kvm_nested_state, size)]++;
+    byte_reader_init(&reader, w.data, w.length);
+    ck_assert_int_eq(vcpu_state_load(&state, kvm.abilities.xsave_size, &reader, &err), -EPROTO);
+    byte_writer_free(&w);
+}
+END_TEST
+
+START_TEST(test_forged_nesting_never_reaches_kvm)
+{
+    enum { SVME = 1 << 12 };
+    struct vcpu_state state = {0};
+    struct error err = {0};
+    ck_assert_int_eq(vcpu_state_get(&state, &kvm, 0, &err), 0);
+    call_count = 0;
+    state.sregs.efer = SVME;
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), -EPROTO);
+    state.sregs.efer = 0;
+    state.msrs->entries[0] = (struct kvm_msr_entry){.index = MSR_EFER, .data = SVME};
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), -EPROTO);
+    state.msrs->nmsrs = 0;
+    state.nested = calloc(1, sizeof(*state.nested));
+    ck_assert_int_eq(vcpu_state_put(&state, &kvm, 0, false, &err), -EPROTO);
+    ck_assert_int_eq(call_count, 0);
+    vcpu_state_free(&state);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("kvm_order");
@@ -98,6 +154,8 @@ int main(void)
     tcase_add_test(tc, test_vcpu_state);
     tcase_add_test(tc, test_frequency);
     tcase_add_test(tc, test_refused_msrs);
+    tcase_add_test(tc, test_nested_state);
+    tcase_add_test(tc, test_forged_nesting_never_reaches_kvm);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

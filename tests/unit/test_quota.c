@@ -186,6 +186,30 @@ START_TEST(limits_are_checked)
 }
 END_TEST
 
+START_TEST(nesting_needs_permission)
+{
+    static char nested[] = "{\"cpu\":\"host,+nested\"}";
+    struct change change;
+    struct error err = {0};
+    struct machine_record machine = machine_of("acme", 1, true);
+    change_clear(&change);
+    set_limits("{}");
+    machine.next = nested;
+    ck_assert_int_eq(quota_reserve(&view, "a", &machine, &change, &err), -EPERM);
+    machine.next = machine.config_text;
+    machine.config_text = nested;
+    ck_assert_int_eq(quota_reserve(&view, "new", &machine, &change, &err), -EPERM);
+
+    // A machine that kept running after a revocation can be edited, but not restarted.
+    machine.next = NULL;
+    add("a", machine, OWNER_STARTED);
+    ck_assert_int_eq(quota_reserve(&view, "a", &machine, &change, &err), 0);
+    ck_assert_int_eq(quota_check_restart(&view, record_view_machine(&view, "a"), &err), -EPERM);
+    set_limits("{\"nested\":\"allow\"}");
+    ck_assert_int_eq(quota_check_restart(&view, record_view_machine(&view, "a"), &err), 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("quota");
@@ -198,6 +222,7 @@ int main(void)
     tcase_add_test(all, a_tenant_must_exist);
     tcase_add_test(all, limits_are_checked);
     tcase_add_test(all, machines_count_from_their_start_to_their_end);
+    tcase_add_test(all, nesting_needs_permission);
     suite_add_tcase(suite, all);
     return run_suite(suite);
 }

@@ -150,7 +150,7 @@ static int try_scsi_command(void)
 }
 static int try_unused_kvm_ioctl(void)
 {
-    return result(ioctl(-1, KVM_SET_NESTED_STATE, NULL));
+    return result(ioctl(-1, KVM_SET_GUEST_DEBUG, NULL));
 }
 static int try_other_vm(void)
 {

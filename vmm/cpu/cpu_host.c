@@ -7,21 +7,40 @@
 #include "base/cleanup.h"
 #include "vmm/cpu/cpuid.h"
 #include "vmm/cpu/kvm_device.h"
+#include "vmm/cpu/nested.h"
 #include "vmm/layout.h"
 
-// Before Linux 5.19, only a vCPU reports the frequency.
-static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct error *err)
+// Returns the descriptor of a vCPU in a temporary VM, which exists until the caller closes it.
+static int cpu_host_create_vcpu(struct kvm *kvm, struct error *err)
 {
     int r = kvm_create_vm(kvm, LAYOUT_KVM_IDENTITY, err);
     if (r)
         return r;
     int vcpu_fd = kvm_vm_ioctl(kvm, KVM_CREATE_VCPU, NULL);
-    if (vcpu_fd >= 0) {
-        *tsc_khz = kvm_get_tsc_khz(vcpu_fd);
-        close(vcpu_fd);
-    }
     kvm_close(kvm);
-    return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "cannot create a test vCPU") : 0;
+    return vcpu_fd < 0 ? error_set_errno(err, -vcpu_fd, "cannot create a test vCPU") : vcpu_fd;
+}
+
+// Before Linux 5.19, only a vCPU reports the frequency.
+static int cpu_host_read_tsc_khz(struct kvm *kvm, uint32_t *tsc_khz, struct error *err)
+{
+    auto_close int vcpu_fd = cpu_host_create_vcpu(kvm, err);
+    if (vcpu_fd < 0)
+        return vcpu_fd;
+    *tsc_khz = kvm_get_tsc_khz(vcpu_fd);
+    return 0;
+}
+
+// Lets KVM decide whether it can provide the guest's VMX capabilities.
+static int cpu_host_try_vmx(struct kvm *kvm, const struct cpuid_table *wanted, struct error *err)
+{
+    struct cpuid_table table = *wanted;
+    auto_close int vcpu_fd = cpu_host_create_vcpu(kvm, err);
+    if (vcpu_fd < 0)
+        return vcpu_fd;
+    const int r = cpuid_set(vcpu_fd, &table);
+    return r ? error_set_errno(err, -r, "cannot set CPUID for a test vCPU")
+             : nested_prepare_vcpu(vcpu_fd, &table, err);
 }
 
 // The caller closes *fd, even after a failure.
@@ -59,6 +78,15 @@ int cpu_host_compare(const struct cpuid_table *wanted, const char *model_name,
 {
     enum { SHOWN_LIMIT = 280 }; // the message must have space for the model
     struct error why = {0};
+    // Permission for nesting is granted by the model, so the table must not get around it.
+    if (cpuid_nesting(wanted) && !cpu_model_is_nested(model_name))
+        return error_set(
+            err, EPERM,
+            "the machine's CPUID enables nested virtualization, but its CPU model doesn't");
+    if (cpuid_nesting(wanted) && !cpuid_nesting(supported))
+        return error_set(err, ENOTSUP,
+                         "the machine uses nested virtualization, which KVM on this host doesn't "
+                         "allow. To learn how to enable it, run `ferry doctor` there");
     if (cpuid_check(wanted, supported, tsc_deadline, &why) == 0)
         return 0;
     struct cpu_model model;
@@ -88,5 +116,6 @@ int cpu_host_check(const struct cpuid_table *wanted, const char *model_name, str
         return r;
     if (!kvm.abilities.tsc_control && cpu_host_read_tsc_khz(&kvm, &supported.tsc_khz, err))
         return -err->code;
-    return cpu_host_compare(wanted, model_name, &supported, kvm.abilities.tsc_deadline, err);
+    r = cpu_host_compare(wanted, model_name, &supported, kvm.abilities.tsc_deadline, err);
+    return r || cpuid_nesting(wanted) != NESTING_VMX ? r : cpu_host_try_vmx(&kvm, wanted, err);
 }

@@ -169,13 +169,44 @@ void cpu_model_set_features(struct cpu_model *model, const struct cpu_feature_se
         if (cpu_level_has(model->level, f) && !cpu_feature_is_in(f, features))
             model->level = f->kind == CPU_V4 ? CPU_V3 : CPU_V2;
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
-        bool named = f->kind != CPU_BASIC && f->kind != CPU_UNSTABLE && f->kind != CPU_HINT;
+        bool named = f->kind != CPU_BASIC && f->kind != CPU_UNSTABLE && f->kind != CPU_HINT &&
+                     f->kind != CPU_NESTED;
         bool has = named && cpu_feature_is_in(f, features);
         cpu_feature_put(f, &model->added, has && !cpu_level_has(model->level, f));
         // A machine would inherit a basic feature from another host, and couldn't migrate here.
         bool is_implied = f->kind == CPU_BASIC || cpu_level_has(model->level, f);
         cpu_feature_put(f, &model->removed, is_implied && !cpu_feature_is_in(f, features));
     }
+}
+
+// ---- nested virtualization ----
+
+const struct cpu_feature *cpu_model_nested_feature(void)
+{
+    return cpu_feature_find(CPU_FEATURE_NESTED, strlen(CPU_FEATURE_NESTED));
+}
+
+bool cpu_model_is_nested(const char *text)
+{
+    struct cpu_model model;
+    return text && cpu_model_parse(text, &model, NULL) == 0 &&
+           cpu_model_requires(&model, cpu_model_nested_feature());
+}
+
+int cpu_model_set_nested(char **text, bool on, struct error *err)
+{
+    struct cpu_model model;
+    char changed[CPU_MODEL_TEXT_SIZE];
+    const int r = cpu_model_parse(*text, &model, err);
+    if (r || cpu_model_is_nested(*text) == on)
+        return r;
+    cpu_feature_put(cpu_model_nested_feature(), &model.added, on);
+    char *copy = strdup(cpu_model_format(&model, changed));
+    if (!copy)
+        return error_set(err, ENOMEM, "out of memory");
+    free(*text);
+    *text = copy;
+    return 0;
 }
 
 // ---- the common model ----

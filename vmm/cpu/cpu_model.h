@@ -35,6 +35,13 @@ int cpu_model_parse(const char *text, struct cpu_model *model, struct error *err
 int cpu_model_check_resolved(const struct cpu_model *model, struct error *err);
 // Writes the text that cpu_model_parse() reads. Returns `text`.
 char *cpu_model_format(const struct cpu_model *model, char text[CPU_MODEL_TEXT_SIZE]);
+// Whether `text` is a valid model that enables nested virtualization. `text` may be NULL.
+bool cpu_model_is_nested(const char *text);
+// Turns nested virtualization on or off in an allocated model text, which it may replace. Returns
+// 0, or -errno with a message.
+int cpu_model_set_nested(char **text, bool on, struct error *err);
+// The feature that stands for VMX or SVM.
+const struct cpu_feature *cpu_model_nested_feature(void);
 // Whether a host must have the feature to run this model.
 bool cpu_model_requires(const struct cpu_model *model, const struct cpu_feature *feature);
 // What a host needs to run this model, for cpu_profile_compare(). For a host's best model, that is

@@ -32,6 +32,7 @@ enum {
 #define LEAF_AMD_L2_L3      UINT32_C(0x80000006)
 #define LEAF_AMD_POWER      UINT32_C(0x80000007)
 #define LEAF_AMD_SIZES      UINT32_C(0x80000008)
+#define LEAF_AMD_SVM        UINT32_C(0x8000000a)
 #define LEAF_AMD_HUGE_TLB   UINT32_C(0x80000019)
 #define LEAF_AMD_TUNING     UINT32_C(0x8000001a)
 #define LEAF_AMD_CACHES     UINT32_C(0x8000001d)
@@ -48,6 +49,8 @@ enum {
     XSTATE_PKRU = 0x200,
     XSAVE_LEGACY_SIZE = 576, // with the header (SDM vol. 1, 13.4)
     CACHES_LIMIT = 8,
+    FEATURE_VMX = 1 << 5,               // in ECX of LEAF_FEATURES
+    FEATURE_SVM = 1 << 2,               // in ECX of LEAF_AMD_FEATURES
     GENERIC_SIGNATURE = 0x00060fb1,     // family, model and stepping of an early 64-bit CPU
     AMD_REPEATED_FEATURES = 0x0183f3ff, // bits of leaf 1's EDX that LEAF_AMD_FEATURES has, too
 };
@@ -75,6 +78,7 @@ static const struct {
     [CPU_EXT_8_EBX] = {LEAF_AMD_SIZES, 0, CPUID_EBX},
     [CPU_EXT_21_EAX] = {LEAF_AMD_FEATURES_2, 0, CPUID_EAX},
     [CPU_EXT_21_ECX] = {LEAF_AMD_FEATURES_2, 0, CPUID_ECX},
+    [CPU_EXT_A_EDX] = {LEAF_AMD_SVM, 0, CPUID_EDX},
 };
 enum { FEATURE_WORDS = sizeof(feature_words) / sizeof(feature_words[0]) };
 
@@ -148,6 +152,19 @@ static bool cpuid_has(const struct cpu_feature_set *features, const char *name)
     return cpu_feature_is_in(cpu_feature_find(name, strlen(name)), features);
 }
 
+// Checks every entry, because KVM and cpuid_find() may pick different ones among duplicates.
+enum nesting cpuid_nesting(const struct cpuid_table *table)
+{
+    for (uint32_t i = 0; i < table->count; i++) {
+        const struct kvm_cpuid_entry2 *e = &table->entries[i];
+        if (e->function == LEAF_FEATURES && e->ecx & FEATURE_VMX)
+            return NESTING_VMX;
+        if (e->function == LEAF_AMD_FEATURES && e->ecx & FEATURE_SVM)
+            return NESTING_SVM;
+    }
+    return NESTING_NONE;
+}
+
 static struct cpu_feature_set cpuid_features(const struct cpuid_table *table)
 {
     struct cpu_feature_set features = {0};
@@ -158,6 +175,7 @@ static struct cpu_feature_set cpuid_features(const struct cpuid_table *table)
     }
     if (cpuid_has(&features, "arch_capabilities"))
         features.words[CPU_ARCH_CAPABILITIES] = table->arch_capabilities;
+    cpu_feature_put(cpu_model_nested_feature(), &features, cpuid_nesting(table) != NESTING_NONE);
     return features;
 }
 
@@ -212,6 +230,11 @@ int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err
     table->count = raw->nent;
     memcpy(table->entries, raw->entries, raw->nent * sizeof(raw->entries[0]));
     cpuid_complete(table);
+    // An inner guest that KVM can't save would crash its machine after a migration.
+    if (cpuid_nesting(table) && ioctl(kvm_fd, KVM_CHECK_EXTENSION, KVM_CAP_NESTED_STATE) <= 0) {
+        cpuid_entry(table, LEAF_FEATURES, 0)->ecx &= ~(uint32_t)FEATURE_VMX;
+        cpuid_entry(table, LEAF_AMD_FEATURES, 0)->ecx &= ~(uint32_t)FEATURE_SVM;
+    }
     table->tsc_khz = 0;
     table->knows_arch_capabilities =
         msr_read(kvm_fd, MSR_IA32_ARCH_CAPABILITIES, &table->arch_capabilities) == 0;
@@ -294,6 +317,10 @@ static int cpuid_check_model(const struct cpuid_table *supported,
     struct cpu_profile host = {.address_bits = cpuid_mappable_bits(supported),
                                .features = *offered};
     cpuid_vendor(supported, host.vendor);
+    if (cpuid_has(&guest.features, CPU_FEATURE_NESTED) && !cpuid_nesting(supported))
+        return error_set(err, ENOTSUP,
+                         "KVM on this host doesn't allow nested virtualization. To learn how to "
+                         "enable it, run: ferry doctor");
     switch (cpu_profile_compare(&guest, &host)) {
     case CPU_OTHER_VENDOR:
         return error_set(err, ENOTSUP,
@@ -318,11 +345,15 @@ static int cpuid_check_model(const struct cpuid_table *supported,
 static void cpuid_choose_features(const struct cpu_feature_set *offered,
                                   const struct cpu_model *model, struct cpu_feature_set *chosen)
 {
+    const bool is_nested = cpuid_has(&model->added, CPU_FEATURE_NESTED);
     for (const struct cpu_feature *f = cpu_features; *f->name; f++) {
+        if (f->kind == CPU_NESTED && !is_nested)
+            continue;
         bool required = cpu_model_requires(model, f), present = cpu_feature_is_in(f, offered);
-        bool inherited = f->kind == CPU_WEAKNESS ||
-                         ((model->level == CPU_MODEL_HOST_LEVEL || f->kind == CPU_BASIC) &&
-                          !cpu_feature_is_in(f, &model->removed));
+        bool inherited =
+            f->kind == CPU_WEAKNESS || ((model->level == CPU_MODEL_HOST_LEVEL ||
+                                         f->kind == CPU_BASIC || f->kind == CPU_NESTED) &&
+                                        !cpu_feature_is_in(f, &model->removed));
         cpu_feature_put(f, chosen,
                         required || cpu_feature_is_in(f, &model->added) || (inherited && present));
     }
@@ -448,6 +479,18 @@ static void cpuid_put_xsave(struct cpuid_table *t, const struct cpuid_table *sup
     cpuid_put(t, LEAF_XSAVE, 0, components, size, size, 0);
 }
 
+static void cpuid_put_nesting(struct cpuid_table *t, const struct cpuid_table *supported)
+{
+    if (cpuid_nesting(supported) == NESTING_VMX) {
+        cpuid_entry(t, LEAF_FEATURES, 0)->ecx |= FEATURE_VMX;
+        return;
+    }
+    const struct kvm_cpuid_entry2 svm = cpuid_get(supported, LEAF_AMD_SVM, 0);
+    cpuid_entry(t, LEAF_AMD_FEATURES, 0)->ecx |= FEATURE_SVM;
+    cpuid_entry(t, LEAF_AMD_SVM, 0)->eax = svm.eax; // the revision
+    cpuid_entry(t, LEAF_AMD_SVM, 0)->ebx = svm.ebx; // the number of ASIDs, which KVM emulates
+}
+
 static void cpuid_put_topology(struct cpuid_table *t, unsigned cpus)
 {
     enum { THREAD = 1 << 8, CORE = 2 << 8, CLFLUSH_64_BYTES = 8 << 8 };
@@ -486,6 +529,7 @@ int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *mod
         return r;
     cpuid_choose_features(&offered, model, &features);
     table->count = 0;
+    memset(table->vmx, 0, sizeof(table->vmx));
     table->knows_arch_capabilities = supported->knows_arch_capabilities;
     if (model->level == CPU_MODEL_HOST_LEVEL)
         cpuid_describe_host(table, supported);
@@ -494,6 +538,8 @@ int cpuid_build(const struct cpuid_table *supported, const struct cpu_model *mod
     cpuid_put_features(table, &features);
     cpuid_put_properties(table, model, &features);
     cpuid_put_xsave(table, supported, &features);
+    if (cpuid_has(&features, CPU_FEATURE_NESTED))
+        cpuid_put_nesting(table, supported);
     cpuid_put_topology(table, cpus);
     return 0;
 }

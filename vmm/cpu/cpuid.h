@@ -13,16 +13,21 @@
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/cpu/kvm.h"
 
-enum { CPUID_ENTRIES_LIMIT = 256 };
+enum { CPUID_ENTRIES_LIMIT = 256, CPUID_VMX_MSRS = 12 };
 
 struct cpuid_table {
     // Two properties of a processor that are not in CPUID. Old snapshots describe neither.
     bool knows_arch_capabilities;
-    uint64_t arch_capabilities; // the MSR
-    uint32_t tsc_khz;           // 0: unknown, or any
+    uint64_t arch_capabilities;   // the MSR
+    uint32_t tsc_khz;             // 0: unknown, or any
+    uint64_t vmx[CPUID_VMX_MSRS]; // capability MSRs (nested.h); zeroes without VMX
     uint32_t count;
     struct kvm_cpuid_entry2 entries[CPUID_ENTRIES_LIMIT];
 };
+
+enum nesting { NESTING_NONE, NESTING_VMX, NESTING_SVM };
+// Returns the virtualization extension that a table offers. The table may be hostile.
+enum nesting cpuid_nesting(const struct cpuid_table *table);
 
 // Reads what this host's KVM supports (KVM_GET_SUPPORTED_CPUID).
 int cpuid_get_supported(int kvm_fd, struct cpuid_table *table, struct error *err);

@@ -9,7 +9,9 @@
 #include <string.h>
 #include <sys/ioctl.h>
 
+#include "base/cleanup.h"
 #include "base/library.h"
+#include "vmm/cpu/nested.h"
 #include "vmm/machine_internal.h"
 
 enum { CODE_BEFORE = 16, CODE_AFTER = 48, STACK_WORDS = 16 };
@@ -183,6 +185,10 @@ static void print_vcpu(FILE *out, struct machine *m, const struct vcpu *v)
         fprintf(out, "  (this CPU resets its registers on a triple fault, so ignore these values "
                      "and check the last exits)\n");
     print_registers(out, &regs, &sregs);
+    auto_free struct kvm_nested_state *nested = NULL;
+    if (m->kvm.nested_size && nested_state_get(&m->kvm, v->fd, &nested, NULL) == 0 &&
+        nested_is_in_guest(nested))
+        fprintf(out, "  (these registers belong to an inner guest)\n");
     crash_report_print_code(out, m, v, &regs, &sregs);
     print_stack(out, m, v, &regs);
 }

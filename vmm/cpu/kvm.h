@@ -24,9 +24,10 @@ struct kvm_abilities {
 enum { KVM_MSRS_LIMIT = 1024 };
 
 struct kvm {
-    int fd;          // /dev/kvm; belongs to the caller. -1 once a machine is built
-    int vm_fd;       // -1 before kvm_create_vm()
-    size_t run_size; // size of a vCPU's shared page
+    int fd;               // /dev/kvm; belongs to the caller. -1 once a machine is built
+    int vm_fd;            // -1 before kvm_create_vm()
+    size_t run_size;      // size of a vCPU's shared page
+    uint32_t nested_size; // maximum bytes of a vCPU's nested state; 0 without nested_enable()
     struct kvm_abilities abilities;
     struct {
         uint32_t count, indices[KVM_MSRS_LIMIT];

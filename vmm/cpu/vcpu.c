@@ -17,6 +17,7 @@
 #include "base/log.h"
 #include "base/process/fatal_signal.h"
 #include "base/wait_ready.h"
+#include "vmm/cpu/nested.h"
 #include "vmm/sched/sched_attributes.h"
 #include "vmm/sched/slicer.h"
 
@@ -527,6 +528,9 @@ static int create_vcpu(struct vcpu *v, struct vcpus *all, unsigned index, struct
     int r = cpuid_set(v->fd, cpuid);
     if (r)
         return error_set_errno(err, -r, "cannot set CPUID for vCPU %u", index);
+    r = nested_prepare_vcpu(v->fd, cpuid, err);
+    if (r)
+        return r;
     vcpu_set_initial_msrs(v, cpuid);
     r = vcpu_state_get(&v->reset_state, all->kvm, v->fd, err);
     if (r == 0) {

@@ -5,6 +5,8 @@
 #include <string.h>
 #include <sys/ioctl.h>
 
+#include "vmm/cpu/nested.h"
+
 static int vcpu_ioctl(int fd, unsigned long request, const void *argument)
 {
     int r;
@@ -116,8 +118,9 @@ static int get_msrs(const struct kvm *kvm, int vcpu_fd, struct kvm_msrs **out)
     return 0;
 }
 
-static int put_msrs(struct kvm_msrs *msrs, int vcpu_fd, bool is_reset, struct error *err)
+static int put_msrs(const struct vcpu_state *state, int vcpu_fd, bool is_reset, struct error *err)
 {
+    struct kvm_msrs *msrs = state->msrs;
     for (uint32_t done = 0; done < msrs->nmsrs;) {
         int r = call_msrs(vcpu_fd, KVM_SET_MSRS, msrs, done);
         if (r < 0)
@@ -126,7 +129,9 @@ static int put_msrs(struct kvm_msrs *msrs, int vcpu_fd, bool is_reset, struct er
         if (done == msrs->nmsrs || r == MSRS_A_CALL)
             continue;
         const struct kvm_msr_entry *refused = &msrs->entries[done++];
-        r = is_reset ? 0 : msr_check_refused(vcpu_fd, refused->index, refused->data, err);
+        r = is_reset ? 0
+                     : msr_check_refused(vcpu_fd, refused->index, refused->data,
+                                         state->nested != NULL, err);
         if (r < 0)
             return r;
     }
@@ -169,6 +174,8 @@ int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
         if (r < 0)
             error_set_errno(err, -r, "cannot read vCPU MSRs");
     }
+    if (r >= 0 && kvm->nested_size)
+        r = nested_state_get(kvm, vcpu_fd, &state->nested, err);
     if (r < 0)
         vcpu_state_free(state);
     return r < 0 ? r : 0;
@@ -184,6 +191,23 @@ static int put_deadline(const struct kvm_msrs *msrs, int vcpu_fd)
     return 0;
 }
 
+// KVM lets a vCPU use SVM once ferry has set EFER.SVME, even if its CPUID doesn't offer SVM.
+static int vcpu_state_check_nesting(const struct vcpu_state *state, const struct kvm *kvm,
+                                    struct error *err)
+{
+    enum { EFER_SVME = 1 << 12 };
+    if (kvm->nested_size)
+        return state->nested ? 0 : error_set(err, EPROTO, "the nested state is missing");
+    uint64_t efer = state->sregs.efer;
+    for (uint32_t i = 0; i < state->msrs->nmsrs; i++)
+        if (state->msrs->entries[i].index == MSR_EFER)
+            efer |= state->msrs->entries[i].data;
+    if (state->nested || efer & EFER_SVME)
+        return error_set(err, EPROTO,
+                         "the state uses nested virtualization, but the CPU model doesn't");
+    return 0;
+}
+
 int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
                    bool is_reset, struct error *err)
 {
@@ -192,6 +216,8 @@ int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vc
         const void *argument;
         const char *name;
     } before[] = {
+        // A reset leaves VMX or SVM operation first, because VMX locks bits in CR0 and CR4.
+        {state->nested && is_reset ? KVM_SET_NESTED_STATE : 0, state->nested, "nested state"},
         {KVM_SET_REGS, &state->regs, "registers"},
         // KVM_SET_XSAVE also accepts the larger area of KVM_GET_XSAVE2.
         {KVM_SET_XSAVE, state->xsave, "XSAVE area"},
@@ -205,22 +231,27 @@ int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vc
         const char *name;
     } after[] = {
         {KVM_SET_LAPIC, &state->lapic, "local APIC"},
+        // Entering an inner guest requires EFER and the MSRs. The events then apply to that guest.
+        {state->nested && !is_reset ? KVM_SET_NESTED_STATE : 0, state->nested, "nested state"},
         {KVM_SET_VCPU_EVENTS, &state->events, "events"},
         {KVM_SET_MP_STATE, &state->mp, "MP state"},
         {KVM_SET_DEBUGREGS, &state->debug, "debug registers"},
     };
+    int r = vcpu_state_check_nesting(state, kvm, err);
+    if (r < 0)
+        return r;
     for (size_t i = 0; i < sizeof(before) / sizeof(before[0]); i++) {
         if (!before[i].request)
             continue;
-        int r = vcpu_ioctl(vcpu_fd, before[i].request, before[i].argument);
+        r = vcpu_ioctl(vcpu_fd, before[i].request, before[i].argument);
         if (r < 0)
             return error_set_errno(err, -r, "cannot set the vCPU's %s", before[i].name);
     }
-    int r = put_msrs(state->msrs, vcpu_fd, is_reset, err);
+    r = put_msrs(state, vcpu_fd, is_reset, err);
     if (r < 0)
         return r;
     for (size_t i = 0; i < sizeof(after) / sizeof(after[0]); i++) {
-        r = vcpu_ioctl(vcpu_fd, after[i].request, after[i].argument);
+        r = after[i].request ? vcpu_ioctl(vcpu_fd, after[i].request, after[i].argument) : 0;
         if (r < 0)
             return error_set_errno(err, -r, "cannot set the vCPU's %s", after[i].name);
     }
@@ -232,6 +263,7 @@ void vcpu_state_free(struct vcpu_state *state)
 {
     free(state->xsave);
     free(state->msrs);
+    free(state->nested);
     memset(state, 0, sizeof(*state));
 }
 

@@ -19,7 +19,8 @@ struct vcpu_state {
     struct kvm_mp_state mp;
     struct kvm_xsave *xsave; // abilities.xsave_size bytes
     struct kvm_msrs *msrs;   // those that KVM lists and some others, if KVM lets ferry read them
-    uint64_t steal_ns;       // steal time that ferry caused; kept by the machine, not by KVM
+    struct kvm_nested_state *nested; // NULL without nested virtualization
+    uint64_t steal_ns; // steal time that ferry caused; kept by the machine, not by KVM
 };
 
 // Reads the state of a vCPU that is not running. Frees what the struct held before, so it must
@@ -27,7 +28,8 @@ struct vcpu_state {
 int vcpu_state_get(struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd, struct error *err);
 // Writes the state to a vCPU. The TSC must be correct before, because this call arms the deadline
 // timer. If KVM refuses an MSR that the guest needs, this fails with -ENOTSUP, unless the state is
-// the vCPU's own from its power-on (`is_reset`).
+// the vCPU's own from its power-on (`is_reset`). Fails with -EPROTO unless the state and the VM
+// agree on nested virtualization.
 int vcpu_state_put(const struct vcpu_state *state, const struct kvm *kvm, int vcpu_fd,
                    bool is_reset, struct error *err);
 void vcpu_state_free(struct vcpu_state *state);

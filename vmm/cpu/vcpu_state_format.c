@@ -1,5 +1,5 @@
 // Reads and writes the state of a vCPU as bytes: first the declared fields of struct vcpu_state,
-// then the two parts whose size depends on the host, which are the XSAVE area and the MSRs.
+// then the parts whose size depends on the host: the XSAVE area, the MSRs and any nested state.
 #include <errno.h>
 #include <stdbool.h>
 #include <stdlib.h>
@@ -96,7 +96,7 @@ static const struct state_field fields[] = {
 static const struct state_section section = {"vcpu", 1, fields};
 
 // Limits for the sizes that a stream may claim. They are far above those of any processor.
-enum { XSAVE_LIMIT = 1 << 20, MSRS_LIMIT = 4096 };
+enum { XSAVE_LIMIT = 1 << 20, MSRS_LIMIT = 4096, NESTED_LIMIT = 1 << 16 };
 
 // Whether the register has its initial value 0, for memory type ranges and machine check banks.
 // Such registers are not saved, because earlier versions cannot set more than 256 registers.
@@ -120,6 +120,8 @@ void vcpu_state_save(const struct vcpu_state *state, size_t xsave_size, struct b
         byte_writer_u32(w, state->msrs->entries[i].index);
         byte_writer_u64(w, state->msrs->entries[i].data);
     }
+    if (state->nested)
+        byte_writer_blob(w, state->nested, state->nested->size);
 }
 
 static int load_xsave(struct vcpu_state *state, size_t xsave_size, struct byte_reader *reader,
@@ -159,6 +161,23 @@ static int load_msrs(struct vcpu_state *state, struct byte_reader *reader, struc
     return reader->failed ? error_set(err, EPROTO, "the MSR list is truncated") : 0;
 }
 
+// KVM validates the contents, but reads as many bytes as their header claims.
+static int vcpu_state_load_nested(struct vcpu_state *state, struct byte_reader *reader,
+                                  struct error *err)
+{
+    size_t length;
+    const uint8_t *bytes = byte_reader_blob(reader, NESTED_LIMIT, &length);
+    if (!bytes || length < sizeof(*state->nested))
+        return error_set(err, EPROTO, "the nested state is truncated or too long");
+    state->nested = malloc(length);
+    if (!state->nested)
+        return error_set_errno(err, ENOMEM, "cannot load the nested state");
+    memcpy(state->nested, bytes, length);
+    return state->nested->size == length
+               ? 0
+               : error_set(err, EPROTO, "the nested state has an invalid size");
+}
+
 int vcpu_state_load(struct vcpu_state *state, size_t xsave_size, struct byte_reader *reader,
                     struct error *err)
 {
@@ -172,6 +191,8 @@ int vcpu_state_load(struct vcpu_state *state, size_t xsave_size, struct byte_rea
         r = load_xsave(state, xsave_size, reader, err);
     if (r == 0)
         r = load_msrs(state, reader, err);
+    if (r == 0 && byte_reader_left(reader))
+        r = vcpu_state_load_nested(state, reader, err);
     if (r < 0)
         vcpu_state_free(state);
     return r;

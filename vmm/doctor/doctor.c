@@ -25,6 +25,7 @@
 #include "base/text/message.h"
 #include "base/units.h"
 #include "vmm/boot/firmware_files.h"
+#include "vmm/cpu/cpuid.h"
 #include "vmm/cpu/kvm.h"
 #include "vmm/cpu/kvm_device.h"
 #include "vmm/doctor/doctor_noise.h"
@@ -143,6 +144,24 @@ static void examine_abilities(struct examination *e, int kvm_fd)
                 vcpus, advised);
 }
 
+static void examine_nesting(struct examination *e, int kvm_fd)
+{
+    struct cpuid_table supported;
+    const char *which;
+    char advice[200] = "--nested requires a CPU with VMX or SVM";
+    if (cpuid_get_supported(kvm_fd, &supported, NULL) == 0 && cpuid_nesting(&supported)) {
+        doctor_find(e, DOCTOR_GOOD, "nesting", "machines with --nested can run their own guests",
+                    "KVM allows nested virtualization");
+        return;
+    }
+    if (cpu_has_virtualisation(&which))
+        snprintf(advice, sizeof(advice),
+                 "to use --nested, add `options kvm_%s nested=1` to /etc/modprobe.d/kvm.conf, then "
+                 "reload that module or reboot",
+                 strcmp(which, "VMX") == 0 ? "intel" : "amd");
+    doctor_find(e, DOCTOR_NOTE, "nesting", advice, "KVM doesn't allow nested virtualization");
+}
+
 static void examine_ring0(struct examination *e, int kvm_fd)
 {
     struct error err = {0};
@@ -238,6 +257,7 @@ static void examine_kvm(struct examination *e)
                     KVM_API_VERSION);
         examine_abilities(e, kvm_fd);
         examine_halts(e, kvm_fd);
+        examine_nesting(e, kvm_fd);
         examine_ring0(e, kvm_fd);
     }
     close(kvm_fd);

@@ -155,6 +155,9 @@ static const struct option_spec set_options[] = {
                  "Networks that machines can reach after their next start, as in `--net "
                  "user,allow=...`, or 'default' to reset (default: internet,private)",
                  .separator = ","),
+    KEYED_OPTION("nested", "allow|none", tenant_set_rule, "nested", struct common_options, params,
+                 "Allow nested virtualization, which exposes more of the host kernel to the "
+                 "tenant's guests (default: none)"),
     KEYED_OPTION("accept-from", "CLIENT", tenant_set_rule, "accept_from", struct common_options,
                  params,
                  "Accept migrations from another cluster that authenticates with this tenant's "

@@ -12,6 +12,7 @@
 #include "programs/ferry/report/set_report.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/nic_changes.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
 
 #define MEMBER(m) offsetof(struct machine_config, m), sizeof(((struct machine_config *)0)->m)
@@ -31,6 +32,7 @@ static const struct set_setting {
     {.option = "resizable", .member = CONFIG_RESIZABLE, .is_removable = true},
     {.option = "fixed-size", .member = CONFIG_MAXIMUMS},
     {.option = "cpu", .member = CONFIG_CPU_MODEL},
+    {.option = "nested", .is_removable = true}, // a part of the CPU model
     {.option = "kernel", .member = CONFIG_KERNEL},
     {.option = "initrd", .member = CONFIG_INITRD, .is_removable = true},
     {.option = "append", .member = CONFIG_APPEND, .is_removable = true},
@@ -190,6 +192,16 @@ static bool set_options_has_seed(const struct machine_config *config)
     return false;
 }
 
+// Whether the machine has nested virtualization after the change. Choosing another CPU model only
+// disables it if that model has -nested.
+static bool set_options_want_nested(const struct set_options *o, const struct machine_config *old)
+{
+    struct cpu_model given;
+    return o->options.nested || (cpu_model_is_nested(old->cpu_model) &&
+                                 cpu_model_parse(o->added.cpu_model, &given, NULL) == 0 &&
+                                 !cpu_feature_is_in(cpu_model_nested_feature(), &given.removed));
+}
+
 static int set_options_edit_settings(const struct set_options *o, struct machine_config *config,
                                      struct error *err)
 {
@@ -212,7 +224,10 @@ static int set_options_edit_settings(const struct set_options *o, struct machine
         members |= CONFIG_FIRMWARE;
     else if (members & CONFIG_FIRMWARE)
         members |= CONFIG_KERNEL | CONFIG_INITRD | CONFIG_APPEND;
+    const bool is_nested = set_options_want_nested(o, config);
     int r = machine_config_take(config, &o->added, members, err);
+    if (!r && is_nested)
+        r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r && set_options_have(o, "agent")) {
         new_machine_set_agent(&o->options, config);
         config->guest_program = o->options.agent != AGENT_OFF &&
@@ -225,6 +240,8 @@ static int set_options_edit_settings(const struct set_options *o, struct machine
 static int set_options_clear(struct machine_config *config, const char *name, struct error *err)
 {
     const struct set_setting *setting = set_options_find_removable(name);
+    if (strcmp(name, "nested") == 0)
+        return cpu_model_set_nested(&config->cpu_model, false, err);
     if (setting) {
         if (strcmp(name, "hugepages") == 0 && config->tuning.hugepages)
             config->tuning.prealloc = false; // --hugepages has implied it

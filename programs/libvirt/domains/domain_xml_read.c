@@ -11,6 +11,7 @@
 #include "programs/libvirt/domains/vnc_port.h"
 #include "programs/libvirt/xml_rest.h"
 #include "vmm/config/nic_changes.h"
+#include "vmm/cpu/cpu_model.h"
 
 enum { TEXT_LIMIT = 1 << 20, MIB = 1 << 20 };
 
@@ -483,6 +484,23 @@ static void reading_memory(struct reading *reading, const struct xml_node *root)
     reading->config->memory = ((all ?: current) + MIB - 1) / MIB * MIB;
 }
 
+// Unlike with QEMU, host-passthrough doesn't imply nesting: a <feature> has to require it.
+static int reading_nested(struct reading *reading, const struct xml_node *root)
+{
+    bool is_required = false, is_disabled = false;
+    for (const struct xml_node *node = xml_next(root, "domain/cpu/feature"); node;
+         node = xml_next(node, "domain/cpu/feature")) {
+        if (!xml_is(node, "@name", "vmx|svm") || !xml_is(node, "@policy", "|require|force|disable"))
+            continue;
+        is_disabled |= xml_is(node, "@policy", "disable");
+        is_required |= !xml_is(node, "@policy", "disable");
+        xml_take_whole(node);
+    }
+    return is_required || is_disabled
+               ? cpu_model_set_nested(&reading->config->cpu_model, is_required, reading->err)
+               : 0;
+}
+
 static int reading_cpus(struct reading *reading, const struct xml_node *root)
 {
     const char *all = reading_optional(root, "vcpu") ?: "1";
@@ -501,8 +519,9 @@ static int reading_cpus(struct reading *reading, const struct xml_node *root)
                                MACHINE_CPUS_LIMIT);
     reading->config->max_cpus = count < MACHINE_CPUS_LIMIT ? (unsigned)count : MACHINE_CPUS_LIMIT;
     const bool is_own = xml_take_if(root, "cpu/model", "x86-64-v*|host,*");
-    return machine_config_set_text(&reading->config->cpu_model,
-                                   is_own ? xml_text(root, "cpu/model") : "host", reading->err);
+    const int r = machine_config_set_text(
+        &reading->config->cpu_model, is_own ? xml_text(root, "cpu/model") : "host", reading->err);
+    return r ? r : reading_nested(reading, root);
 }
 
 static int reading_set_path(struct reading *reading, char **member, const struct xml_node *node)

@@ -4,6 +4,7 @@
 #include "devices/net/net_mac.h"
 #include "programs/libvirt/domains/variables.h"
 #include "programs/libvirt/networks/networks.h"
+#include "vmm/cpu/cpu_model.h"
 
 static void dump_optional(struct xml_writer *xml, const char *element, const char *text)
 {
@@ -315,6 +316,10 @@ void domain_xml_write(struct xml_writer *xml, const struct domain *domain,
     xml_line(xml, "<features>\n<acpi/>\n<apic/>\n</features>");
     if (strcmp(config->cpu_model, "host") == 0)
         xml_line(xml, "<cpu mode='host-passthrough'/>");
+    else if (strcmp(config->cpu_model, "host,+" CPU_FEATURE_NESTED) == 0)
+        xml_line(xml,
+                 "<cpu mode='host-passthrough'>\n<feature policy='require' name='%s'/>\n</cpu>",
+                 __builtin_cpu_is("intel") ? "vmx" : "svm");
     else
         xml_line(xml, "<cpu mode='custom'>\n<model>%s</model>\n</cpu>", config->cpu_model);
     xml_line(xml, "<clock offset='utc'/>\n<on_poweroff>destroy</on_poweroff>");

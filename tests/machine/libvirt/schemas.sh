@@ -20,7 +20,8 @@ for cache in writethrough directsync; do
 done
 refuses "a disk whose errors pause the guest" "error_policy='stop'" "$(disk_with "<driver error_policy='stop'/>")"
 refuses "a second source" "<source file='$work/disk'>" "$(disk_with "<source file='$work/seed.iso'/>")"
-refuses "nested virtualisation" "vmx" "" "<cpu><feature policy='require' name='vmx'/></cpu>"
+says "nested virtualization is kept" 0 "*<feature policy='require' name='[vs][mv][xm]'/>*" virsh \
+    "define $(domain_xml nested idle "" "<cpu><feature policy='require' name='vmx'/></cpu>"); dumpxml nested; undefine nested"
 refuses "a limit" "<quota>" "" "<cputune><quota>1000</quota></cputune>"
 refuses "a second serial port" "one serial port" "<serial type='pty'/><serial type='pty'/>"
 refuses "a second screen without the password" "one <graphics" "<graphics type='vnc' passwd='secret'/><graphics type='vnc'/>"

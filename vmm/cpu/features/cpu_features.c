@@ -201,6 +201,18 @@ const struct cpu_feature cpu_features[] = {
     {"tsa_sq_no", CPU_EXT_21_ECX, 1, CPU_EXTRA},
     {"tsa_l1_no", CPU_EXT_21_ECX, 2, CPU_EXTRA},
 
+    {CPU_FEATURE_NESTED, CPU_SYNTHETIC, 0, CPU_NESTED},
+    {"npt", CPU_EXT_A_EDX, 0, CPU_NESTED},
+    {"nrip_save", CPU_EXT_A_EDX, 3, CPU_NESTED},
+    {"tsc_scale", CPU_EXT_A_EDX, 4, CPU_NESTED},
+    {"vmcb_clean", CPU_EXT_A_EDX, 5, CPU_NESTED},
+    {"flushbyasid", CPU_EXT_A_EDX, 6, CPU_NESTED},
+    {"pausefilter", CPU_EXT_A_EDX, 10, CPU_NESTED},
+    {"pfthreshold", CPU_EXT_A_EDX, 12, CPU_NESTED},
+    {"v_vmsave_vmload", CPU_EXT_A_EDX, 15, CPU_NESTED},
+    {"vgif", CPU_EXT_A_EDX, 16, CPU_NESTED},
+    {"svme_addr_chk", CPU_EXT_A_EDX, 28, CPU_NESTED},
+
     {"rdcl_no", CPU_ARCH_CAPABILITIES, 0, CPU_EXTRA},
     {"ibrs_all", CPU_ARCH_CAPABILITIES, 1, CPU_EXTRA},
     {"rsba", CPU_ARCH_CAPABILITIES, 2, CPU_WEAKNESS},
@@ -233,11 +245,13 @@ static bool cpu_feature_name_is(const char *known, const char *name, size_t leng
 const struct cpu_feature *cpu_feature_find(const char *name, size_t length)
 {
     // Linux has unusual names for these two features.
-    const char *in_linux = cpu_feature_name_is("sse3", name, length)    ? "pni"
-                           : cpu_feature_name_is("lzcnt", name, length) ? "abm"
-                                                                        : NULL;
+    const char *alias = cpu_feature_name_is("sse3", name, length)    ? "pni"
+                        : cpu_feature_name_is("lzcnt", name, length) ? "abm"
+                                                                     : NULL;
+    if (cpu_feature_name_is("vmx", name, length) || cpu_feature_name_is("svm", name, length))
+        alias = CPU_FEATURE_NESTED;
     for (const struct cpu_feature *f = cpu_features; *f->name; f++)
-        if (in_linux ? strcmp(f->name, in_linux) == 0 : cpu_feature_name_is(f->name, name, length))
+        if (alias ? strcmp(f->name, alias) == 0 : cpu_feature_name_is(f->name, name, length))
             return f;
     return NULL;
 }

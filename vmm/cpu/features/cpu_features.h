@@ -27,9 +27,13 @@ enum cpu_word {
     CPU_EXT_8_EBX,
     CPU_EXT_21_EAX,
     CPU_EXT_21_ECX,
+    CPU_EXT_A_EDX,
     CPU_ARCH_CAPABILITIES, // the MSR, which says to which attacks a processor is immune
+    CPU_SYNTHETIC,         // not a register: features whose CPUID bit depends on the vendor
     CPU_WORDS
 };
+
+#define CPU_FEATURE_NESTED "nested" // VMX or SVM
 
 enum cpu_feature_kind {
     CPU_EXTRA, // in no level
@@ -41,6 +45,7 @@ enum cpu_feature_kind {
     CPU_UNSTABLE, // updates of a host can take it away, so a common model omits it
     CPU_HINT,     // nothing breaks on a host that differs
     CPU_WEAKNESS, // warns the guest: any host can show it, and an affected host must
+    CPU_NESTED,   // only a model with +nested has it, and inherits it from its host
 };
 
 struct cpu_feature {
