@@ -690,10 +690,12 @@ int vcpus_grow(struct vcpus *vcpus, unsigned count, struct cpuid_table *cpuid, s
 {
     const unsigned before = vcpus->count;
     for (unsigned i = before; i < count; i++) {
-        // The guest may have sent INIT and SIPI to a vCPU while it was removed.
         struct vcpu *v = &vcpus->list[i];
-        int r = v->reset_state.msrs ? vcpus_reset_range(vcpus, i, i + 1, err)
-                                    : create_vcpu(v, vcpus, i, cpuid, err);
+        int r = v->reset_state.msrs ? 0 : create_vcpu(v, vcpus, i, cpuid, err);
+        // The guest may have sent INIT and SIPI to a vCPU while it was removed. A new vCPU needs
+        // the reset too, because KVM only adds it to its APIC map when an APIC's state is set.
+        if (r >= 0)
+            r = vcpus_reset_range(vcpus, i, i + 1, err);
         if (r < 0)
             return r;
     }
