@@ -15,6 +15,8 @@ void guest_memory_destroy(struct guest_memory *mem)
 {
     for (unsigned i = 0; i < mem->count; i++)
         free((void *)mem->regions[i].log);
+    if (mem->pluggable)
+        free((void *)mem->pluggable->plugged);
     guest_memory_init(mem);
 }
 
@@ -51,8 +53,70 @@ uint64_t guest_memory_size(const struct guest_memory *mem)
 {
     uint64_t total = 0;
     for (unsigned i = 0; i < mem->count; i++)
-        total += mem->regions[i].size;
+        total += mem->regions[i].blocks ? 0 : mem->regions[i].size;
     return total;
+}
+
+int guest_memory_add_pluggable(struct guest_memory *mem, uint64_t gpa, uint64_t blocks)
+{
+    if (blocks == 0 || blocks > MEMORY_BLOCKS_LIMIT)
+        return -EINVAL;
+    atomic_bool *plugged = calloc(blocks, sizeof(*plugged));
+    int r = plugged ? guest_memory_add(mem, gpa, NULL, blocks * MEMORY_BLOCK_SIZE) : -ENOMEM;
+    if (r) {
+        free((void *)plugged);
+        return r;
+    }
+    mem->pluggable = &mem->regions[mem->count - 1];
+    mem->pluggable->size = 0;
+    mem->pluggable->blocks = (unsigned)blocks;
+    mem->pluggable->plugged = plugged;
+    return 0;
+}
+
+void guest_memory_set_plugged(struct guest_memory *mem, unsigned block, bool is_plugged)
+{
+    struct guest_memory_region *r = mem->pluggable;
+    uint64_t end = MAX(r->size / MEMORY_BLOCK_SIZE, block + 1);
+    r->plugged[block] = is_plugged;
+    while (end && !r->plugged[end - 1])
+        end--;
+    r->size = end * MEMORY_BLOCK_SIZE;
+}
+
+uint64_t guest_memory_plugged_size(const struct guest_memory *mem)
+{
+    uint64_t count = 0;
+    for (unsigned i = 0; mem->pluggable && i < mem->pluggable->blocks; i++)
+        count += mem->pluggable->plugged[i];
+    return count * MEMORY_BLOCK_SIZE;
+}
+
+void guest_memory_get_plugged(const struct guest_memory *mem, struct memory_blocks *blocks)
+{
+    memset(blocks, 0, sizeof(*blocks));
+    for (unsigned i = 0; mem->pluggable && i < mem->pluggable->blocks; i++)
+        blocks->is_plugged[i] = mem->pluggable->plugged[i];
+}
+
+uint64_t guest_memory_next_extent(const struct guest_memory_region *r, uint64_t *offset)
+{
+    if (*offset >= r->size)
+        return 0;
+    if (!r->blocks)
+        return r->size - *offset;
+    while (!r->plugged[*offset / MEMORY_BLOCK_SIZE]) // the last block is always plugged
+        *offset = roundup(*offset + 1, MEMORY_BLOCK_SIZE);
+    return MEMORY_BLOCK_SIZE - *offset % MEMORY_BLOCK_SIZE;
+}
+
+static bool guest_memory_is_plugged(const struct guest_memory_region *r, uint64_t offset,
+                                    uint64_t length)
+{
+    for (uint64_t i = offset / MEMORY_BLOCK_SIZE; i * MEMORY_BLOCK_SIZE < offset + length; i++)
+        if (!r->plugged[i])
+            return false;
+    return true;
 }
 
 // Returns the region that contains all of [gpa, gpa + length), or NULL.
@@ -61,9 +125,10 @@ static const struct guest_memory_region *find_region(const struct guest_memory *
 {
     for (unsigned i = 0; i < mem->count; i++) {
         const struct guest_memory_region *r = &mem->regions[i];
+        const uint64_t size = r->size;
         // Compares differences instead of sums, because a sum could wrap.
-        if (gpa >= r->gpa && gpa - r->gpa < r->size && length <= r->size - (gpa - r->gpa))
-            return r;
+        if (gpa >= r->gpa && gpa - r->gpa < size && length <= size - (gpa - r->gpa))
+            return !r->blocks || guest_memory_is_plugged(r, gpa - r->gpa, length) ? r : NULL;
     }
     return NULL;
 }
@@ -125,7 +190,7 @@ void guest_memory_forget_holes(struct guest_memory *mem)
     if (!atomic_exchange(&mem->has_holes, false))
         return;
     for (unsigned i = 0; i < mem->count; i++)
-        if (!mem->regions[i].from_file)
+        if (mem->regions[i].size && !mem->regions[i].from_file)
             madvise(mem->regions[i].hva, mem->regions[i].size, MADV_HUGEPAGE);
 }
 

@@ -6,7 +6,9 @@
 // - A look-up never marks pages as written. After the last byte is stored, the writer calls
 //   guest_memory_written(). For asynchronous I/O, that is when the request completes, even if it
 //   failed half-way.
-// - Regions are added before the first vCPU runs, and never change. So look-ups need no lock.
+// - Regions are added before the first vCPU runs, and never move. So look-ups need no lock.
+// - In the pluggable region, only plugged blocks are RAM. A block can be plugged while the guest
+//   runs, but is only unplugged while the machine is halted. Neither happens while the log is on.
 //
 // Threads: any thread may call slice and written. Only one thread at a time may call the log
 // functions.
@@ -19,10 +21,20 @@
 
 enum { GUEST_PAGE_SHIFT = 12, GUEST_PAGE_SIZE = 1 << GUEST_PAGE_SHIFT, GUEST_MEMORY_REGIONS = 8 };
 
+// Memory is plugged and unplugged in blocks of this many bytes.
+#define MEMORY_BLOCK_SIZE (UINT64_C(128) << 20)
+enum { MEMORY_BLOCKS_LIMIT = 8192 };
+
+struct memory_blocks {
+    bool is_plugged[MEMORY_BLOCKS_LIMIT];
+};
+
 struct guest_memory_region {
-    uint64_t gpa;  // page-aligned
-    uint64_t size; // bytes, page-aligned, not 0
-    uint8_t *hva;  // page-aligned; whoever added the region owns the mapping
+    uint64_t gpa; // page-aligned
+    // Bytes, page-aligned. The pluggable region ends with its highest plugged block, so that unused
+    // capacity takes no space in bitmaps and snapshots. Only that region can be empty.
+    _Atomic uint64_t size;
+    uint8_t *hva; // page-aligned; whoever added the region owns the mapping
     // Pages that were never accessed have the contents of a file (a restored snapshot), and are not
     // zero. The file's descriptor belongs to whoever has mapped it.
     bool from_file;
@@ -31,11 +43,14 @@ struct guest_memory_region {
     // One bit for each page, allocated with the region. Marks pages that ferry itself wrote while
     // the log was on.
     _Atomic uint64_t *log;
+    unsigned blocks;      // the capacity of the pluggable region; 0 for the others
+    atomic_bool *plugged; // for each of those blocks
 };
 
 struct guest_memory {
     struct guest_memory_region regions[GUEST_MEMORY_REGIONS]; // ascending, not overlapping
     unsigned count;
+    struct guest_memory_region *pluggable; // the last region, or NULL
     atomic_bool logging;
     // All pages are allocated, and must not be discarded. They may be huge pages, of which
     // MADV_DONTNEED silently leaves a partly covered one as it is.
@@ -49,11 +64,24 @@ void guest_memory_destroy(struct guest_memory *mem);
 // Adds a region. Returns 0, -EINVAL if it is misaligned, empty, wrapping or overlapping, -ENOSPC,
 // or -ENOMEM.
 int guest_memory_add(struct guest_memory *mem, uint64_t gpa, void *hva, uint64_t size);
-// The size of RAM in bytes.
+// The size of RAM in bytes, without the pluggable region.
 uint64_t guest_memory_size(const struct guest_memory *mem);
 
+// Adds the pluggable region, which must be the last and highest one. Its owner sets `hva` before
+// plugging the first block. Returns 0 or an error of guest_memory_add().
+int guest_memory_add_pluggable(struct guest_memory *mem, uint64_t gpa, uint64_t blocks);
+// Records whether a block is RAM. Only one thread may call this.
+void guest_memory_set_plugged(struct guest_memory *mem, unsigned block, bool is_plugged);
+// These two also work without a pluggable region. The size is in bytes.
+uint64_t guest_memory_plugged_size(const struct guest_memory *mem);
+void guest_memory_get_plugged(const struct guest_memory *mem, struct memory_blocks *blocks);
+// Advances `*offset` past unplugged blocks. Returns the bytes from there to the end of the extent,
+// which is a plugged block or a whole ordinary region, or 0 at the end of the region.
+uint64_t guest_memory_next_extent(const struct guest_memory_region *region, uint64_t *offset);
+
 // Returns the host address of [gpa, gpa + length). Returns NULL if the range is not inside one
-// region, or if it wraps. A length of 0 is valid anywhere inside a region.
+// region, if it touches an unplugged block, or if it wraps. A length of 0 is valid anywhere inside
+// a region.
 void *guest_memory_slice(const struct guest_memory *mem, uint64_t gpa, uint64_t length);
 // Marks [gpa, gpa + length) as written by ferry. Ignores ranges outside of RAM.
 void guest_memory_written(struct guest_memory *mem, uint64_t gpa, uint64_t length);

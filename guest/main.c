@@ -34,6 +34,7 @@ static const struct test tests[] = {
     {"rng", "entropy from virtio-rng", test_rng},
     {"screen", "fills the screen, in each size that the host asks for", test_screen},
     {"balloon", "gives memory back to the host, and takes it again", test_balloon},
+    {"memory", "plugs and unplugs memory as the host requests, and verifies it", test_memory},
     {"hostile", "attacks every virtio device, and checks whether a reset heals it", test_hostile},
     {"hotplug", "uses disks that come and go", test_hotplug},
     {"disks", "reads and writes disks as commands on the serial port say", test_disks},

@@ -165,6 +165,29 @@ static int disks_from_json(struct migrate_description *d, const json_t *list, st
     return 0;
 }
 
+// Adds the numbers of the plugged blocks, if there are any. Returns false if memory is exhausted.
+static bool description_add_blocks(json_t *object, const struct memory_blocks *blocks)
+{
+    json_auto_t *list = json_array();
+    for (unsigned i = 0; i < MEMORY_BLOCKS_LIMIT; i++)
+        if (blocks->is_plugged[i] && json_array_append_new(list, json_integer(i)) != 0)
+            return false;
+    return !json_array_size(list) || json_object_set(object, "plugged", list) == 0;
+}
+
+static int description_read_blocks(struct memory_blocks *blocks, const json_t *list,
+                                   struct error *err)
+{
+    size_t i;
+    json_t *block;
+    json_array_foreach (list, i, block) {
+        if (!json_is_integer(block) || (uint64_t)json_integer_value(block) >= MEMORY_BLOCKS_LIMIT)
+            return error_set(err, EPROTO, "invalid list of plugged memory blocks");
+        blocks->is_plugged[json_integer_value(block)] = true;
+    }
+    return 0;
+}
+
 int migrate_description_encode(const struct migrate_description *d, struct byte_writer *w,
                                struct error *err)
 {
@@ -179,6 +202,7 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
         complete = false;
     if (d->has_holes && json_object_set_new(object, "ballooned", json_true()) != 0)
         complete = false;
+    complete &= description_add_blocks(object, &d->blocks);
     auto_free char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     if (text)
         byte_writer_bytes(w, text, strlen(text));
@@ -255,6 +279,8 @@ static int description_decode(struct migrate_description *d, const json_t *objec
         rc = processor_from_json(&d->cpuid, json_object_get(object, "processor"), err);
     if (rc == 0)
         rc = decode_sizes(d, object, err);
+    if (rc == 0)
+        rc = description_read_blocks(&d->blocks, json_object_get(object, "plugged"), err);
     if (rc == 0)
         rc = disks_from_json(d, json_object_get(object, "disks"), err);
     const char *command = json_string_value(json_object_get(object, "command"));

@@ -7,6 +7,7 @@
 
 #include "base/bytes.h"
 #include "base/error.h"
+#include "devices/guest_memory.h"
 #include "vmm/config/machine_offer.h"
 #include "vmm/cpu/cpuid.h"
 
@@ -22,6 +23,7 @@ struct migrate_description {
     struct machine_config config;
     struct machine_offer offer; // only after decoding
     struct cpuid_table cpuid;
+    struct memory_blocks blocks;                    // of the pluggable RAM region; not in a preview
     uint64_t image_size[2];                         // kernel, initrd or VGA BIOS; 0 for none
     struct migrate_disk disks[MACHINE_DISKS_LIMIT]; // as in `config`; zero from older sources
     uint64_t used_memory; // bytes; only a preview has it, and 0 if it is unknown

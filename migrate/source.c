@@ -203,6 +203,8 @@ static void settle_on_main(void *opaque)
         source_record(s, is_in_doubt ? MIGRATION_OUTCOME_UNKNOWN : MIGRATION_OUTCOME_STAYED);
     machine_disks_unmark(s->machine);
     disk_sender_untrack(s->disk_sender);
+    if (s->result < 0 && s->log_started) // the guest may change its memslots once it's released
+        dirty_log_stop(&s->log);
     if (s->held)
         machine_hold(s->machine, false);
     s->held = false;
@@ -241,7 +243,7 @@ static void *source_main(void *opaque)
     if (rc < 0 && s->phase != PHASE_IN_DOUBT && s->control.fd >= 0)
         notify_target(s);
     snapshot_carrier_finish(&s->params.snapshots, rc == 0);
-    if (s->log_started)
+    if (rc == 0 && s->log_started)
         dirty_log_stop(&s->log);
     pthread_mutex_lock(&s->lock);
     s->finished_ns = now;

@@ -205,6 +205,7 @@ static void describe_on_main(void *opaque)
         call->source->next_generations[i] = d->disks[i].has_changes;
     }
     d->cpuid = *machine_cpuid(m);
+    guest_memory_get_plugged(machine_memory(m), &d->blocks);
     d->streams = call->source->params.streams;
 }
 

@@ -10,6 +10,7 @@
 
 // The number of pages that one call clears. KVM holds its MMU lock during the call.
 enum { CLEAR_STEP = 64 * 1024 };
+enum { BLOCK_PAGES = MEMORY_BLOCK_SIZE / GUEST_PAGE_SIZE };
 
 // ---- bitmaps ----
 
@@ -18,7 +19,7 @@ int page_bitmap_init(struct page_bitmap *bitmap, const struct guest_memory *memo
     *bitmap = (struct page_bitmap){0};
     for (unsigned i = 0; i < memory->count; i++) {
         bitmap->word_count[i] = guest_memory_log_words(&memory->regions[i]);
-        bitmap->words[i] = calloc(bitmap->word_count[i], sizeof(uint64_t));
+        bitmap->words[i] = calloc(bitmap->word_count[i] ?: 1, sizeof(uint64_t));
         bitmap->regions = i + 1;
         if (!bitmap->words[i]) {
             page_bitmap_free(bitmap);
@@ -47,10 +48,14 @@ uint64_t page_bitmap_count(const struct page_bitmap *bitmap)
 void page_bitmap_fill(struct page_bitmap *bitmap, const struct guest_memory *memory)
 {
     for (unsigned i = 0; i < bitmap->regions; i++) {
-        uint64_t pages = memory->regions[i].size / GUEST_PAGE_SIZE;
-        memset(bitmap->words[i], 0xff, pages / 64 * sizeof(uint64_t));
-        if (pages % 64)
-            bitmap->words[i][pages / 64] = (UINT64_C(1) << pages % 64) - 1;
+        const struct guest_memory_region *r = &memory->regions[i];
+        for (uint64_t at = 0, length; (length = guest_memory_next_extent(r, &at)); at += length) {
+            uint64_t *words = &bitmap->words[i][at / GUEST_PAGE_SIZE / 64];
+            const uint64_t pages = length / GUEST_PAGE_SIZE;
+            memset(words, 0xff, pages / 64 * sizeof(uint64_t));
+            if (pages % 64)
+                words[pages / 64] = (UINT64_C(1) << pages % 64) - 1;
+        }
     }
 }
 
@@ -62,11 +67,22 @@ void page_bitmap_clear(struct page_bitmap *bitmap)
 
 // ---- the log ----
 
-// The slots of RAM have the same numbers as its regions (ram.h).
-static int set_logging(const struct dirty_log *log, unsigned slot, bool on)
+// Returns the slot that maps a byte of a region (ram.h).
+static uint32_t dirty_log_slot(const struct dirty_log *log, unsigned region, uint64_t offset)
 {
-    const struct guest_memory_region *r = &log->memory->regions[slot];
-    return kvm_set_slot(log->kvm, slot, on ? KVM_MEM_LOG_DIRTY_PAGES : 0, r->gpa, r->hva, r->size);
+    if (!log->memory->regions[region].blocks)
+        return region;
+    return FIRST_BLOCK_SLOT + (uint32_t)(offset / MEMORY_BLOCK_SIZE);
+}
+
+static int set_logging(const struct dirty_log *log, unsigned region, bool on)
+{
+    const struct guest_memory_region *r = &log->memory->regions[region];
+    int rc = 0;
+    for (uint64_t at = 0, length; !rc && (length = guest_memory_next_extent(r, &at)); at += length)
+        rc = kvm_set_slot(log->kvm, dirty_log_slot(log, region, at),
+                          on ? KVM_MEM_LOG_DIRTY_PAGES : 0, r->gpa + at, r->hva + at, length);
+    return rc;
 }
 
 // With manual clearing, KVM write-protects a page again only just before its contents are read.
@@ -121,10 +137,14 @@ int dirty_log_read(struct dirty_log *log, struct page_bitmap *bitmap, struct err
     for (unsigned i = 0; i < log->memory->count; i++) {
         uint64_t *words = log->scratch.words[i];
         memset(words, 0, log->scratch.word_count[i] * sizeof(uint64_t));
-        struct kvm_dirty_log get = {.slot = i, .dirty_bitmap = words};
-        int r = kvm_vm_ioctl(log->kvm, KVM_GET_DIRTY_LOG, &get);
-        if (r < 0)
-            return error_set_errno(err, -r, "cannot read the KVM dirty log");
+        const struct guest_memory_region *region = &log->memory->regions[i];
+        for (uint64_t at = 0, size; (size = guest_memory_next_extent(region, &at)); at += size) {
+            struct kvm_dirty_log get = {.slot = dirty_log_slot(log, i, at),
+                                        .dirty_bitmap = &words[at / GUEST_PAGE_SIZE / 64]};
+            int r = kvm_vm_ioctl(log->kvm, KVM_GET_DIRTY_LOG, &get);
+            if (r < 0)
+                return error_set_errno(err, -r, "cannot read the KVM dirty log");
+        }
         for (uint64_t w = 0; w < log->scratch.word_count[i]; w++)
             bitmap->words[i][w] |= words[w];
         guest_memory_log_take(log->memory, i, bitmap->words[i]);
@@ -138,13 +158,16 @@ int dirty_log_clear(struct dirty_log *log, const struct page_bitmap *bitmap, uns
     uint64_t *words = bitmap->words[region];
     const uint64_t end = first + count;
     guest_memory_log_clear(log->memory, region, words, first / 64, howmany(end, 64));
-    for (uint64_t page = first; log->manual && page < end; page += CLEAR_STEP) {
-        if (bytes_are_zero(&words[page / 64], howmany(MIN(end - page, CLEAR_STEP), 64) * 8))
+    const bool has_blocks = log->memory->regions[region].blocks;
+    for (uint64_t page = first, step; log->manual && page < end; page += step) {
+        const uint64_t in_slot = has_blocks ? page % BLOCK_PAGES : page;
+        step = MIN(end - page, has_blocks ? BLOCK_PAGES - in_slot : CLEAR_STEP);
+        if (bytes_are_zero(&words[page / 64], howmany(step, 64) * 8)) // as in unplugged blocks
             continue;
         struct kvm_clear_dirty_log clear = {
-            .slot = region,
-            .first_page = page,
-            .num_pages = (uint32_t)MIN(end - page, CLEAR_STEP),
+            .slot = dirty_log_slot(log, region, page * GUEST_PAGE_SIZE),
+            .first_page = in_slot,
+            .num_pages = (uint32_t)step,
             .dirty_bitmap = &words[page / 64],
         };
         int r = kvm_vm_ioctl(log->kvm, KVM_CLEAR_DIRTY_LOG, &clear);

@@ -35,7 +35,7 @@ static inline void page_bit_set(uint64_t *words, uint64_t page)
 int page_bitmap_init(struct page_bitmap *bitmap, const struct guest_memory *memory);
 void page_bitmap_free(struct page_bitmap *bitmap);
 uint64_t page_bitmap_count(const struct page_bitmap *bitmap);
-// Sets the bits of all pages.
+// Sets the bits of all pages, except those in unplugged blocks.
 void page_bitmap_fill(struct page_bitmap *bitmap, const struct guest_memory *memory);
 void page_bitmap_clear(struct page_bitmap *bitmap);
 

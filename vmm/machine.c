@@ -19,6 +19,7 @@
 #include "vmm/layout.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/machine_processor.h"
 #include "vmm/machine_resize.h"
 
@@ -132,6 +133,8 @@ int machine_renew_generation(struct machine *m, struct error *err)
 // Returns everything to its power-on state and loads the images again. The machine is halted.
 static int reset_halted(struct machine *m, struct error *err)
 {
+    machine_memory_stop_loading(m);
+    machine_plugged_memory_reset(m);
     machine_resize_reset(m);
     for (struct device *d = m->devices; d; d = d->next)
         if (d->ops->reset)
@@ -149,7 +152,6 @@ static int reset_halted(struct machine *m, struct error *err)
     // The guest keeps its generation ID: a new one would mean that it is a copy.
     uint8_t generation[GENERATION_ID_SIZE];
     bool keep = generation_id_read(&m->ram.memory, m->layout->generation_id, generation);
-    machine_memory_stop_loading(m);
     ram_clear(&m->ram);
     rc = machine_boot(m, err);
     if (rc == 0 && keep)
@@ -358,18 +360,15 @@ static void free_wake_up(uv_handle_t *handle)
     free(handle);
 }
 
-static int create_vcpus(struct machine *m, const struct cpuid_table *given, struct error *err)
+static int create_vcpus(struct machine *m, struct error *err)
 {
     struct vcpus_listener listener = {.failed = on_vcpu_failed,
                                       .system_event = on_system_event,
                                       .lease_lost = on_lease_lost,
                                       .opaque = m};
-    int rc = machine_processor_choose(m, given, err);
-    if (rc < 0)
-        return rc;
-    rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus,
-                      machine_config_boot_size(&m->config).max_cpus, m->cpuid, &m->ports, &m->mmio,
-                      &listener, err);
+    int rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus,
+                          machine_config_boot_size(&m->config).max_cpus, m->cpuid, &m->ports,
+                          &m->mmio, &listener, err);
     if (rc < 0)
         return rc;
     m->vcpus.lease = &m->lease;
@@ -402,21 +401,21 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
         machine_size_check(&m->config, err) ?: kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
     if (rc < 0)
         return rc;
-    rc = ram_create(&m->ram, &m->kvm, m->layout, m->config.memory, &m->config.tuning,
-                    &m->files.host_memory, err);
+    rc = ram_create(&m->ram, &m->kvm, m->layout, machine_config_boot_size(&m->config).memory,
+                    &m->config.tuning, &m->files.host_memory, err);
     if (rc < 0)
         goto close_vm;
     cpu_time_create(&m->cpu_time, &m->ram.memory, machine_config_boot_size(&m->config).max_cpus,
                     &machine_bus_ops, m);
-    rc = kvm_create_chips(&m->kvm, err);
+    rc = machine_processor_choose(m, cpuid, err) ?: machine_plugged_memory_place(m, err);
     if (rc == 0)
-        rc = interrupts_init(&m->interrupts, &m->kvm, err);
+        rc = kvm_create_chips(&m->kvm, err) ?: interrupts_init(&m->interrupts, &m->kvm, err);
     if (rc < 0)
         goto destroy_ram;
     rc = machine_devices_create(m, err);
     if (rc < 0)
         goto destroy_interrupts;
-    rc = create_vcpus(m, cpuid, err);
+    rc = create_vcpus(m, err);
     if (rc < 0)
         goto destroy_devices;
     rc = machine_processor_set_frequency(m, err);

@@ -87,8 +87,10 @@ json_t *machine_balloon_status(struct machine *m)
     virtio_balloon_status(m->balloon, &status);
     // The value comes from the guest and can be anything.
     uint64_t actual = status.actual < size ? status.actual : size;
+    // Memory may have been unplugged since the target was set.
+    uint64_t target = status.target < size ? status.target : size;
     return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o}", "size_bytes", (json_int_t)size,
-                     "target_bytes", (json_int_t)(size - status.target), "current_bytes",
+                     "target_bytes", (json_int_t)(size - target), "current_bytes",
                      (json_int_t)(size - actual), "driver", status.driver, "reports_free_pages",
                      status.reports_free_pages, "discarded_bytes", (json_int_t)status.discarded,
                      "reported_bytes", (json_int_t)status.reported, "statistics",

@@ -28,6 +28,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/machine_resize.h"
 #include "vmm/sched/sched_attributes.h"
 
@@ -78,7 +79,7 @@ static int create_platform(struct machine *m, struct error *err)
         return rc;
     machine_devices_append(m, serial_device(m->serial));
 
-    uint64_t total = m->config.memory;
+    uint64_t total = machine_config_boot_size(&m->config).memory;
     uint64_t low = total < m->layout->low_ram_end ? total : m->layout->low_ram_end;
     struct rtc_config rtc_config = {
         .id = "rtc0",
@@ -427,7 +428,7 @@ static int create_all(struct machine *m, struct error *err)
     if (rc == 0 && m->config.firmware)
         rc = machine_firmware_create(m, err);
     if (rc == 0)
-        rc = machine_devices_create_builtin(m, err);
+        rc = machine_devices_create_builtin(m, err) ?: machine_plugged_memory_create_device(m, err);
     for (unsigned i = 0; i < m->config.disk_count && rc == 0; i++)
         rc = machine_devices_add_disk(m, i, NULL, err);
     for (unsigned i = 0; i < m->config.net_count && rc == 0; i++)
@@ -493,7 +494,7 @@ void machine_devices_destroy(struct machine *m)
     m->acpi_pm = NULL;
     m->hotplug = NULL;
     m->virtio_console = NULL;
-    m->balloon = NULL;
+    m->balloon = m->memory_device = NULL;
     m->agent = m->guest_port = NULL;
     guest_hub_finish(machine_guest_release(m));
     while (m->io_thread_count > 0)

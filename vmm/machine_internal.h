@@ -96,6 +96,8 @@ struct machine {
     struct serial *serial;
     struct device *virtio_console; // NULL if there is none
     struct device *balloon;        // NULL if there is none
+    struct device *memory_device;  // virtio-mem; NULL if the memory can't grow
+    bool memory_needs_retry;       // its driver was told that the machine is busy
     struct device *guest_port;     // the port of ferry-guest; NULL if there is none
     struct machine_guest *guest;   // its hub
     struct device *agent;          // the port of the guest agent; NULL if there is none
@@ -115,7 +117,7 @@ struct machine {
     atomic_bool guest_changed;       // and for that of ferry-guest
     atomic_bool size_changed;        // MACHINE_EVENT_RESIZE is due
     atomic_bool space_missing;       // set by a disk's thread (vmm/disks/machine_space.h)
-    struct log_limit panic_log_limit, reset_log_limit; // on the main thread
+    struct log_limit panic_log_limit, reset_log_limit, memory_log_limit; // on the main thread
 
     pthread_mutex_t slots_lock; // guards slots
     struct mapped_slot slots[MAPPED_SLOTS];
@@ -230,7 +232,8 @@ typedef int builtin_create(struct device **device, const struct virtio_environme
 BUILTIN_DEVICE_TABLE(BUILTIN_DECLARE, BUILTIN_SKIP)
 
 // machine_memory.c
-// Applies the step that the loader of RAM has prepared, if the machine can be halted now.
+// Handles a virtio-mem request, and applies the step that the RAM loader has prepared if the
+// machine can be halted now.
 void machine_memory_serve(struct machine *machine);
 void machine_memory_stop_loading(struct machine *machine);
 // Call it when RAM and state were loaded: only an inflated balloon keeps huge pages off.

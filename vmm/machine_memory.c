@@ -5,6 +5,7 @@
 #include "devices/virtio/virtio_balloon.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 
 struct host_memory *machine_host_memory(struct machine *m)
 {
@@ -32,6 +33,7 @@ void machine_memory_end_filling(struct machine *m, bool loads_file)
 
 void machine_memory_serve(struct machine *m)
 {
+    machine_plugged_memory_serve(m);
     // A freeze would resume a machine that waits for space.
     if (!ram_loader_is_ready(m->ram_loader) || m->holds || m->frozen || m->space)
         return;

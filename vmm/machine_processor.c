@@ -32,7 +32,8 @@ static int machine_processor_check(const struct machine *m, struct error *err)
 
 static uint64_t machine_processor_ram_end(const struct machine *m)
 {
-    return LAYOUT_HIGH_RAM + layout_high_ram_size(m->layout, m->config.memory);
+    return LAYOUT_HIGH_RAM +
+           layout_high_ram_size(m->layout, machine_config_boot_size(&m->config).memory);
 }
 
 static int machine_processor_build(struct machine *m, struct error *err)

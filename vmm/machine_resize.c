@@ -10,6 +10,7 @@
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_internal.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 
 // ---- vCPUs ----
 
@@ -123,6 +124,7 @@ void machine_resize_serve(struct machine *m)
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return;
     machine_resize_serve_ejects(m);
+    machine_plugged_memory_retry(m);
     if (atomic_exchange(&m->size_changed, false))
         machine_emit(m, MACHINE_EVENT_RESIZE);
 }
@@ -136,11 +138,13 @@ int machine_resize(struct machine *m, uint64_t cpus, uint64_t memory, struct err
     if (cpus > boot.max_cpus)
         return error_set(err, EINVAL, "invalid vCPU count %" PRIu64 ": expected 1 to %u", cpus,
                          boot.max_cpus);
-    if (memory && memory != m->config.memory)
-        return error_set(err, EINVAL, "the machine's memory size is fixed");
     int r = machine_devices_may_change(m, err);
+    if (!r && memory)
+        r = machine_plugged_memory_prepare(m, memory, err);
     if (!r && cpus)
         r = machine_resize_request_cpus(m, (unsigned)cpus, err);
+    if (!r && memory)
+        machine_plugged_memory_request(m, memory);
     machine_resize_serve(m);
     return r;
 }
@@ -157,8 +161,9 @@ json_t *machine_size_status(struct machine *m)
     const struct boot_size boot = machine_config_boot_size(&m->config);
     json_t *cpus = machine_size_to_json(boot.cpus, boot.max_cpus,
                                         machine_resize_cpu_counts(m).requested, m->vcpus.count);
+    const struct plugged_memory_status status = machine_plugged_memory_status(m);
     json_t *memory =
-        machine_size_to_json(boot.memory, boot.max_memory, m->config.memory, m->config.memory);
-    json_object_set_new(memory, "driver", json_false());
+        machine_size_to_json(boot.memory, boot.max_memory, status.requested, status.actual);
+    json_object_set_new(memory, "driver", json_boolean(status.has_driver));
     return json_pack("{s:o, s:o}", "cpus", cpus, "memory", memory);
 }

@@ -2,7 +2,7 @@
 // slots.
 //
 // RAM regions use the first slots. Memory that devices map uses the slots after these
-// (memory_slots.used).
+// (memory_slots.used), followed by one slot for each plugged block.
 #pragma once
 
 #include <stdint.h>
@@ -14,10 +14,11 @@
 #include "vmm/host_memory.h"
 #include "vmm/layout.h"
 
-enum { RAM_SLOTS = 3, MAPPED_SLOTS = 16 };
+enum { RAM_SLOTS = 3, MAPPED_SLOTS = 16, FIRST_BLOCK_SLOT = RAM_SLOTS + MAPPED_SLOTS };
 
 struct ram {
     struct guest_memory memory;
+    unsigned reserved_blocks; // how much of the pluggable region has host address space
 };
 
 // The bytes in all regions of a machine with `size` bytes of RAM.
@@ -40,3 +41,14 @@ void ram_destroy(struct ram *ram);
 // Sets all RAM to zero and returns its pages to the host, unless they are preallocated. No vCPU
 // may run, and no I/O may be in flight.
 void ram_clear(struct ram *ram);
+
+// The remaining functions require a pluggable region, and return 0 or -errno with a message.
+
+// Ensures that there is host address space for the first `blocks` blocks. This commits no memory.
+int ram_reserve(struct ram *ram, unsigned blocks, struct error *err);
+// Turns unplugged blocks into zeroed RAM, either all of them or none.
+int ram_plug(struct ram *ram, const struct kvm *kvm, unsigned first, unsigned count,
+             struct error *err);
+// Returns the plugged blocks in a range to the host. No vCPU may run, and no I/O may be in flight.
+int ram_unplug(struct ram *ram, const struct kvm *kvm, unsigned first, unsigned count,
+               struct error *err);

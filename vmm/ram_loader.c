@@ -42,7 +42,7 @@ struct ram_loader {
 
     pthread_mutex_t lock; // guards changes of the flags
     pthread_cond_t changed;
-    atomic_bool is_ready, is_ending;
+    atomic_bool is_ready, is_ending, is_finished;
 };
 
 // Advances `*page` to the next set bit before `end`, and returns how many are set from there on.
@@ -140,7 +140,8 @@ static int ram_loader_load(struct ram_loader *l, struct error *err)
     if (r)
         return error_set(err, -r, "out of memory");
     for (l->region = 0; l->region < l->memory->count && !r; l->region++)
-        r = ram_loader_load_region(l, err);
+        if (l->memory->regions[l->region].size)
+            r = ram_loader_load_region(l, err);
     used_pages_close(&l->used);
     return r;
 }
@@ -158,6 +159,8 @@ static void *ram_loader_main(void *opaque)
     else if (r != -ECANCELED)
         log_warning("some RAM remains mapped from the snapshot file and won't use huge pages: %s",
                     err.message);
+    l->is_finished = true;
+    uv_async_send(l->wake_up);
     return NULL;
 }
 
@@ -183,6 +186,11 @@ struct ram_loader *ram_loader_start(struct guest_memory *memory, struct host_mem
 bool ram_loader_is_ready(const struct ram_loader *l)
 {
     return l && l->is_ready;
+}
+
+bool ram_loader_is_loading(const struct ram_loader *l)
+{
+    return l && !l->is_finished;
 }
 
 int ram_loader_apply(struct ram_loader *l, uint64_t halted_ns)

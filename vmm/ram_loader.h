@@ -24,6 +24,8 @@ struct ram_loader *ram_loader_start(struct guest_memory *memory, struct host_mem
                                     uv_async_t *wake_up);
 // Whether a step waits for ram_loader_apply(). NULL is allowed.
 bool ram_loader_is_ready(const struct ram_loader *loader);
+// Whether more steps may follow. `wake_up` is signaled when that changes. NULL is allowed.
+bool ram_loader_is_loading(const struct ram_loader *loader);
 // Applies the step. Nothing may write to RAM meanwhile, and no migration or snapshot may be under
 // way. `halted_ns` is the CLOCK_MONOTONIC time at which the machine began to halt. Returns 0, or
 // -errno if the kernel has taken a part of RAM away: then the machine can't continue.

@@ -19,7 +19,8 @@ static void used_pages_mark_file(const struct guest_memory_region *region, uint6
          (length = file_range_find_data(region->file_fd, &at, end)); at += length) {
         const uint64_t last = (at + length - 1 - region->file_offset) / GUEST_PAGE_SIZE;
         for (uint64_t page = (at - region->file_offset) / GUEST_PAGE_SIZE; page <= last; page++)
-            page_bit_set(words, page);
+            if (!region->blocks || region->plugged[page * GUEST_PAGE_SIZE / MEMORY_BLOCK_SIZE])
+                page_bit_set(words, page);
     }
 }
 

@@ -670,6 +670,14 @@ unsigned virtio_device_queue_count(const struct device *device)
     return virtio_device_is(device) ? transport_from_device(device)->queue_count : 0;
 }
 
+bool virtio_device_has_ring_in(const struct device *device, uint64_t gpa, uint64_t length)
+{
+    for (unsigned i = 0; i < virtio_device_queue_count(device); i++)
+        if (virtqueue_overlaps(&transport_from_device(device)->queues[i].ring, gpa, length))
+            return true;
+    return false;
+}
+
 uint8_t virtio_device_slot(const struct device *device)
 {
     return transport_from_device(device)->function.slot;

@@ -89,6 +89,17 @@ void virtqueue_disable(struct virtqueue *q)
     q->next_available = q->next_used = q->published = 0;
 }
 
+bool virtqueue_overlaps(const struct virtqueue *q, uint64_t gpa, uint64_t length)
+{
+    const uint64_t starts[] = {q->descriptors_gpa, q->available_gpa, q->used_gpa};
+    const uint64_t sizes[] = {(uint64_t)q->size * DESCRIPTOR_SIZE, used_event_offset(q) + 2,
+                              available_event_offset(q) + 2};
+    for (unsigned i = 0; q->enabled && i < sizeof(starts) / sizeof(starts[0]); i++)
+        if (starts[i] < gpa + length && gpa < starts[i] + sizes[i])
+            return true;
+    return false;
+}
+
 int virtqueue_break(struct virtqueue *q, const char *why)
 {
     if (!q->broken) {

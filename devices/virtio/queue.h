@@ -87,6 +87,8 @@ void virtqueue_init(struct virtqueue *queue, struct guest_memory *memory,
 int virtqueue_enable(struct virtqueue *queue);
 // Returns to the state after virtqueue_init(), except for the counters.
 void virtqueue_disable(struct virtqueue *queue);
+// Whether the queue is enabled and any part of its rings is in [gpa, gpa + length).
+bool virtqueue_overlaps(const struct virtqueue *queue, uint64_t gpa, uint64_t length);
 
 // Takes the next chain. Returns 1; 0 if there is none, or the queue is disabled or broken; -EPROTO
 // if the queue breaks now.

@@ -35,6 +35,8 @@ struct virtio_queue_counters {
 // Whether a virtio_*_create() function returned this device.
 bool virtio_device_is(const struct device *device);
 unsigned virtio_device_queue_count(const struct device *device);
+// Whether an enabled queue of a quiesced device has a ring in [gpa, gpa + length).
+bool virtio_device_has_ring_in(const struct device *device, uint64_t gpa, uint64_t length);
 // Its PCI slot and the thread that serves its queues.
 uint8_t virtio_device_slot(const struct device *device);
 struct io_thread *virtio_device_thread(const struct device *device);

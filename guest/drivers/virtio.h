@@ -19,6 +19,7 @@ enum virtio_type {
     VIRTIO_BALLOON = 5,
     VIRTIO_GPU = 16,
     VIRTIO_VSOCK = 19,
+    VIRTIO_MEM = 24,
 };
 
 #define VIRTIO_F_INDIRECT  (1ul << 28)

@@ -30,6 +30,7 @@ bool test_input(void);
 bool test_keyboard(void);
 bool test_disks(void);
 bool test_irq(void);
+bool test_memory(void);
 bool test_net(void);
 bool test_pattern(void);
 bool test_power(void);

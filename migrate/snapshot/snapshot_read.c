@@ -14,8 +14,10 @@
 #include "base/files/file_range.h"
 #include "migrate/snapshot/snapshot.h"
 #include "migrate/snapshot/snapshot_format.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/machine_clock.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/machine_state.h"
 #include "vmm/ram.h"
 
@@ -56,11 +58,16 @@ static int check_layout(const struct snapshot_file *f, struct error *err)
         total += r->size;
     }
     const struct machine_config *config = &f->description.config;
-    if (total != ram_total(config->firmware ? &layout_firmware : &layout_direct, config->memory))
+    // The pluggable region is stored up to its highest plugged block.
+    unsigned blocks = MEMORY_BLOCKS_LIMIT;
+    while (blocks && !f->description.blocks.is_plugged[blocks - 1])
+        blocks--;
+    const uint64_t size = machine_config_boot_size(config).memory + blocks * MEMORY_BLOCK_SIZE;
+    if (total != ram_total(config->firmware ? &layout_firmware : &layout_direct, size))
         return error_set(err, EPROTO,
                          "the snapshot contains %" PRIu64
                          " bytes of RAM, but the machine has %" PRIu64,
-                         total, config->memory);
+                         total, size);
     if (f->layout.disk_count != f->description.config.disk_count)
         return error_set(err, EPROTO, "the snapshot's disk list doesn't match its configuration");
     return 0;
@@ -226,10 +233,11 @@ static int snapshot_reader_map_region(const struct snapshot_file *f,
 {
     // Copy-on-write: pages are read from the file on first access, and the guest's writes stay
     // private.
-    if (mmap(to->hva, to->size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_FIXED, f->fd,
-             (off_t)from->offset) == MAP_FAILED)
-        return error_set_errno(err, errno, "cannot map the snapshot's RAM");
-    to->from_file = true;
+    for (uint64_t at = 0, size; (size = guest_memory_next_extent(to, &at)); at += size)
+        if (mmap(to->hva + at, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_FIXED, f->fd,
+                 (off_t)(from->offset + at)) == MAP_FAILED)
+            return error_set_errno(err, errno, "cannot map the snapshot's RAM");
+    to->from_file = to->size > 0;
     to->file_fd = f->fd;
     to->file_offset = from->offset;
     return 0;
@@ -243,6 +251,11 @@ static int snapshot_reader_load_region(const struct snapshot_file *f,
     const uint64_t end = from->offset + from->size;
     for (uint64_t at = from->offset, length; (length = file_range_find_data(f->fd, &at, end));
          at += length) {
+        // A copy of the file may have data in place of the holes for unplugged blocks.
+        uint64_t offset = at - from->offset;
+        const uint64_t extent = guest_memory_next_extent(to, &offset);
+        length = from->offset + offset == at ? MIN(length, extent) : 0;
+        at = from->offset + offset;
         // A file system's blocks may be smaller than pages.
         const uint64_t start = (at - from->offset) / GUEST_PAGE_SIZE * GUEST_PAGE_SIZE;
         const uint64_t stop = roundup(at - from->offset + length, GUEST_PAGE_SIZE);
@@ -266,6 +279,8 @@ int snapshot_load(struct snapshot_file *f, struct machine *machine, bool whole,
     struct guest_memory *memory = machine_memory(machine);
     // A mapping of the file would replace the tuned RAM by pages of the host's page cache.
     whole |= memory->is_preallocated || machine_config(machine)->tuning.has_numa_node;
+    if (machine_plugged_memory_restore(machine, &f->description.blocks, err))
+        return -err->code;
     if (memory->count != f->layout.region_count)
         return error_set(err, EPROTO,
                          "the snapshot's RAM layout is incompatible with this version of ferry");

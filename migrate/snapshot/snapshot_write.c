@@ -90,6 +90,7 @@ static int snapshot_writer_describe(struct snapshot_writer *s, struct error *err
     for (unsigned i = 0; i < d->config.net_count; i++)
         machine_net_mac(machine_config(s->machine), i, d->config.nets[i].mac);
     d->cpuid = *machine_cpuid(s->machine);
+    guest_memory_get_plugged(machine_memory(s->machine), &d->blocks);
     d->streams = 1;
     for (unsigned i = 0; i < 2; i++) {
         struct stat st;

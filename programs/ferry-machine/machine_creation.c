@@ -41,6 +41,7 @@
 #include "vmm/doctor/doctor.h"
 #include "vmm/machine_lock.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_plugged_memory.h"
 #include "vmm/sched/cpu_cgroup.h"
 
 int machine_creation_claim(struct process *p, struct error *err)
@@ -414,6 +415,9 @@ static int create_incoming(struct process *p, struct error *err)
     }
     if (r)
         machine_files_close(&p->files);
+    else
+        r = machine_plugged_memory_restore(p->machine,
+                                           &migration_target_description(target)->blocks, err);
     return r;
 }
 

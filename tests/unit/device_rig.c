@@ -140,6 +140,12 @@ static int rig_create_balloon(struct device_rig *rig)
     return rig_add(rig, virtio_balloon_create(&rig->device, ENVIRONMENT(rig), &options, NULL));
 }
 
+static int rig_create_mem(struct device_rig *rig)
+{
+    const struct virtio_mem_options options = fake_machine_add_blocks(&rig->machine, FAKE_BLOCKS);
+    return rig_add(rig, virtio_mem_create(&rig->device, ENVIRONMENT(rig), &options, NULL));
+}
+
 static int rig_create_vsock(struct device_rig *rig)
 {
     const struct sockaddr any_name = {.sa_family = AF_UNIX};
@@ -278,6 +284,7 @@ const struct rig_kind_entry rig_kinds[RIG_KINDS] = {
     [RIG_GUEST_PORT] = {"virtio-serial that keeps output", rig_create_port},
     [RIG_RNG] = {"virtio-rng", rig_create_rng},
     [RIG_BALLOON] = {"virtio-balloon", rig_create_balloon},
+    [RIG_MEM] = {"virtio-mem", rig_create_mem},
     [RIG_VSOCK] = {"virtio-vsock", rig_create_vsock},
     [RIG_GPU] = {"virtio-gpu", rig_create_gpu},
     [RIG_KEYBOARD] = {"virtio keyboard", rig_create_input},
@@ -357,12 +364,17 @@ void device_rig_migrate(struct device_rig *rig)
         if (d->ops->save)
             d->ops->save(d, &state);
     const uint32_t lines = rig->lines;
+    struct memory_blocks blocks;
+    guest_memory_get_plugged(&rig->machine.memory, &blocks);
     rig_destroy_machine(rig);
 
     struct byte_reader reader;
     struct error err = {0};
     byte_reader_init(&reader, state.data, state.length);
     rig_create_machine(rig, ram_size);
+    for (unsigned i = 0; i < FAKE_BLOCKS; i++)
+        if (blocks.is_plugged[i])
+            guest_memory_set_plugged(&rig->machine.memory, i, true);
     byte_reader_bytes(&reader, rig->machine.ram, ram_size);
     for (struct device *d = rig->devices; d; d = d->next)
         if (d->ops->load)

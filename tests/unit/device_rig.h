@@ -19,6 +19,7 @@ enum rig_kind {
     RIG_GUEST_PORT,
     RIG_RNG,
     RIG_BALLOON,
+    RIG_MEM,
     RIG_VSOCK,
     RIG_GPU,
     RIG_KEYBOARD,

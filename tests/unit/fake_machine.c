@@ -132,6 +132,8 @@ void fake_machine_destroy(struct fake_machine *m)
     must(m->doorbell_count == 0, "a doorbell outlived its device");
     for (unsigned i = 0; i < FAKE_VECTORS; i++)
         must(!m->vectors[i].used, "a vector outlived its device");
+    if (m->memory.pluggable)
+        munmap(m->memory.pluggable->hva, FAKE_BLOCKS * MEMORY_BLOCK_SIZE);
     guest_memory_destroy(&m->memory);
     munmap(m->ram, m->ram_size);
     pthread_mutex_destroy(&m->lock);
@@ -194,4 +196,32 @@ void fake_machine_settle(struct fake_machine *m)
     // behind it; so it is over when the second runs.
     io_thread_call(m->thread, nothing, NULL);
     io_thread_call(m->thread, nothing, NULL);
+}
+
+static void fake_machine_ignore_wake(void *memory)
+{
+}
+
+static int fake_machine_change_blocks(void *memory, unsigned first, unsigned count, bool plug)
+{
+    must(first < FAKE_BLOCKS && count <= FAKE_BLOCKS - first, "blocks outside the region");
+    for (unsigned i = first; i < first + count; i++)
+        guest_memory_set_plugged(memory, i, plug);
+    return 0;
+}
+
+struct virtio_mem_options fake_machine_add_blocks(struct fake_machine *m, unsigned requested)
+{
+    if (!m->memory.pluggable) {
+        must(guest_memory_add_pluggable(&m->memory, FAKE_BLOCKS_GPA, FAKE_BLOCKS) == 0, "blocks");
+        m->memory.pluggable->hva =
+            mmap(NULL, FAKE_BLOCKS * MEMORY_BLOCK_SIZE, PROT_READ | PROT_WRITE,
+                 MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE, -1, 0);
+        must(m->memory.pluggable->hva != MAP_FAILED, "no RAM for blocks");
+    }
+    fake_machine_change_blocks(&m->memory, 0, FAKE_BLOCKS, false);
+    return (struct virtio_mem_options){.requested = requested * MEMORY_BLOCK_SIZE,
+                                       .wake = fake_machine_ignore_wake,
+                                       .change = fake_machine_change_blocks,
+                                       .opaque = &m->memory};
 }

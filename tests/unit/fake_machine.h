@@ -10,6 +10,7 @@
 #include "devices/guest_memory.h"
 #include "devices/machine_ops.h"
 #include "devices/pci.h"
+#include "devices/virtio/virtio_mem.h"
 
 enum { FAKE_VECTORS = 512, FAKE_DOORBELLS = 256 };
 enum { FAKE_PCI_WINDOW = 0xc0000000u };
@@ -55,3 +56,9 @@ void fake_machine_config_write(struct fake_machine *m, unsigned slot, unsigned o
 int fake_machine_vector_fd(struct fake_machine *m, uint32_t data);
 // Returns when the I/O thread has served what was ready when this was called.
 void fake_machine_settle(struct fake_machine *m);
+
+#define FAKE_BLOCKS_GPA (UINT64_C(1) << 32)
+enum { FAKE_BLOCKS = 6 };
+// Gives the machine an empty pluggable region, and returns the options for a virtio-mem device that
+// requests `requested` of its blocks.
+struct virtio_mem_options fake_machine_add_blocks(struct fake_machine *m, unsigned requested);

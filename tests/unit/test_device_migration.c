@@ -472,6 +472,24 @@ static void talk_balloon(struct world *w)
     see_number(w, "statistics", (int64_t)status.statistics_count);
 }
 
+static void talk_mem(struct world *w)
+{
+    uint64_t request[3] = {draw(w, 4)};
+    request[1] = FAKE_BLOCKS_GPA + draw(w, FAKE_BLOCKS) * MEMORY_BLOCK_SIZE;
+    request[2] = 1 + draw(w, 2);
+    if (draw(w, 4) == 0) {
+        virtio_mem_request(w->rig.device, draw(w, FAKE_BLOCKS) * MEMORY_BLOCK_SIZE);
+    } else {
+        memcpy(next_buffer(w, 0), request, sizeof(request));
+        submit(w, 0, sizeof(request), 10);
+    }
+    fake_machine_settle(&w->rig.machine);
+    if (draw(w, 4)) // otherwise the request migrates in the ring
+        virtio_mem_serve(w->rig.device);
+    see_number(w, "requested", (int64_t)virtio_mem_requested(w->rig.device));
+    see_number(w, "plugged", (int64_t)guest_memory_plugged_size(&w->rig.machine.memory));
+}
+
 // A packet for no connection is answered with a reset.
 static void talk_vsock(struct world *w)
 {
@@ -731,6 +749,7 @@ static void (*const talks[RIG_KINDS])(struct world *w) = {
     [RIG_GUEST_PORT] = talk_port,
     [RIG_RNG] = talk_rng,
     [RIG_BALLOON] = talk_balloon,
+    [RIG_MEM] = talk_mem,
     [RIG_VSOCK] = talk_vsock,
     [RIG_GPU] = talk_gpu,
     [RIG_KEYBOARD] = talk_input,

@@ -28,6 +28,7 @@ enum {
     SLOT = 2,
     DISK_SIZE = 64 * 1024,
     NET_PAIRS = 2,
+    MEM_BLOCKS = 3, // the most that the host requests
     OPERATIONS_LIMIT = 300,
     USED_RAM = 0x200000, // what driver_alloc() gives for this slot begins here
     DATA = 0x300000,     // for buffers
@@ -180,6 +181,11 @@ static void make_device(void)
                 .port = "port", .changed = ignore, .keeps_output = serial_keeps_output},
             NULL);
         break;
+    case FUZZ_MEM: {
+        const struct virtio_mem_options options = fake_machine_add_blocks(&machine, MEM_BLOCKS);
+        rc = virtio_mem_create(&device, &env, &options, NULL);
+        break;
+    }
     case FUZZ_BALLOON:
         rc = virtio_balloon_create(&device, &env, &(struct virtio_balloon_options){0}, NULL);
         break;
@@ -327,6 +333,12 @@ static void add_request(unsigned queue)
         uint8_t *header = driver_hva(&driver, segments[0].gpa);
         bytes_put_u32(header, byte_reader_u8(&input) % 16);
         bytes_put_u64(header + 8, counts & 0x40 ? byte_reader_u64(&input) : byte_reader_u8(&input));
+    } else if (out > 0 && kind == FUZZ_MEM) {
+        uint8_t *request = driver_hva(&driver, segments[0].gpa);
+        const uint64_t gpa = FAKE_BLOCKS_GPA + byte_reader_u8(&input) % 8u * MEMORY_BLOCK_SIZE;
+        bytes_put_u16(request, byte_reader_u8(&input) % 5);
+        bytes_put_u64(request + 8, counts & 0x40 ? byte_reader_u64(&input) : gpa);
+        bytes_put_u16(request + 16, counts & 0x20 ? byte_reader_u16(&input) : 1);
     } else if (out > 0 && kind == FUZZ_GPU) {
         put_gpu_command(driver_hva(&driver, segments[0].gpa));
     } else if (out > 0 && kind == FUZZ_VSOCK) {
@@ -401,6 +413,9 @@ static void use_other_side(void)
     case FUZZ_SERIAL:
         use_serial(what, amount);
         break;
+    case FUZZ_MEM:
+        virtio_mem_request(device, amount % (MEM_BLOCKS + 1u) * MEMORY_BLOCK_SIZE);
+        break;
     case FUZZ_BALLOON:
         if (what & 1)
             virtio_balloon_set_target(device, (uint64_t)amount << 12);
@@ -455,6 +470,10 @@ static void operate(void)
     case 6:
         fake_machine_write(&machine, driver.notify + 4 * queue, 2, queue);
         fake_machine_settle(&machine);
+        if (kind == FUZZ_MEM)
+            virtio_mem_serve(device);
+        if (guest_memory_plugged_size(&machine.memory) > MEM_BLOCKS * MEMORY_BLOCK_SIZE)
+            abort();
         while (q->size && driver.queues[queue].last_used !=
                               bytes_get_u16((uint8_t *)driver_hva(&driver, q->used) + 2))
             driver.queues[queue].last_used++;

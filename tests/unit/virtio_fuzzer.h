@@ -11,6 +11,7 @@ enum virtio_fuzz_kind {
     FUZZ_CONSOLE,
     FUZZ_RNG,
     FUZZ_BALLOON,
+    FUZZ_MEM,
     FUZZ_VSOCK,
     FUZZ_SERIAL,
     FUZZ_GPU,

@@ -29,7 +29,7 @@ void memory_map_build(struct memory_map *map, const struct guest_memory *memory)
 {
     map->count = 0;
     bool ecam_added = false;
-    for (unsigned i = 0; i < memory->count; i++) {
+    for (unsigned i = 0; i < memory->count && !memory->regions[i].blocks; i++) {
         uint64_t start = memory->regions[i].gpa;
         uint64_t end = start + memory->regions[i].size;
         if (start >= LAYOUT_HIGH_RAM && !ecam_added) {

@@ -1,12 +1,11 @@
 // The rules for a machine's size: what it boots with, and how far it can be resized while running.
 #pragma once
 
+#include "devices/guest_memory.h" // MEMORY_BLOCK_SIZE
 #include "vmm/config/machine_config.h"
 
 // The most memory that a machine can have: the physical address width that CPUs commonly have.
 #define MACHINE_MEMORY_LIMIT (UINT64_C(1) << 46)
-// Memory is plugged and unplugged in blocks of this many bytes.
-#define MEMORY_BLOCK_SIZE (UINT64_C(128) << 20)
 
 // Returns config->boot_size or, if the machine's size is fixed, that size as its own maximum.
 static inline struct boot_size machine_config_boot_size(const struct machine_config *config)

@@ -35,6 +35,8 @@ static void slots_keep(uint32_t *used, unsigned *slot)
 static uint32_t slots_keep_all(struct machine_config *config)
 {
     uint32_t used = slots_of_chipset(config);
+    if (config->boot_size.max_memory > config->boot_size.memory)
+        used |= UINT32_C(1) << MEMORY_DEVICE_SLOT;
     for (unsigned i = 0; i < config->net_count; i++)
         slots_keep(&used, &config->nets[i].slot);
     for (unsigned i = 0; i < BUILTIN_DEVICES; i++) {

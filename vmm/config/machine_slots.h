@@ -7,6 +7,9 @@
 // A new machine's seed has the last slot that is free with any firmware, so that it follows the
 // user's disks, including those that are added later.
 enum { SEED_SLOT = 30 };
+// The virtio-mem device only exists while a machine is running, so saved configurations don't
+// record its slot. This one is rarely taken, because devices fill the slots from either end.
+enum { MEMORY_DEVICE_SLOT = 26 };
 
 // A set of slots has bit N for slot N.
 

@@ -200,8 +200,7 @@ static uint32_t cpuid_address_bits(const struct cpuid_table *table)
     return bits ? bits : 36;
 }
 
-// The part of that width at which a guest can have memory. Nested paging may limit it.
-static uint32_t cpuid_mappable_bits(const struct cpuid_table *table)
+uint32_t cpuid_mappable_bits(const struct cpuid_table *table)
 {
     uint32_t bits = cpuid_get(table, LEAF_AMD_SIZES, 0).eax >> 16 & 0xff;
     return bits ? bits : cpuid_address_bits(table);

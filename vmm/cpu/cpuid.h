@@ -65,3 +65,5 @@ int cpuid_check(const struct cpuid_table *wanted, const struct cpuid_table *supp
 // with it. Returns false if no model would do, because the vendors differ.
 bool cpuid_reduce_model(const struct cpuid_table *wanted, const struct cpuid_table *supported,
                         bool tsc_deadline, struct cpu_model *model);
+// The width of the physical addresses at which a guest can have memory. Nested paging may limit it.
+uint32_t cpuid_mappable_bits(const struct cpuid_table *table);

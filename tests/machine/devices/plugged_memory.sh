@@ -1,0 +1,83 @@
+#!/bin/sh
+# test: quick kvm
+# virtio-mem: a guest gets exactly the memory that was requested, keeps its contents through migrations, snapshots and
+# restores, and returns it to the host. The guest exits as soon as it finds a wrong page.
+. tests/lib/migration.sh
+
+export FERRY_RUNTIME_DIR="$work/a"
+start() { # APPEND OPTION...
+    start_append=$1
+    shift
+    ferry kill m >/dev/null 2>&1
+    ferry wait m >/dev/null 2>&1
+    free_name m
+    at a ferry run --name m --detach --kernel "$GUEST" --append "test=memory $start_append" --memory 64M --debug-exit "$@"
+}
+size_of() { echo $(((64 + 128 * $1) << 20)); } # BLOCKS
+resize() { ask m "{\"id\": 1, \"method\": \"resize\", \"params\": {${1:+\"memory\": $1}}}"; }
+request() { resize "$(size_of "$1")" | jq -e .result; }
+is_rejected() { resize "$1" | jq -e .error; }
+reports() { resize "" | jq -e ".result.memory.$1 == $(size_of "$2")" >/dev/null; } # MEMBER BLOCKS
+lines() { grep -c "$1" "$FERRY_RUNTIME_DIR/m/console.log"; }
+printed() { [ "$(lines "$1")" -gt "${2:-0}" ]; }
+printed_or_stopped() { printed "$@" || printed result=; }
+verifies() { # BLOCKS
+    await printed_or_stopped "blocks=$1" $(($(lines "blocks=$1") + 1)) && ! printed result= && reports actual "$1" && return
+    tail -3 "$FERRY_RUNTIME_DIR/m/console.log"
+    return 1
+}
+resizes() { request "$1" && verifies "$1"; }
+resident() { ferry stats m --format json | jq '.memory.process_resident_bytes / 1048576 | floor'; }
+move() { # HOST
+    receive "$1"
+    ferry migrate m "$place" --downtime 3s && FERRY_RUNTIME_DIR=$work/$1
+}
+restore() { ferry kill m && await is_state m ended && ferry rm m && ferry restore --detach "$@" "$work/m.snap"; }
+
+require "a machine starts with a maximum" start "" --max-memory 4160M
+check "sizes below the boot size are rejected" is_rejected $((32 << 20))
+check "and partial blocks" is_rejected $((128 << 20))
+check "and sizes above the maximum" is_rejected "$(size_of 33)"
+require "it migrates before it has grown" move b
+require "it grows" resizes 4
+before=$(resident)
+check "it shrinks" resizes 2
+check "which frees host memory" [ "$(resident)" -le $((before - 7)) ]
+check "ps shows the size" [ "$(ferry ps --format json | jq '.[0].memory')" = "$(size_of 2)" ]
+require "it migrates with a hole between its blocks" move a
+require "its memory is intact" verifies 2
+
+check "a snapshot is taken" ferry snapshot m "$work/m.snap"
+check "which omits the unused capacity" [ "$(stat -c %s "$work/m.snap")" -lt $((600 << 20)) ]
+for how in --preload ""; do
+    require "it's restored ${how:-lazily}" restore $how
+    check "its memory is intact" verifies 2
+    check "it shrinks" resizes 0
+    check "and blocks that return are empty" resizes 3
+done
+boots=$(lines "ready plugged=0")
+check "it's reset" ferry reset m
+check "which unplugs its blocks" await printed "ready plugged=0" "$boots"
+check "until the driver plugs them again" verifies 3
+
+# The guest only sees this request once the migration has started.
+ferry pause m >/dev/null
+check "a paused machine accepts a request" request 1
+receive b
+check "a slow migration starts" ferry migrate m "$place" --bandwidth 4K --detach
+check "further requests are rejected" is_rejected "$(size_of 2)"
+busy=$(lines busy)
+ferry resume m >/dev/null
+check "the guest has to wait" await printed busy "$busy"
+check "so the memory still counts" [ "$(ferry ps --format json | jq '.[0].memory')" = "$(size_of 3)" ]
+check "the migration is canceled" ferry migrate m --cancel
+check "and the guest is told to try again" verifies 1
+
+require "a hostile guest starts" start hostile=1 --max-memory 1088M
+check "it's given one block" request 1
+ferry wait m >/dev/null 2>&1
+says "it can't reach any other, with its CPU, a ring or DMA" 0 "*result=pass*" ferry logs m
+
+require "a maximum beyond the address width doesn't prevent a start" start "" --max-memory 1T --cpu host,phys-bits=36
+check "but is reduced" [ "$(resize "" | jq .result.memory.max)" -le "$(size_of 480)" ]
+finish
