@@ -446,14 +446,18 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct migrate_control *mc = opaque;
     const struct snapshot_listener listener = {on_snapshot_done, mc};
     const json_t *files = json_object_get(params, "files"), *file = json_object_get(params, "file");
-    struct snapshot_disks disks = {.buffer_limit = json_field_number(params, "buffer")};
+    struct snapshot_disks disks = {.buffer_limit = json_field_number(params, "buffer"),
+                                   .is_dump =
+                                       !files && json_is_true(json_object_get(params, "dump"))};
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
     const json_t *pause_param = json_object_get(params, "gate");
     int pause_socket =
         pause_param && !err.code ? control_request_take_fd(request, pause_param, &err) : -1;
     int rc = err.code ? -err.code : read_files(request, files, &disks, &err);
-    if (rc == 0)
+    if (rc == 0 && disks.is_dump)
+        rc = change_control_check(mc->machine, &err);
+    else if (rc == 0)
         rc =
             disks.buffer_limit ? snapshot_check_backup(mc, params, &err) : snapshot_check(mc, &err);
     if (rc == 0) {
@@ -482,9 +486,17 @@ static const struct control_method methods[] = {
     {"migration.decide", migrate_control_decide},
     {NULL, NULL},
 };
-static const char *const features[] = {
-    "migrate",       "migrate-connector", "migrate-policy", "migrate-signer",  "migrate-snapshots",
-    "migrate-stall", "snapshot",          "snapshot-files", "snapshot-layers", NULL};
+static const char *const features[] = {"migrate",
+                                       "migrate-connector",
+                                       "migrate-policy",
+                                       "migrate-signer",
+                                       "migrate-snapshots",
+                                       "migrate-stall",
+                                       "snapshot",
+                                       "snapshot-dump",
+                                       "snapshot-files",
+                                       "snapshot-layers",
+                                       NULL};
 
 // ---- life ----
 

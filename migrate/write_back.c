@@ -45,7 +45,7 @@ int write_back_create(struct write_back **write_back, struct machine *machine, u
     w->machine = machine;
     pthread_mutex_init(&w->lock, NULL);
     pthread_cond_init(&w->finished, NULL);
-    for (unsigned i = 0; i < config->disk_count; i++) {
+    for (unsigned i = 0; i < config->disk_count && unflushed != WRITE_BACK_NOTHING; i++) {
         const struct disk_config *disk = &config->disks[i];
         const bool is_always_flushed = disk->base || disk_config_is_served(disk);
         if (disk->read_only || (unflushed & 1u << i && !is_always_flushed))

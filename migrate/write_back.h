@@ -18,6 +18,9 @@
 
 struct write_back;
 
+// A value for `unflushed` that excludes even the disks that are otherwise always flushed.
+#define WRITE_BACK_NOTHING (~0u)
+
 // `unflushed` has a bit for each disk that the caller won't flush in the pause. Overlays and disks
 // with a server count all the same, because each pause flushes them. 0 or -errno with a message.
 int write_back_create(struct write_back **write_back, struct machine *machine, unsigned unflushed,

@@ -54,13 +54,14 @@ static void resume_halted(struct machine *m)
         if (d->ops->resume)
             d->ops->resume(d);
     machine_agent_resumed(m);
-    vcpus_unpark(&m->vcpus);
+    if (!m->vcpus_frozen)
+        vcpus_unpark(&m->vcpus);
 }
 
 void machine_unpark_vcpus(struct machine *m)
 {
-    if (m->state == MACHINE_RUNNING && !m->frozen && !atomic_load(&m->request) &&
-        !atomic_load(&m->failed_vcpu))
+    if (m->state == MACHINE_RUNNING && !m->frozen && !m->vcpus_frozen &&
+        !atomic_load(&m->request) && !atomic_load(&m->failed_vcpu))
         vcpus_unpark(&m->vcpus);
 }
 
@@ -604,6 +605,23 @@ void machine_unfreeze(struct machine *m, bool resume)
         return;
     m->state = MACHINE_RUNNING;
     resume_halted(m);
+}
+
+int machine_freeze_vcpus(struct machine *m, struct error *err)
+{
+    m->vcpus_frozen = true;
+    vcpus_park(&m->vcpus);
+    serve_requests(m); // a reset that was served later would clear the memory
+    if (m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED)
+        return 0;
+    m->vcpus_frozen = false;
+    return machine_refuse(m, "freeze", err);
+}
+
+void machine_unfreeze_vcpus(struct machine *m)
+{
+    m->vcpus_frozen = false;
+    machine_unpark_vcpus(m);
 }
 
 void machine_migrated(struct machine *m)

@@ -26,6 +26,10 @@ bool machine_is_held(const struct machine *machine);
 // guest has requested a stop or a reset, which is handled first.
 int machine_freeze(struct machine *machine, bool *was_running, struct error *err);
 void machine_unfreeze(struct machine *machine, bool resume);
+// Keeps the vCPUs parked until machine_unfreeze_vcpus(), without changing the machine's state or
+// waiting for its devices, whose storage may be full or hung. Returns 0 or -EBUSY with a message.
+int machine_freeze_vcpus(struct machine *machine, struct error *err);
+void machine_unfreeze_vcpus(struct machine *machine);
 // Stops the machine for good, because it runs on the target now.
 void machine_migrated(struct machine *machine);
 

@@ -61,6 +61,13 @@ static int save_vcpus(struct machine *m, struct byte_writer *w, struct error *er
     return r;
 }
 
+int machine_state_save_vcpus(struct machine *m, struct byte_writer *w, struct error *err)
+{
+    const int r = save_vcpus(m, w, err);
+    byte_writer_string(w, "");
+    return w->failed ? error_set_errno(err, ENOMEM, "cannot save the vCPUs") : r;
+}
+
 int machine_state_save(struct machine *m, struct byte_writer *w, struct error *err)
 {
     struct machine_clock clock;
@@ -217,25 +224,50 @@ static int load_part(struct progress *p, const char *name, bool optional,
     return r;
 }
 
+struct state_part {
+    char name[NAME_SIZE];
+    bool optional;
+    struct byte_reader contents;
+};
+
+// Returns 1, 0 after the last part, or -EPROTO.
+static int machine_state_next_part(struct byte_reader *reader, struct state_part *part,
+                                   struct error *err)
+{
+    if (!byte_reader_string(reader, part->name, sizeof(part->name)))
+        return error_set(err, EPROTO, "the machine state is truncated");
+    if (!part->name[0])
+        return 0;
+    part->optional = byte_reader_u8(reader) & FLAG_OPTIONAL;
+    size_t length;
+    const uint8_t *bytes = byte_reader_blob(reader, PART_LIMIT, &length);
+    if (reader->failed)
+        return error_set(err, EPROTO, "state section '%s' is truncated or too long", part->name);
+    byte_reader_init(&part->contents, bytes, length);
+    return 1;
+}
+
 static int load_parts(struct progress *p, struct byte_reader *reader, struct error *err)
 {
-    for (;;) {
-        char name[NAME_SIZE];
-        if (!byte_reader_string(reader, name, sizeof(name)))
-            return error_set(err, EPROTO, "the machine state is truncated");
-        if (!name[0])
-            return 0;
-        bool optional = byte_reader_u8(reader) & FLAG_OPTIONAL;
-        size_t length;
-        const uint8_t *bytes = byte_reader_blob(reader, PART_LIMIT, &length);
-        if (reader->failed)
-            return error_set(err, EPROTO, "state section '%s' is truncated or too long", name);
-        struct byte_reader part;
-        byte_reader_init(&part, bytes, length);
-        int r = load_part(p, name, optional, &part, err);
-        if (r < 0)
-            return r;
-    }
+    struct state_part part = {0};
+    int r = 0;
+    while (r >= 0 && (r = machine_state_next_part(reader, &part, err)) > 0)
+        r = load_part(p, part.name, part.optional, &part.contents, err);
+    return r;
+}
+
+int machine_state_read_vcpu(struct byte_reader state, unsigned index, struct vcpu_state *vcpu,
+                            struct error *err)
+{
+    struct state_part part = {0};
+    char name[NAME_SIZE];
+    int r;
+    snprintf(name, sizeof(name), "vcpu%u", index);
+    while ((r = machine_state_next_part(&state, &part, err)) > 0)
+        if (strcmp(part.name, name) == 0) // any host's XSAVE area is smaller than its part
+            return vcpu_state_load(vcpu, byte_reader_left(&part.contents), &part.contents, err)
+                       ?: 1;
+    return r;
 }
 
 static int check_complete(const struct progress *p, struct error *err)

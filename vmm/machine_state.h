@@ -16,6 +16,14 @@
 
 // The machine must be halted.
 int machine_state_save(struct machine *machine, struct byte_writer *writer, struct error *err);
+// Saves only the vCPUs, which must be parked. No machine can be loaded from the result.
+int machine_state_save_vcpus(struct machine *machine, struct byte_writer *writer,
+                             struct error *err);
+struct vcpu_state;
+// Reads one vCPU from a state that may be hostile, as vcpu_state_load() does. Returns 1, 0 if the
+// state has no such vCPU, or -errno with a message.
+int machine_state_read_vcpu(struct byte_reader state, unsigned index, struct vcpu_state *vcpu,
+                            struct error *err);
 struct machine_gap;
 // Loads the state into a machine with the same configuration that has not run yet. machine_clock.h
 // describes `gap`. The source may be hostile. After a failure, the machine must not be started.

@@ -114,6 +114,9 @@ enum image_step {
     IMAGE_STEP_BACK_UP,
     IMAGE_STEP_RESTORE,
     IMAGE_STEP_COMPARE,
+    // So do memory dumps.
+    IMAGE_STEP_COPY_MEMORY,
+    IMAGE_STEP_WRITE,
 };
 struct image_progress {
     enum image_step step;

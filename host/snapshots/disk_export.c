@@ -55,6 +55,15 @@ static int disk_export_create(const char *file, char partial[PATH_MAX], struct e
     return fd < 0 ? error_set_errno(err, -fd, "cannot export to '%s'", file) : fd;
 }
 
+int disk_export_scratch(const char *beside, struct error *err)
+{
+    char partial[PATH_MAX];
+    const int fd = disk_export_create(beside, partial, err);
+    if (fd >= 0)
+        path_remove(partial);
+    return fd;
+}
+
 static int disk_export_convert(const struct export_format *format, int raw, int converted,
                                struct error *err)
 {
@@ -69,15 +78,13 @@ static int disk_export_produce(const char *extension, disk_export_writer *write_
                                const char *file, int result, struct error *err)
 {
     const struct export_format *format = disk_export_format_of(extension);
-    char partial[PATH_MAX];
     if (!format) {
         const int r = write_raw(opaque, result, err);
         return r == -ENOSPC ? error_prefix(err, "cannot write '%s'", file) : r;
     }
-    auto_close int raw = disk_export_create(file, partial, err);
+    auto_close int raw = disk_export_scratch(file, err);
     if (raw < 0)
         return raw;
-    path_remove(partial);
     const int r = disk_export_produce("", write_raw, opaque, file, raw, err);
     return r ? r : disk_export_convert(format, raw, result, err);
 }
@@ -132,11 +139,9 @@ static int disk_export_write_layers(void *layers, int raw, struct error *err)
 int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,
                         struct error *err)
 {
-    char partial[PATH_MAX];
-    const int fd = disk_export_create(beside, partial, err);
+    const int fd = disk_export_scratch(beside, err);
     if (fd < 0)
         return fd;
-    path_remove(partial);
     const int r = disk_export_produce(extension, disk_export_write_layers,
                                       &(struct snapshot_layers){.reader = *disk}, beside, fd, err);
     if (r)
@@ -178,6 +183,20 @@ int disk_export_open_files(const struct disk_config *disk, disk_export_sink *sin
     return r;
 }
 
+static int disk_export_memory(const struct snapshot_source *source, disk_export_sink *sink,
+                              void *opaque, struct error *err)
+{
+    auto_layers struct snapshot_layers state = {0};
+    if (!source->has_memory)
+        return error_set(
+            err, ENOENT,
+            "snapshot '%s' doesn't include memory. To find one that does, use `ferry snapshot ls`",
+            source->name);
+    const int r =
+        snapshot_source_check_state(source, err) ?: snapshot_source_open_state(source, &state, err);
+    return r ? r : sink(opaque, &state.reader, err);
+}
+
 static int disk_export_snapshot(const struct snapshot_home *home, const char *snapshot,
                                 const char *id, disk_export_sink *sink, void *opaque,
                                 struct error *err)
@@ -187,6 +206,8 @@ static int disk_export_snapshot(const struct snapshot_home *home, const char *sn
     int r = snapshot_source_open(&source, home, snapshot, err);
     if (r)
         return r;
+    if (strcmp(id, DISK_EXPORT_MEMORY) == 0)
+        return disk_export_memory(&source, sink, opaque, err);
     const struct disk_config *disk = machine_config_find_disk_id(&source.then, id);
     if (!disk || disk->read_only)
         return error_set(err, ENOENT, "snapshot '%s' doesn't include %s%s", snapshot, id,

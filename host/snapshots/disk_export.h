@@ -20,9 +20,13 @@ int disk_export_salvage(const struct disk_config *disk, const char *file, struct
 // `beside`. Returns its descriptor, which the caller closes.
 int disk_export_unnamed(const char *extension, const struct block_reader *disk, const char *beside,
                         struct error *err);
+// Creates an empty file without a name in the directory of `beside`, and returns its descriptor.
+int disk_export_scratch(const char *beside, struct error *err);
 
 // ---- the two halves of disk_export(), for a disk on another host ----
 
+// An `id` that selects a snapshot's memory file (migrate/snapshot/snapshot.h) instead of a disk.
+#define DISK_EXPORT_MEMORY "memory/state"
 // Opens and checks the disk, and passes it to `sink`.
 typedef int disk_export_sink(void *opaque, struct block_reader *disk, struct error *err);
 int disk_export_open(const struct snapshot_home *home, const char *snapshot, const char *id,

@@ -22,6 +22,7 @@
 #include "base/error.h"
 #include "migrate/description.h"
 #include "migrate/snapshot/snapshot_disks.h"
+#include "migrate/snapshot/snapshot_format.h"
 #include "vmm/config/machine_offer.h"
 #include "vmm/machine.h"
 #include "vmm/machine_clock.h"
@@ -44,8 +45,8 @@ struct snapshot_listener {
 // Writes a snapshot to `fd`, an empty file opened for writing; -1: the memory isn't saved. Copies
 // the files of `disks`, which is ready for snapshot_disks_begin(). `pause_socket` is a stream
 // socket, or -1: it gets a byte when most is copied, and the pause waits for a byte from it. So a
-// client can freeze the guest's file systems for only that moment. Takes over all descriptors, also
-// on failure.
+// client can freeze the guest's file systems for only that moment. A dump doesn't wait, but is
+// canceled when that socket is closed. Takes over all descriptors, also on failure.
 int snapshot_start(struct snapshot_writer **writer, struct machine *machine, uv_loop_t *loop,
                    int fd, int pause_socket, const struct snapshot_disks *disks,
                    const struct snapshot_listener *listener, struct error *err);
@@ -88,3 +89,13 @@ bool snapshot_was_running(const struct snapshot_file *file);
 // Changes the number of the file's descriptor.
 void snapshot_move_fd(struct snapshot_file *file, int fd);
 void snapshot_close(struct snapshot_file *file);
+
+struct snapshot_contents {
+    int fd;
+    struct snapshot_layout layout; // its regions lie within the file
+    struct byte_reader state;      // vmm/machine_state.h; points into `metadata`
+    struct byte_writer metadata;
+};
+// Locates the RAM and the state in a snapshot that may be hostile, and that this host needn't be
+// able to run. The caller keeps `fd`, and frees contents->metadata even after a failure.
+int snapshot_inspect(int fd, struct snapshot_contents *contents, struct error *err);

@@ -24,6 +24,7 @@
 struct snapshot_file {
     int fd;
     uint64_t size;
+    bool is_inspected; // `description` is empty
     struct migrate_description description;
     struct snapshot_layout layout;
     struct byte_writer metadata; // the machine state points into it
@@ -57,6 +58,8 @@ static int check_layout(const struct snapshot_file *f, struct error *err)
             return error_set(err, EPROTO, "a RAM region is out of bounds");
         total += r->size;
     }
+    if (f->is_inspected)
+        return 0;
     const struct machine_config *config = &f->description.config;
     // The pluggable region is stored up to its highest plugged block.
     unsigned blocks = MEMORY_BLOCKS_LIMIT;
@@ -97,7 +100,7 @@ static int read_metadata(struct snapshot_file *f, struct error *err)
     const uint8_t *description = byte_reader_blob(&r, SIZE_MAX, &size);
     if (!description)
         return error_set(err, EPROTO, "the snapshot metadata is truncated");
-    rc = migrate_description_decode(&f->description, description, size, err);
+    rc = f->is_inspected ? 0 : migrate_description_decode(&f->description, description, size, err);
     if (rc == 0)
         rc = snapshot_layout_decode(&f->layout, &r, err);
     if (rc < 0)
@@ -133,6 +136,22 @@ int snapshot_open(struct snapshot_file **file, const char *path, struct error *e
     }
     *file = f;
     return 0;
+}
+
+int snapshot_inspect(int fd, struct snapshot_contents *contents, struct error *err)
+{
+    struct stat st;
+    *contents = (struct snapshot_contents){.fd = fd};
+    auto_free struct snapshot_file *f = calloc(1, sizeof(*f));
+    if (!f || fstat(fd, &st) < 0)
+        return error_set_errno(err, errno, "cannot read the snapshot");
+    *f = (struct snapshot_file){.fd = fd, .size = (uint64_t)st.st_size, .is_inspected = true};
+    byte_writer_init(&f->metadata);
+    const int rc = read_metadata(f, err);
+    contents->layout = f->layout;
+    contents->metadata = f->metadata;
+    byte_reader_init(&contents->state, f->state, f->state_length);
+    return rc;
 }
 
 struct machine_offer *snapshot_offer(struct snapshot_file *f)

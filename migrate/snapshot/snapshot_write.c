@@ -68,6 +68,8 @@ static const struct convergence first_convergence = {
 static int snapshot_writer_write(struct snapshot_writer *s, const void *bytes, size_t length,
                                  uint64_t offset, struct error *err)
 {
+    if (s->disks.is_dump && !s->frozen && poll(&(struct pollfd){.fd = s->pause_socket}, 1, 0) > 0)
+        return error_set(err, ECANCELED, "the client canceled the dump");
     int r = snapshot_output_write(&s->output, s->fd, bytes, length, offset);
     return r < 0 ? error_set_errno(err, -r, "cannot write the snapshot") : 0;
 }
@@ -92,7 +94,7 @@ static int snapshot_writer_describe(struct snapshot_writer *s, struct error *err
     d->cpuid = *machine_cpuid(s->machine);
     guest_memory_get_plugged(machine_memory(s->machine), &d->blocks);
     d->streams = 1;
-    for (unsigned i = 0; i < 2; i++) {
+    for (unsigned i = 0; i < 2 && !s->disks.is_dump; i++) {
         struct stat st;
         if (machine_image_fd(s->machine, i) >= 0 &&
             fstat(machine_image_fd(s->machine, i), &st) == 0)
@@ -105,6 +107,14 @@ static void snapshot_writer_freeze_on_main(void *opaque)
 {
     struct snapshot_writer *s = opaque;
     s->paused_since_ns = clock_monotonic_ns();
+    if (s->disks.is_dump) {
+        s->code = machine_freeze_vcpus(s->machine, &s->err);
+        s->frozen = s->code == 0;
+        s->layout.running = machine_state(s->machine) == MACHINE_RUNNING;
+        if (s->frozen)
+            s->code = machine_state_save_vcpus(s->machine, &s->state, &s->err);
+        return;
+    }
     s->code = machine_freeze(s->machine, &s->layout.running, &s->err);
     s->frozen = s->code == 0;
     s->description.has_holes = atomic_load(&machine_memory(s->machine)->has_holes);
@@ -121,7 +131,9 @@ static void snapshot_writer_freeze_on_main(void *opaque)
 static void snapshot_writer_unfreeze_on_main(void *opaque)
 {
     struct snapshot_writer *s = opaque;
-    if (s->frozen)
+    if (s->disks.is_dump)
+        machine_unfreeze_vcpus(s->machine);
+    else if (s->frozen)
         machine_unfreeze(s->machine, s->layout.running);
     s->frozen = false;
     s->result.paused_ns = clock_monotonic_ns() - s->paused_since_ns;
@@ -365,7 +377,7 @@ static int snapshot_writer_ask_to_pause(struct snapshot_writer *s, struct error 
 // have a base or aren't copied, and would have to wait for the rest.
 static int write_most(struct snapshot_writer *s, struct error *err)
 {
-    unsigned unflushed = 0;
+    unsigned unflushed = s->disks.is_dump ? WRITE_BACK_NOTHING : 0;
     for (unsigned i = 0; i < s->layout.disk_count; i++)
         unflushed |= snapshot_writer_flushes(s, i) ? 0 : 1u << i;
     int rc = write_back_create(&s->write_back, s->machine, unflushed, err);
@@ -373,6 +385,8 @@ static int write_most(struct snapshot_writer *s, struct error *err)
         rc = begin_memory(s, err);
     if (rc == 0)
         rc = snapshot_writer_run_rounds(s, err);
+    if (s->disks.is_dump)
+        return rc;
     if (rc == 0 && s->fd >= 0 && fdatasync(s->fd) < 0)
         rc = error_set_errno(err, errno, "cannot write the snapshot");
     if (rc == 0)
@@ -418,7 +432,7 @@ static void *snapshot_writer_main(void *opaque)
     thread_filter_enter(THREAD_FILTER_MIGRATION);
     int rc = write_most(s, &s->err);
     s->code = rc < 0 ? rc : write_rest(s, &s->err);
-    if (!s->disks.buffer_limit)
+    if (!s->disks.buffer_limit && !s->disks.is_dump)
         snapshot_explain_lack_of_space(&s->err);
     else if (s->code < 0 && atomic_load(&s->output.cancelled))
         error_set(&s->err, EBUSY, "the machine stopped");

@@ -56,6 +56,7 @@ static const struct subcommand *const commands[] = {
     &command_balloon,
     &command_commit,
     &command_disk,
+    &command_dump,
     &command_events,
     &command_inspect,
     &command_kill,

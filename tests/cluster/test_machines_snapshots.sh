@@ -45,6 +45,11 @@ check "and has continued from its memory" test "$(requests_at_start web)" -gt "$
 quiet on 1 vm set web --any-host
 quiet on 1 pause web
 quiet on 1 snapshot web still
+check "a snapshot's memory is dumped" on 2 vm dump web "$work/saved.core" --snapshot still
+for host in 1 2; do
+    check "host $host dumps the machine" on $host dump web "$work/$host.core"
+    check "with the same result" cmp "$work/saved.core" "$work/$host.core"
+done
 check "the snapshot of a paused machine is restored" quiet on 1 vm restore web still --yes --wait
 check "as it was" machine_is web paused
 quiet on 1 snapshot rm web still

@@ -17,6 +17,7 @@
 #include "cluster/api/streams/snapshot_stream.h"
 #include "cluster/api/tenant_view.h"
 #include "cluster/worker/cluster_snapshots.h"
+#include "host/dump/dump_snapshot.h"
 #include "host/machines/machine_client.h"
 #include "host/machines/run_record.h"
 #include "host/machines/screen_client.h"
@@ -154,8 +155,11 @@ static int send_snapshot(struct control_proxy *proxy, json_t *request, struct er
     if (fd < 0)
         return error_set_errno(
             err, errno, "cannot create a snapshot file in '%s' on the machine's host", directory);
-    int r = control_client_call(proxy->machine, "snapshot", json_pack("{s:{s:i}}", "file", "fd", 0),
-                                &fd, 1, -1, &result, err);
+    const bool is_dump = json_is_true(json_object_get(json_object_get(request, "params"), "dump"));
+    int r = is_dump ? dump_snapshot_take(proxy->machine, fd, STDIN_FILENO, &result, err)
+                    : control_client_call(proxy->machine, "snapshot",
+                                          json_pack("{s:{s:i}}", "file", "fd", 0), &fd, 1, -1,
+                                          &result, err);
     if (!r) {
         control_proxy_answer(request, result, NULL, NULL);
         proxy->over = !is_own; // the caller also notices if the file is incomplete

@@ -5,7 +5,6 @@
 
 #include "base/json_fields.h"
 #include "cluster/api/streams/snapshot_stream.h"
-#include "host/snapshots/disk_export.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm_stream.h"
 #include "programs/ferry/text/output.h"
@@ -92,15 +91,11 @@ int vm_snapshots_verify(const struct common_options *common, const char *machine
 
 enum { HELLO_MS = 15000, CHECK_MS = 24 * 3600 * 1000 }; // the host first reads a whole snapshot
 
-static int vm_snapshots_receive_disk(void *client, int raw, struct error *err)
+int vm_snapshots_receive_disk(void *opaque, int raw, struct error *err)
 {
-    return snapshot_stream_receive(client, raw, err);
-}
-
-int vm_snapshots_export_disk(const struct common_options *common, const char *machine,
-                             const char *snapshot, const char *id, const char *file,
-                             struct error *err)
-{
+    const struct vm_disk_source *source = opaque;
+    const struct common_options *common = source->common;
+    const char *machine = source->machine, *snapshot = source->snapshot, *id = source->id;
     struct control_client *client = NULL;
     struct vm_stream stream;
     json_auto_t *shown = NULL;
@@ -123,7 +118,7 @@ int vm_snapshots_export_disk(const struct common_options *common, const char *ma
                                 json_pack("{s:s, s:s*}", "id", id, "snapshot", snapshot), NULL, 0,
                                 CHECK_MS, NULL, err);
     if (!r)
-        r = disk_export_as(file, vm_snapshots_receive_disk, client, file, err);
+        r = snapshot_stream_receive(client, raw, err);
     control_client_close(client);
     vm_stream_close(&stream);
     return r;

@@ -19,7 +19,10 @@ json_t *vm_snapshots_list_names(const struct common_options *common, const char 
 // Calls vm.snapshot.verify, and waits. Returns as snapshot_verify() does.
 int vm_snapshots_verify(const struct common_options *common, const char *machine, const char *name,
                         struct error *err);
-// As disk_export(). The disk comes from the machine's host, and `file` is on the client.
-int vm_snapshots_export_disk(const struct common_options *common, const char *machine,
-                             const char *snapshot, const char *id, const char *file,
-                             struct error *err);
+
+struct vm_disk_source {
+    const struct common_options *common;
+    const char *machine, *snapshot, *id; // as for disk_export_open()
+};
+// A disk_export_writer that fetches a struct vm_disk_source from the machine's host.
+int vm_snapshots_receive_disk(void *opaque, int raw, struct error *err);

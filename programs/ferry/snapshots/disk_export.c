@@ -94,7 +94,9 @@ static int disk_export_act(const struct subcommand *command, void *values, struc
         return -err->code;
     int r = 1;
     if (in_cluster)
-        r = vm_snapshots_export_disk(&o->common, machine, o->snapshot, slash + 1, file, err);
+        r = disk_export_as(file, vm_snapshots_receive_disk,
+                           &(struct vm_disk_source){&o->common, machine, o->snapshot, slash + 1},
+                           file, err);
     else if (o->snapshot)
         r = disk_export(SNAPSHOTS_OF(o->common.runtime_dir, machine), o->snapshot, slash + 1, file,
                         err);

@@ -10,11 +10,18 @@
 #include "programs/ferry/text/style.h"
 
 static const char *const step_names[] = {
-    [IMAGE_STEP_LOOK_UP] = "looking up",   [IMAGE_STEP_WAIT] = "waiting for another process using",
-    [IMAGE_STEP_DOWNLOAD] = "downloading", [IMAGE_STEP_VERIFY] = "verifying",
-    [IMAGE_STEP_UNPACK] = "unpacking",     [IMAGE_STEP_CONVERT] = "converting",
-    [IMAGE_STEP_RECEIVE] = "receiving",    [IMAGE_STEP_BACK_UP] = "backing up",
-    [IMAGE_STEP_RESTORE] = "restoring",    [IMAGE_STEP_COMPARE] = "verifying",
+    [IMAGE_STEP_LOOK_UP] = "looking up",
+    [IMAGE_STEP_WAIT] = "waiting for another process using",
+    [IMAGE_STEP_DOWNLOAD] = "downloading",
+    [IMAGE_STEP_VERIFY] = "verifying",
+    [IMAGE_STEP_UNPACK] = "unpacking",
+    [IMAGE_STEP_CONVERT] = "converting",
+    [IMAGE_STEP_RECEIVE] = "receiving",
+    [IMAGE_STEP_BACK_UP] = "backing up",
+    [IMAGE_STEP_RESTORE] = "restoring",
+    [IMAGE_STEP_COMPARE] = "verifying",
+    [IMAGE_STEP_COPY_MEMORY] = "copying memory from",
+    [IMAGE_STEP_WRITE] = "writing",
 };
 
 static bool step_is_transfer(enum image_step step)

@@ -80,6 +80,8 @@ initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eva
 require "ferry runs its test guest inside" inner_guest_runs
 require "the inner guest survives a migration that interrupts it" migrate_inside
 require "a snapshot interrupts the inner guest" snapshot_inside
+says "a dump finds the outer kernel at that point" 0 '*"vmcoreinfo":*true*' at $here ferry dump outer "$work/core" --format json
+rm -f "$work/core"
 require "the machine is reset at that point" at $here ferry reset outer
 at $here ferry resume outer >/dev/null
 check "it boots and starts a new inner guest" prints 'pattern ready' 1

@@ -42,6 +42,7 @@ CHANGING = {
     "clone": ["clone web --name copy", "disk ls", "?commit web image"],
     "backup": ["backup web --to ../repository", "backup web --to ../repository", "backup restore web --name copy"],
     "file": ["snapshot web ./state", "kill web", "restore ./state --detach --disk disk0=disk --allow-net user"],
+    "dump": ["dump web vmcore"],
     "set": ["set web --memory 24M --timeout 50ms --cpu-weight 50 --disk second,size=64K"],
     "plug": ["set web --disk second,size=64K", "set web --disk disk1,iops=70", "set web --disk disk1,size=128K",
              "set web --remove disk1 --force --timeout 10ms"],

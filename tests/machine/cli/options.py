@@ -18,7 +18,7 @@ NOWHERE = "/dev/null/nowhere"
 VALUES = {"TIME": "1s", "SIZE": "1G", "[+]SIZE": "1G", "N": "1", "PERCENT": "1", "FILE": "./empty.json",
           "DISK": "web/disk0", "DISK[,DISK]...": "disk0", "KEY=VALUE": "a=b", "TOKEN@HOST:PORT": "t@h:1"}
 # Arguments of the commands whose usage line doesn't say enough.
-ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2",
+ARGUMENTS = {"cp": "web:a b", "set": "web --cpus 2", "dump": "web new", "disk export": "web/disk0 new",
              "type": "web a", "commit": "web image", "cluster api": "vm.list", "create": "web --kernel /kernel", "migrate": "web host2",
              **{f"backup{words}": "web --to nas" for words in ("", " create", " schedule", " schedule add", " schedule rm")},
              "backup restore": "web", "declare-dead": "web --yes", "cluster declare-dead": "h --yes"}

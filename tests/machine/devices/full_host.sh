@@ -25,6 +25,9 @@ says "ferry why names the disk" 0 "*no space left for disk '$small/disk'*" ferry
 says "it can't be resumed yet" 1 "*no space left for disk*" ferry resume one
 says "nor restarted, which would lose its writes" 1 "*waiting for disk space*" ferry restart one
 says "nor saved" 1 "*no space left for disk*" ferry snapshot one "$work/snapshot"
+check "but its memory can be dumped" ferry dump one "$work/vmcore"
+says "though not to the full file system" 1 "*cannot dump 'one'*No space left*" ferry dump one "$small/vmcore"
+check "where nothing is left behind" test -z "$(find "$small" -name 'vmcore*')"
 check "the log has it once" [ "$(ferry logs --vmm one | grep -c 'machine paused: no space left')" = 1 ]
 resize 8M
 check "with space it continues by itself, and the guest has lost nothing" await passed one

@@ -196,6 +196,8 @@ goes_on() { await more_than "$(rounds)" && ! grep "blk error" "$FERRY_RUNTIME_DI
 goes_on && "$old/ferry" pause old >/dev/null && "$old/ferry" resume old >/dev/null
 for name in a b; do "$old/ferry" snapshot old $name >/dev/null; done
 check "a machine of the previous release gets a new snapshot" ferry snapshot old c
+check "it can be dumped" ferry dump old "$work/old.core"
+check "and so can its old snapshot" ferry dump old "$work/a.core" --snapshot a
 says "the old ones are verified, too" 0 "a: intact*b: intact*c: intact" ferry snapshot verify old
 check "an old one is merged" ferry snapshot rm old a --wait
 for name in b c; do
