@@ -344,8 +344,13 @@ static int describe_seen_settings(struct machine_config *config,
                                   const struct snapshot_source *source,
                                   const struct guest_hardware *seen, struct error *err)
 {
-    if (source->has_own_paths &&
-        (seen->cpus != source->then.cpus || seen->memory != source->then.memory))
+    // A resizable guest may have changed its size just after the metadata was written.
+    const struct machine_config *then = &source->then;
+    const bool fits =
+        then->boot_size.cpus
+            ? seen->cpus <= then->boot_size.max_cpus && seen->memory <= then->boot_size.max_memory
+            : seen->cpus == then->cpus && seen->memory == then->memory;
+    if (source->has_own_paths && !fits)
         return error_set(err, EBADMSG,
                          "the saved vCPU count or memory size doesn't match the snapshot metadata");
     if (seen->firmware != source->present.firmware)

@@ -12,14 +12,14 @@ for host in a b; do # disks and snapshots don't fit into the lab's memory
     mkdir -m 700 "$work/$host" /srv/data/$host && mount --bind /srv/data/$host "$work/$host" || exit
 done
 at_exit 'kill_machines; umount -l "$work/a" "$work/b"'
-ln -s $FERRY_IMAGE_DIR "$work/b/.images"
+mkdir "$work/b/.images" && mount --bind $FERRY_IMAGE_DIR "$work/b/.images"
 
 step() { # NAME COMMAND...: nothing can follow if it fails
     check "$@" && echo "# after $(cut -d. -f1 /proc/uptime) s" && return
     { ferry info web; ferry logs --vmm --tail 20 web; ferry logs --tail 30 web; guest 'cat /root/failed; dmesg | tail -n 30; lsmem -o +ZONES'; } 2>&1 | sed 's/^/# /'
     finish
 }
-guest() { ferry exec web --timeout 600s -- sh -ec "$1"; }
+guest() { ferry exec --timeout 600s web -- sh -ec "$1"; }
 agent_runs() { sleep 5 && timeout 60 ferry exec web -- test ! -e /run/hold; }
 start_checker() { guest 'echo 64 >/run/hold' && ferry exec -d web -- python3 -Sc "$(cat tests/linux/debian_resize_checker.py)"; }
 # The checker finishes a round with this much memory, on this many CPUs. The first of the two rounds may have started earlier.
@@ -38,7 +38,7 @@ resizes() { # CPUS MEMORY
 resident_mib() { awk '/^VmRSS/ { print int($2 / 1024) }' "/proc/$(ferry ps --format json | jq '.[0].pid')/status"; }
 
 step "Debian starts" ferry run "$1" --name web --detach --no-wait --user anna --memory 512M --firmware "$FIRMWARE"
-[ -z "${VERBOSE:-}" ] || { ferry logs --follow web | sed -u 's/^/# /' & }
+[ -z "${VERBOSE:-}" ] || { ferry logs --follow web | while read -r line; do echo "# $line"; done & }
 step "its agent starts" await agent_runs
 step "so does the checker" eval 'start_checker && verifies 64 1'
 step "the machine grows" resizes 4 2G
@@ -54,7 +54,7 @@ echo "# resident on the host: $grown MiB, then $(resident_mib) MiB"
 step "and the host has its memory back" eval '[ "$grown" -gt 640 ] && [ "$(resident_mib)" -lt 560 ]'
 step "the snapshot is restored" ferry restore web big --yes
 step "with its size, memory and clock" eval 'sees 4 1900 2048 && verifies 640 4'
-step "the guest reboots" ferry exec -d web -- sh -c 'sync; systemctl reboot --force --force'
+step "the guest reboots" ferry exec -d web -- sh -c 'sleep 3; sync; systemctl reboot --force --force'
 step "its agent starts again" await agent_runs
 step "and brings everything online by itself" await sees 4 1900 2048
 step "the checker uses it" eval 'start_checker && verifies 640 4 && verifies 64 4'

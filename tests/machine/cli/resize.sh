@@ -1,0 +1,53 @@
+#!/bin/sh
+# test: quick kvm
+# `ferry set --cpus` and `--memory` on running machines: what's reported, what's deferred, and the exit statuses.
+. tests/lib/machine.sh
+. tests/lib/guest_program.sh
+info() { ferry info "$1" --format json | jq -e "$2"; }
+saved() { jq -e "$2" "$FERRY_RUNTIME_DIR/.machines/$1/description.json"; }
+has_printed() { ferry logs "$1" | grep -q "$2"; }
+
+# ---- vCPUs ----
+require "a machine has spare vCPUs" eval 'run web cpus --max-cpus 4 && await has_printed web online=1'
+says "it grows, and without an agent the user gets a command" 0 "web: 3 CPUs: effective now?note: *in the guest: *cpu*/online" \
+    ferry set web --cpus 3
+check "the guest uses them" await has_printed web online=3
+check "nothing is pending" info web '.cpus == 3 and .pending == []'
+check "the size is saved, but not the boot size" saved web '.cpus == 3 and .boot_size == null'
+says "it shrinks" 0 "web: 2 CPUs: effective now" ferry set web --cpus 2
+check "before the command exits" info web '.cpus == 2'
+says "exceeding the maximum is deferred" 0 "web: 5 CPUs: effective at the next start?note: *--max-cpus 4" ferry set web --cpus 5
+says "and shown as pending" 0 "*CPUs: *2*Maximum: *4 CPUs*change cpus: 5" ferry info web
+ferry pause web >/dev/null
+says "so is resizing a paused machine" 0 "*next start*paused" ferry set web --cpus 1
+
+require "a guest ignores requests" run deaf idle --cpus 2 --resizable --disk "$work/disk,size=1M"
+says "falling short is an error that doesn't stop other changes" 1 "*disk0 size 2 MiB*requested 1 CPU, but the guest has 2 CPUs*" \
+    ferry set deaf --cpus 1 --disk-size 2M --timeout 10ms
+check "the change is saved anyway" saved deaf '.cpus == 1'
+says "ferry info shows both sizes" 0 "*Requested: 1 CPU,*Actual: *2 CPUs*" ferry info deaf
+check "the request can be withdrawn" eval 'ferry set deaf --cpus 2 && info deaf ".size.cpus.requested == 2"'
+
+unnamed=$(ferry run -d --kernel "$GUEST" --append test=cpus --memory 32M --max-cpus 2 2>/dev/null)
+says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*--max-cpus 2" ferry set "$unnamed" --cpus 3
+says "but it can grow" 0 "*2 CPUs: effective now (not saved)*" ferry set "$unnamed" --cpus 2
+
+# ---- memory ----
+says "memory needs a driver" 0 "deaf: memory 160 MiB: effective at the next start*virtio-mem driver" ferry set deaf --memory 160M
+require "a guest has one" eval 'run db memory --max-memory 2G && await info db .size.memory.driver'
+says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: the guest has 288 MiB until*" ferry set db --memory 200M
+check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
+says "exceeding the maximum is deferred" 0 "*next start*maximum of 1.9 GiB" ferry set db --memory 3G
+says "going below the boot size needs a balloon" 0 "*next start*no balloon driver*32 MiB" ferry set db --memory 24M
+check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
+require "a machine has preallocated memory" run pinned cpus --resizable --prealloc
+says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
+    ferry set pinned --cpus 2 --memory 160M
+
+# ---- defaults ----
+start_guest_programs
+check "image-based machines are resizable" eval 'ferry create $command_image --name image && saved image .resizable'
+check "unless the user objects" eval 'ferry create $command_image --name fixed --fixed-size && saved fixed ".resizable == null"'
+check "--fixed-size clears every maximum" eval 'ferry set image --max-cpus 2 --max-memory 1G && saved image ".max_cpus and .max_memory" &&
+    ferry set image --fixed-size && saved image "[.resizable, .max_cpus, .max_memory] | any | not"'
+finish

@@ -1,0 +1,67 @@
+#!/bin/sh
+# test[cpus]: check kvm -- cpus 1 2 3
+# test[memory]: check kvm -- memory 33554432 167772160 301989888
+# resize_features.sh RESOURCE BOOT SMALL LARGE: a resized machine keeps its size through every operation that moves, copies or
+# restarts it, and can be resized again afterwards.
+. tests/lib/migration.sh
+resource=$1 boot=$2 small=$3 large=$4
+use_fake_ssh
+export FERRY_RUNTIME_DIR="$work/a" RESTIC_PASSWORD=secret
+info() { ferry info "$1" --format json | jq -ce "{size, pending}, ($2)"; }
+is_ready() { info "$1" .size.memory.driver || ferry logs "$1" | grep -q 'cpus online'; }
+resize() { ferry set "$1" "--$resource" "$2" | grep 'effective now' && has_size "$1" "$2"; }
+has_size() { info "$1" ".$resource == $2 and .size.$resource.actual == $2 and .pending == []"; }
+# Its saved configuration must be able to boot with any size.
+survives() { # NAME BOOT_SIZE
+    await has_size "$1" "$small" && info "$1" ".size.$resource.boot == $2" &&
+        ferry inspect --next "$1" | jq -e '.boot_size == null and .resizable' && resize "$1" "$large" && resize "$1" "$small"
+}
+continues() { survives "$1" "$boot"; }
+boots() { await is_ready "$1" && survives "$1" "$small"; }
+migrate() { ferry migrate "$@" --downtime 10s && FERRY_RUNTIME_DIR=$work/$2; }
+
+require "a machine starts" eval 'run web $resource --resizable --disk "$work/disk,size=64K" && await is_ready web'
+require "and grows" resize web "$small"
+while IFS='|' read -r what commands <&3; do
+    check "$what" eval "$commands"
+done 3<<'END'
+a migration|migrate web b && continues web
+a migration back|migrate web a && continues web
+a restore after growing|ferry snapshot web one && resize web $large && ferry restore web one --yes && continues web
+a restore after shrinking|resize web $boot && ferry restore web one --yes && continues web
+a live clone|ferry clone web --name twin && continues twin
+an export of the configuration|ferry inspect web | jq -e ".$resource == $small and .boot_size == null"
+a backup|tests/lib/restic_repository.py "$work/repository" secret && ferry backup web --to "$work/repository" && continues web
+its restore|at c eval 'ferry backup restore web --from "$work/repository" --name copy && ferry start copy && boots copy'
+a snapshot file|ferry pause twin && ferry snapshot twin "$work/file" && end_machine a twin && at d eval 'ferry restore --detach --allow-dir "$work" "$work/file" twin && ferry resume twin && resize twin $large'
+a restart|ferry restart web --timeout 0 && boots web
+a restore with another boot size|ferry restore web one --yes && continues web
+a restore over a fixed size|ferry set web --fixed-size && ferry restart web --timeout 0 && ferry restore web one --yes && continues web
+a restore on another host|migrate web b && ferry restore web one --yes && continues web
+a clone of the stopped machine|end_machine b web && ferry clone web --name cold && boots cold
+an offline migration|ferry migrate web a --offline && at a eval 'ferry start web && boots web'
+END
+FERRY_RUNTIME_DIR=$work/a
+
+if [ "$resource" = cpus ]; then
+    check "an added vCPU can have its own weight" eval 'resize web 3 && ferry set web --cpu-weight 2=50 && has_size web 3'
+    says "which prevents its removal" 1 "*vCPU 2*" ferry set web --cpus 2
+    check "before anything changes" has_size web 3
+else
+    host_kib=$(awk '/^(Mem|Swap)Total/ { sum += $2 } END { print sum }' /proc/meminfo)
+    says "more memory than the host has is deferred" 0 "*next start*not applied live because the machine *" \
+        ferry set web --memory $((host_kib / 1024 + 1024))M
+    check "and isn't requested" info web ".size.memory.requested == $small"
+fi
+
+# This is what `ferry receive --stdio` from 0.4.0 prints.
+cat >"$work/old-ferry" <<'END'
+#!/bin/sh
+head -n 1 >/dev/null
+echo "ferry: receive: the description that \`ferry migrate\` has sent: 'resizable' is not a key that is known here" >&2
+exit 1
+END
+chmod +x "$work/old-ferry"
+says "the plan rules out a 0.4.0 host" 1 "*No changes were made*resizable*0.4.0*ferry set web --fixed-size*" \
+    ferry migrate web b --dry-run --ferry-path "$work/old-ferry"
+finish
