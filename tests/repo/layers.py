@@ -274,6 +274,7 @@ OTHER_FORMATS = {
     "migrate/description.c": "disks",
     "migrate/migrate_control.c": "disks",
     "migrate/source_status.c": "disks",
+    "vmm/machine_resize.c": "boot",
 }
 # These folders work with the files of machines, and open them through base/files/confined_path.h.
 MACHINE_FILE_FOLDERS = ("cluster/worker/", "devices/block/", "host/backups/", "host/clones/", "host/disks/", "host/machines/",

@@ -211,6 +211,14 @@ static int rig_create_hotplug(struct device_rig *rig)
     return rig_add(rig, r);
 }
 
+static int rig_create_cpu_hotplug(struct device_rig *rig)
+{
+    rig_require(rig, rig_create_acpi(rig) == 0, "no ACPI");
+    const struct cpu_hotplug_config config = {
+        .port = RIG_HOTPLUG_PORT, .cpus = RIG_CPUS, .pm = rig->pm, .ejected = rig_ignore};
+    return rig_add(rig, cpu_hotplug_create(&rig->device, &rig->machine.ports, &config, NULL));
+}
+
 static int rig_create_panic(struct device_rig *rig)
 {
     struct fake_machine *m = &rig->machine;
@@ -293,6 +301,7 @@ const struct rig_kind_entry rig_kinds[RIG_KINDS] = {
     [RIG_RTC] = {"clock", rig_create_rtc},
     [RIG_ACPI] = {"ACPI", rig_create_acpi},
     [RIG_HOTPLUG] = {"PCI hotplug", rig_create_hotplug},
+    [RIG_CPU_HOTPLUG] = {"vCPU hotplug", rig_create_cpu_hotplug},
     [RIG_PANIC] = {"panic device", rig_create_panic},
     [RIG_RESET_PORTS] = {"reset ports", rig_create_reset_ports},
     [RIG_CHIPSET] = {"chipset", rig_create_chipset},

@@ -3,6 +3,7 @@
 #pragma once
 
 #include "devices/acpi_pm.h"
+#include "devices/cpu_hotplug.h"
 #include "devices/firmware/fw_cfg.h"
 #include "devices/net/net_addressing.h"
 #include "devices/pci_hotplug.h"
@@ -28,6 +29,7 @@ enum rig_kind {
     RIG_RTC,
     RIG_ACPI,
     RIG_HOTPLUG,
+    RIG_CPU_HOTPLUG,
     RIG_PANIC,
     RIG_RESET_PORTS,
     RIG_CHIPSET,
@@ -42,6 +44,7 @@ enum rig_kind {
 
 // Where the devices are. Those that PCs have are at their usual ports.
 enum { RIG_SLOT = 2, RIG_PM_PORT = 0x600, RIG_GPE_PORT = 0x620, RIG_HOTPLUG_PORT = 0x640 };
+enum { RIG_CPUS = 64 };
 #define RIG_MMIO 0xd0000000u
 enum { RIG_DISK_SIZE = 16 * 1024, RIG_NET_PAIRS = 2, RIG_FLASH_BLOCKS = 4 };
 

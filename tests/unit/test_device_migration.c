@@ -644,6 +644,20 @@ static void talk_hotplug(struct world *w)
     port_read(w, RIG_GPE_PORT, 4);
 }
 
+static void talk_cpu_hotplug(struct world *w)
+{
+    const uint32_t present = cpu_hotplug_get(w->rig.device).present, what = draw(w, 10);
+    const uint32_t wanted = RIG_CPUS - draw(w, 6), port = RIG_HOTPLUG_PORT + draw(w, 3);
+    if (what == 0)
+        cpu_hotplug_set(w->rig.device,
+                        (struct cpu_hotplug_counts){wanted > present ? wanted : present, wanted});
+    else if (what == 1)
+        port_write(w, RIG_GPE_PORT + 2, 1, draw(w, 2) << CPU_HOTPLUG_GPE);
+    else
+        port_use(w, port, 1, present - draw(w, 3));
+    port_read(w, RIG_GPE_PORT, 4);
+}
+
 static void talk_small_ports(struct world *w)
 {
     const unsigned port = DRAW_ONE(w, 0x505, 0x64, 0x92);
@@ -758,6 +772,7 @@ static void (*const talks[RIG_KINDS])(struct world *w) = {
     [RIG_RTC] = talk_rtc,
     [RIG_ACPI] = talk_acpi,
     [RIG_HOTPLUG] = talk_hotplug,
+    [RIG_CPU_HOTPLUG] = talk_cpu_hotplug,
     [RIG_PANIC] = talk_small_ports,
     [RIG_RESET_PORTS] = talk_small_ports,
     [RIG_CHIPSET] = talk_bridges,

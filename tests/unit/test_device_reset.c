@@ -45,6 +45,9 @@ static const struct {
     // The next kernel is asked for removals that the last one has not answered.
     {"pci-hotplug.removal", MACHINE_RESET},
     {"pci-hotplug.unanswered", MACHINE_RESET},
+    {"cpu-hotplug.removal", MACHINE_RESET},
+    {"cpu-hotplug.present", MACHINE_RESET},
+    {"cpu-hotplug.requested", MACHINE_RESET},
     // A queue's reset leaves the device as the driver has set it.
     {"virtio-net.mac", QUEUE_RESET},
     {"virtio-net.active_pairs", QUEUE_RESET},

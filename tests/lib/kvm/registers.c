@@ -198,6 +198,8 @@ bool msr_set(struct vcpu *v, uint32_t index, uint64_t value)
         return false;
     if (index == MSR_DEADLINE)
         apic_set_deadline(v, value);
+    else if (index == MSR_TSC && !value && v->index) // KVM takes 0 as a request to synchronize
+        v->tsc_offset = v->vm->vcpus[0]->tsc_offset;
     else if (index == MSR_TSC)
         v->tsc_offset = value - tsc_at(host_ns(), v->tsc_khz);
     else

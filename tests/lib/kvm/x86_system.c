@@ -145,6 +145,8 @@ void x86_machine_register(struct instruction *i, bool is_write)
     if (is_write ? !msr_set(v, (uint32_t)v->gpr[RCX], value)
                  : !msr_get(v, (uint32_t)v->gpr[RCX], &value))
         raise_exception(v, PROTECTION);
+    if (atomic_load(&v->clock_is_old)) // KVM updates the record before the next instruction
+        clock_write(v);
     if (!is_write) {
         v->gpr[RAX] = (uint32_t)value;
         v->gpr[RDX] = value >> 32;
