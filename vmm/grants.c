@@ -16,6 +16,7 @@
 #include "base/net/net_reach.h"
 #include "devices/block/block_nbd.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/nic_changes.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
@@ -497,11 +498,11 @@ static int apply_firmware_vars(const struct grants *grants, struct claim file,
     return 0;
 }
 
-// Takes the images of --config, and checks the sizes, which the sender must not change.
+// Takes the images of --config, and checks the sizes, which the sender must not exceed.
 static int grants_apply_machine(const struct machine_config *granted, struct machine_config *config,
                                 struct error *err)
 {
-    if (config->memory != granted->memory || config->cpus != granted->cpus)
+    if (!machine_size_fits(config, granted))
         return error_set(err, EACCES,
                          "the machine has %u vCPUs and %llu MiB of memory, but the local "
                          "configuration specifies %u vCPUs and %llu MiB",

@@ -7,6 +7,7 @@
 #include "cluster/agent/lease_targets.h"
 #include "cluster/agent/local_links.h"
 #include "cluster/agent/released_devices.h"
+#include "cluster/agent/resize_driver.h"
 #include "cluster/agent/stale_copies.h"
 #include "host/machines/forwarding.h"
 
@@ -549,6 +550,8 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         entry->owner.incarnation == self.incarnation && !self.over) {
         if (slot->report.settled && slot->report.view.epoch == entry->owner.epoch)
             released_devices_commit(driver, entry);
+        if (slot->report.view.ran && slot->report.view.epoch == entry->owner.epoch)
+            resize_driver_poll(driver, slot, entry);
         agent_slot_report_abort(slot, &entry->owner);
         agent_slot_report_state(driver, entry, slot);
     }

@@ -19,6 +19,7 @@ struct agent_slot {
     struct agent_slot *next;
     char uuid[UUID_TEXT_SIZE];
     struct agent_machine machine;
+    struct resize_state resize;
     struct local_report report;
     struct preparation workers[SLOT_WORKERS];
     uint64_t records; // sum of the revisions of its records in the last step

@@ -278,6 +278,16 @@ static void list_disks(const json_t *sizes, char disks[DISK_SIZES_SIZE])
         disks[0] = 0;
 }
 
+static struct process_size local_read_size(const json_t *status)
+{
+    const json_t *cpus = json_object_get(status, "cpus");
+    const json_t *memory = json_object_get(status, "memory");
+    return (struct process_size){.requested_cpus = (uint32_t)json_field_number(cpus, "requested"),
+                                 .actual_cpus = (uint32_t)json_field_number(cpus, "actual"),
+                                 .requested_memory = json_field_number(memory, "requested"),
+                                 .actual_memory = json_field_number(memory, "actual")};
+}
+
 static void take_query(const json_t *query, struct local_report *report)
 {
     const char *state = json_string_value(json_object_get(query, "state"));
@@ -307,6 +317,7 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.writes_disks = disks;
     recorded_disks_from_json(&report->view.identities, json_object_get(query, "disk_identities"));
     list_disks(json_object_get(query, "disk_sizes"), report->view.disks);
+    report->size = local_read_size(json_object_get(query, "size"));
     if (strcmp(state, "lease-lost") == 0)
         report->view.process = LOCAL_LOST;
     else if (strcmp(state, "stopped") != 0)

@@ -15,6 +15,7 @@
 
 #include "cluster/agent/agent.h"
 #include "cluster/agent/process_search.h"
+#include "cluster/agent/resize_step.h"
 #include "devices/lease.h"
 #include "host/disks/disk_evidence.h"
 #include "vmm/runtime_dir.h"
@@ -56,6 +57,7 @@ int local_list(struct local_machines *machines,
 
 struct local_report {
     struct local_view view;
+    struct process_size size;
     bool searched;                 // /proc was searched, and has no process of the machine
     bool settled;                  // the machine is running, and sends an event on any change
     bool is_blocked;               // the guest can't run until what `reason` names has changed

@@ -362,7 +362,9 @@ const struct api_method_entry api_methods[] = {
              OPTIONAL}),
      RESULT(OPERATION)},
     {"vm.set", METHOD(api_vm_set), API_OPERATOR, .slow = true,
-     .for_tenants = "running lacks_failover", .verb = "PATCH", .path = "/v1/machines/{name}",
+     .for_tenants =
+         "running lacks_failover resize cpus memory wanted previous actual reached deferred",
+     .verb = "PATCH", .path = "/v1/machines/{name}",
      .summary =
          "Changes a machine's configuration. The caller must also apply `now` to the running "
          "machine, through its control socket. Fails with `changed` if `revision` is outdated.",
@@ -372,8 +374,17 @@ const struct api_method_entry api_methods[] = {
              "`limits` of devices, and devices that an earlier `next` has added or removed; null "
              "removes a field",
              OPTIONAL},
-            {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL}, USE_SPARE),
-     RESULT({"running", API_BOOLEAN, "the machine has a host"}, LACKS_FAILOVER)},
+            {"next", API_OBJECT, "fields that take effect at the next start", OPTIONAL},
+            {"live", API_BOOLEAN,
+             "also apply `cpus` and `memory` from `next` to the running machine", OPTIONAL},
+            {"timeout_ns", API_INTEGER, "with `live`: how long to wait for the guest", OPTIONAL,
+             .max = API_DEVICE_SECONDS * NSEC_PER_SEC},
+            USE_SPARE),
+     RESULT({"running", API_BOOLEAN, "the machine has a host"},
+            {"resize", API_OBJECT,
+             "with `live`, if the machine responded: the [outcome](cluster.md#live-resizing)",
+             OPTIONAL},
+            LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",
      .summary = "Changes a machine's placement rules and restart policy. The change takes effect "
@@ -809,6 +820,8 @@ const struct api_method_entry api_methods[] = {
     PROXIED("hello", API_VIEWER, "Returns the version and features of the machine's process.",
             .for_tenants = "protocol server features"),
     PROXIED("query", API_VIEWER, "Returns a short summary of the machine."),
+    PROXIED("resize", API_VIEWER,
+            "Returns the machine's requested and actual size. To change it, call `vm.set`."),
     PROXIED("inspect", API_VIEWER, "Returns the machine's configuration."),
     PROXIED("events.subscribe", API_VIEWER, "Subscribes to the machine's own events.",
             .for_tenants = "event time data id reason? current_bytes target_bytes phase panicked "

@@ -181,21 +181,28 @@ static bool record_rules_enlarges(struct machine_record before, struct machine_r
     return after.cpus > before.cpus || after.memory > before.memory;
 }
 
-// Hosts of version 0.4.0 can't read a configuration with nesting, or in which a link is down.
-static int record_rules_check_format(struct api_call *call, const struct machine_config *config)
+int record_rules_check_upgraded(struct api_call *call, const char *feature)
 {
     struct record_view own;
-    bool is_down = false;
-    for (unsigned i = 0; i < config->net_count; i++)
-        is_down |= config->nets[i].link_down;
-    if (!is_down && !cpu_model_is_nested(config->cpu_model))
-        return 0;
     int r = api_all_begin(call, &own);
     if (!r)
-        r = api_check_format(call, FORMAT_EDITS,
-                             is_down ? "saving a NIC's up/down state" : "nested virtualization");
+        r = api_check_format(call, FORMAT_EDITS, feature);
     api_all_end(call, &own);
     return r;
+}
+
+// Hosts of version 0.4.0 can't read a configuration that uses any of these features.
+static int record_rules_check_format(struct api_call *call, const struct machine_spec *spec)
+{
+    const struct machine_config *config = &spec->config;
+    if (spec->given & CONFIG_MAXIMUMS)
+        return record_rules_check_upgraded(call, "resizable machines");
+    if (cpu_model_is_nested(config->cpu_model))
+        return record_rules_check_upgraded(call, "nested virtualization");
+    for (unsigned i = 0; i < config->net_count; i++)
+        if (config->nets[i].link_down)
+            return record_rules_check_upgraded(call, "saving a NIC's up/down state");
+    return 0;
 }
 
 // `before_text` is NULL for a new machine. For a tenant's new machine, ferryd has built the
@@ -214,7 +221,7 @@ static int record_rules_check_config(struct api_call *call, const char *before_t
         r = api_blame_caller(call, record_rules_check_difference(call, &before, &after));
     if (!r && !record_rules_same_image(&before, &after))
         r = api_image_check_version(call, after.image);
-    return r ? r : record_rules_check_format(call, &after.config);
+    return r ? r : record_rules_check_format(call, &after);
 }
 
 static int record_rules_check_texts(struct api_call *call, const struct machine_entry *entry,

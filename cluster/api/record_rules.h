@@ -17,3 +17,6 @@ uint64_t record_rules_size(const struct change *change);
 
 // Returns the origin of the configurations that the caller sends.
 enum config_origin record_rules_origin(const struct api_call *call);
+// Fails with -EBUSY if any host still runs 0.4.0. `feature` is for the message. Unlike
+// api_check_format(), this reads the hosts itself.
+int record_rules_check_upgraded(struct api_call *call, const char *feature);

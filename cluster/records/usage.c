@@ -92,7 +92,10 @@ void usage_follow(const struct record_view *view, struct change *change,
     bool resized = (runs || report->has_new_disks) && report->knows_disks &&
                    report->disk_mib != usage.disk_mib;
     const char *disks = report->knows_disks && report->disks ? report->disks : usage.disks;
-    if (deleted || !usage.since_ms || starts || resized) {
+    const bool has_new_size = runs && !usage.stopped_ms && machine &&
+                              (machine->value.machine.cpus != entry->machine.cpus ||
+                               machine->value.machine.memory != entry->machine.memory);
+    if (deleted || !usage.since_ms || starts || resized || has_new_size) {
         end_interval(change, entry, &usage, now);
         struct usage next = {0};
         if (!deleted)

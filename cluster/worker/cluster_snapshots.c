@@ -30,6 +30,7 @@
 #include "host/snapshots/snapshot_transfer.h"
 #include "host/snapshots/snapshots.h"
 #include "migrate/snapshot/snapshot.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/disks/disk_epoch.h"
 #include "vmm/machine_migration.h"
@@ -421,11 +422,11 @@ static int restore_check_disks(const struct snapshot_op *op, const struct snapsh
     return r;
 }
 
-bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now)
+static bool snapshot_op_memory_fits(const struct machine_config *then,
+                                    const struct machine_config *now)
 {
-    bool fits = then->cpus == now->cpus && then->memory == now->memory &&
-                then->disk_count == now->disk_count && then->net_count == now->net_count &&
-                then->screen == now->screen &&
+    bool fits = machine_size_fits(then, now) && then->disk_count == now->disk_count &&
+                then->net_count == now->net_count && then->screen == now->screen &&
                 cpu_model_is_nested(then->cpu_model) == cpu_model_is_nested(now->cpu_model);
     for (unsigned i = 0; fits && i < now->disk_count; i++)
         fits = then->disks[i].number == now->disks[i].number &&
@@ -462,6 +463,9 @@ static bool restore_memory_fits(const char *state_path, const json_t *record,
     struct error ignored = {0};
     if (snapshot_open(&state, state_path, &ignored) != 0)
         return snapshot_op_memory_fits(then, config);
+    // Only the saved memory has the boot size, and the exact size of a guest that was resizing.
+    machine_config_take(then, snapshot_config(state),
+                        CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE, &ignored);
     if (!then->net_count)
         machine_config_take(then, snapshot_config(state), CONFIG_NETS, &ignored);
     const bool fits = snapshot_op_memory_fits(then, config) &&
@@ -470,16 +474,14 @@ static bool restore_memory_fits(const char *state_path, const json_t *record,
     return fits;
 }
 
-// Finds the snapshot's saved memory, if a machine with the configuration `config` can continue from
-// it.
-static bool snapshot_op_find_memory(const struct snapshot_op *op,
-                                    const struct machine_config *config, char state[PATH_MAX])
+bool snapshot_op_find_memory(const struct snapshot_home *home, const char *name,
+                             const struct machine_config *config, char state[PATH_MAX])
 {
     auto_config struct machine_config then = {0};
     struct error ignored = {0};
-    json_auto_t *record = snapshot_read(&op->location.home, op->name, &then, &ignored);
+    json_auto_t *record = snapshot_read(home, name, &then, &ignored);
     return json_field_flag(record, "memory") &&
-           snapshot_file_path(&op->location.home, op->name, "state", state, &ignored) == 0 &&
+           snapshot_file_path(home, name, "state", state, &ignored) == 0 &&
            restore_memory_fits(state, NULL, &then, config);
 }
 
@@ -491,7 +493,7 @@ static int snapshot_op_try_restore(const struct snapshot_op *op, const struct ma
     json_auto_t *tried = NULL, *loaded = NULL;
     char state[PATH_MAX];
     const int r = cluster_trial_run(op->request, restored, NULL, &tried, err);
-    if (r || !snapshot_op_find_memory(op, next, state))
+    if (r || !snapshot_op_find_memory(&op->location.home, op->name, next, state))
         return r;
     for (unsigned i = 0; i < next->disk_count; i++)
         if (access(next->disks[i].path, F_OK) == 0)
@@ -528,7 +530,7 @@ static bool snapshot_op_defer_changes(const struct snapshot_op *op, json_t *requ
     char state[PATH_MAX];
     if (!json_field_flag(request, "keep_description") ||
         json_equal(json_object_get(request, "next"), json_object_get(request, "description")) ||
-        !snapshot_op_find_memory(op, &op->config, state))
+        !snapshot_op_find_memory(&op->location.home, op->name, &op->config, state))
         return false;
     json_object_set(request, "next", json_object_get(request, "description"));
     json_object_set(request, "next_new_disks", json_object_get(request, "new_disks"));

@@ -77,7 +77,8 @@ static int cluster_template_copy(const struct snapshot_op *op, const struct snap
                 source.then.disks[i].number);
     if (source.has_memory && !json_is_true(json_object_get(op->request, "disks_only")))
         flags |= TEMPLATE_WITH_MEMORY;
-    if (flags & TEMPLATE_WITH_MEMORY && !snapshot_op_memory_fits(&source.then, &op->config))
+    if (flags & TEMPLATE_WITH_MEMORY &&
+        !snapshot_op_find_memory(home, op->name, &op->config, (char[PATH_MAX]){0}))
         return error_set(err, ENOTSUP,
                          "the machine's hardware has changed since the snapshot, so clones can't "
                          "resume from its memory. Use --disks-only");

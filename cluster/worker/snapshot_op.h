@@ -40,8 +40,9 @@ int snapshot_op_run(struct snapshot_op *op, const char *verb,
                     struct error *err);
 // Returns {"busy", "failure"} of the machine's running or last job.
 json_t *snapshot_op_describe_job(const struct snapshot_dir *location);
-// Whether the memory of a snapshot fits the machine as it is now.
-bool snapshot_op_memory_fits(const struct machine_config *then, const struct machine_config *now);
+// Finds a snapshot's saved memory, if a machine with the configuration `config` can resume from it.
+bool snapshot_op_find_memory(const struct snapshot_home *home, const char *name,
+                             const struct machine_config *config, char state[PATH_MAX]);
 // Makes the machine's configurations from op->config and the request's "next", if it has one.
 int snapshot_op_describe(const struct snapshot_op *op, struct machine_configs *configs,
                          struct error *err);

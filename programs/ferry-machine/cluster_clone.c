@@ -6,6 +6,7 @@
 #include "host/clones/clone_identity.h"
 #include "host/machines/machine_client.h"
 #include "programs/ferry-machine/machine_launch.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/disks/disk_epoch.h"
 
 // The guest of an earlier start may have written to the disks before its host was lost.
@@ -82,8 +83,10 @@ int cluster_clone_launch(const char *state, struct machine_config *config,
     request->own_images = true;
     request->force = true; // the disks are copies, so their times aren't those in the state file
     request->load_whole |= !cluster_clone_may_map(state);
-    int status =
-        machine_config_check(config, err) ? STATUS_FAILED : machine_launch(config, request, err);
+    int status = STATUS_FAILED;
+    if (machine_size_resume(config, snapshot_config(request->snapshot), err) == 0 &&
+        machine_config_check(config, err) == 0)
+        status = machine_launch(config, request, err);
     if (status == STATUS_OK)
         cluster_clone_introduce(config, request);
     snapshot_close(request->snapshot);

@@ -17,6 +17,7 @@
 #include "programs/ferry-machine/cluster_clone.h"
 #include "programs/ferry-machine/machine_launch.h"
 #include "programs/ferry-machine/receiver_command.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_spec.h"
 
 // A parsed start request. Its strings belong to the JSON document.
@@ -207,7 +208,9 @@ static int machine_program_try(struct parsed_request *parsed, const json_t *sett
     request->trial = &trial;
     request->again = true;
     request->has_checked_disks = trial.is_managed && trial.memory_file; // as in a cluster's restore
-    const int status = machine_launch(config, request, err);
+    if (trial.is_managed && trial.memory_file)
+        r = machine_size_resume(config, snapshot_config(request->snapshot), err);
+    const int status = r ? STATUS_FAILED : machine_launch(config, request, err);
     request->trial = NULL;
     json_object_set_new(parsed->answer, "untried", json_string(trial.untried));
     if (trial.memory_file)

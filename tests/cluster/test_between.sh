@@ -192,6 +192,15 @@ left=$(on 1 disk ls --host h1 --format json | jq -r '.[] | select(.snapshots == 
 check "and so the snapshot that has stayed behind" await quiet on 1 disk rm "$left" --host h1
 check "then nothing is left" await has_only 1 stays
 
+# ---- a resized machine ----
+
+quiet on 1 vm create grown --wait --kernel "$guest" --append test=cpus --memory 32M --max-cpus 4
+await grep -qs online=1 "$(console grown 1)"
+quiet on 1 set grown --cpus 3
+check "a resized machine migrates" migrates grown 1 paris:
+says "with its reservation" 0 3 machine_field berlin/grown cpus 2
+says "and can be resized again" 0 "*effective now*" on 2 set berlin/grown --cpus 2
+
 check "no machine ran twice" check_traces
 passing || sed 's/^/# /' "$work/output" "$work/trace_report"
 finish

@@ -8,6 +8,7 @@ import { Browser, axeFinds, check, expect, serve } from './browser.mjs';
 const ELSEWHERE = {
     'vm.hello': 'for programs',
     'vm.query': 'vm.show has the same',
+    'vm.resize': 'vm.set reports the outcome of a resize',
     'vm.inspect': 'vm.show has the same',
     'vm.events.subscribe': 'the stream of events has the same',
     'event.wait': 'for commands that wait; the page has the stream of events',

@@ -45,3 +45,21 @@ int machine_size_check(const struct machine_config *config, struct error *err)
                          "the machine's memory size doesn't match its boot size and maximum");
     return 0;
 }
+
+bool machine_size_fits(const struct machine_config *saved, const struct machine_config *granted)
+{
+    const struct boot_size boot = machine_config_boot_size(saved);
+    return saved->cpus <= granted->cpus && granted->cpus <= boot.max_cpus &&
+           saved->memory <= granted->memory && granted->memory <= boot.max_memory &&
+           (granted->memory - saved->memory) % MEMORY_BLOCK_SIZE == 0;
+}
+
+int machine_size_resume(struct machine_config *config, const struct machine_config *saved,
+                        struct error *err)
+{
+    if (!machine_size_fits(saved, config))
+        return error_set(err, EACCES, "the saved memory doesn't match the machine's size");
+    for (unsigned i = saved->cpus; i < CPU_SETTINGS_VCPUS; i++)
+        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
+    return machine_config_take(config, saved, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE, err);
+}

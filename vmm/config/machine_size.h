@@ -23,3 +23,11 @@ void machine_size_choose(struct machine_config *config, unsigned vcpu_limit, uin
 // Checks that the current size can be reached from a boot size that came from a migration or a
 // snapshot. Returns 0, or -EINVAL with a message.
 int machine_size_check(const struct machine_config *config, struct error *err);
+
+// Whether a guest that is migrating or was saved as `saved` either has the size of `granted`, or
+// can grow to exactly that size while running.
+bool machine_size_fits(const struct machine_config *saved, const struct machine_config *granted);
+// Gives `config` the size of the untrusted saved guest that it's about to resume. Returns -EACCES
+// unless machine_size_fits() holds.
+int machine_size_resume(struct machine_config *config, const struct machine_config *saved,
+                        struct error *err);

@@ -193,6 +193,7 @@ json_t *machine_spec_to_json(const struct machine_spec *spec)
 char *machine_spec_to_text(const struct machine_spec *spec)
 {
     json_auto_t *object = machine_spec_to_json(spec);
+    json_object_del(object, "boot_size"); // only a process and its saved memory have one
     return json_dumps(object, JSON_COMPACT | JSON_SORT_KEYS); // the same encoding as in records
 }
 

@@ -143,11 +143,24 @@ static int survey_check_not_stopped(struct api_call *call)
     return 0;
 }
 
+int survey_serialize(struct api_call *call, struct change *change)
+{
+    struct record admission;
+    for (unsigned i = 0; i < change->put_count; i++)
+        if (change->puts[i].key.kind == RECORD_ADMISSION)
+            return 0;
+    const int r = record_client_get(&call->records, RECORD_ADMISSION, "", &admission, &call->err);
+    if (r)
+        return r;
+    change_compare(change, RECORD_ADMISSION, "", admission.value.mod);
+    change_put(change, RECORD_ADMISSION, "");
+    return 0;
+}
+
 int survey_admit(struct api_call *call, const struct machine_entry *before, const char *uuid,
                  struct change *change)
 {
     struct machine_entry after = *before;
-    struct record admission;
     struct record_view own;
     char reason[CAPACITY_REASON_SIZE];
     if (survey_may_use_capacity(call))
@@ -160,13 +173,9 @@ int survey_admit(struct api_call *call, const struct machine_entry *before, cons
             after.owner = change->puts[i].value.owner;
     }
     after.machine.mod = after.owner.mod = 1;
-    // This is read before the view. So of two starts that don't see each other, one is refused by
-    // the store, and is checked again.
-    int r = record_client_get(&call->records, RECORD_ADMISSION, "", &admission, &call->err);
+    int r = survey_serialize(call, change);
     if (r)
         return r;
-    change_compare(change, RECORD_ADMISSION, "", admission.value.mod);
-    change_put(change, RECORD_ADMISSION, "");
     r = api_all_begin(call, &own);
     if (!r)
         r = survey_check_not_stopped(call);

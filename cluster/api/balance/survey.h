@@ -17,6 +17,9 @@ bool survey_store_needs(const json_t *store, const char *host);
 // Uses the view as survey_cluster() does. Returns 0, or -errno with a message in call->err.
 int survey_add_protection(struct api_call *call, const struct machine_entry *entry);
 
+// Call this before reading the view in which a change is checked for capacity. If two such changes
+// don't see each other, the store then rejects one of them, which is checked again.
+int survey_serialize(struct api_call *call, struct change *change);
 // For record_rules_check() in a cluster that keeps capacity: refuses the change if it starts or
 // grows the machine `uuid`, and that would use up the capacity. `before` has the machine's current
 // records.

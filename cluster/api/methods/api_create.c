@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "cluster/api/methods.h"
+#include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
 
 // A machine for a host that doesn't exist would wait forever.
@@ -75,6 +76,20 @@ static int check_tenant_request(struct api_call *call)
                       "tenants can only create machines from an \"image\" in a cluster \"pool\"");
 }
 
+// Image-based machines are resizable by default, but only once every host could run them.
+static int api_create_enable_resizing(struct api_call *call, struct machine_spec *spec)
+{
+    if (!spec->image ||
+        config_members_in(json_object_get(call->params, "description")) & CONFIG_RESIZABLE)
+        return spec->config.resizable ? 0 : machine_spec_omit(spec, CONFIG_RESIZABLE, &call->err);
+    const int r = record_rules_check_upgraded(call, "resizable machines");
+    spec->config.resizable = r == 0;
+    if (r != -EBUSY)
+        return r;
+    call->err = (struct error){0};
+    return 0;
+}
+
 // Describes the machine: as the client does, or from the image that it names.
 static int api_create_read_machine(struct api_call *call, struct machine_record *machine)
 {
@@ -96,6 +111,8 @@ static int api_create_read_machine(struct api_call *call, struct machine_record 
         r = error_prefix(&call->err, "\"description\"");
     if (!r)
         r = api_cpu_model_resolve(call, &spec);
+    if (!r)
+        r = api_create_enable_resizing(call, &spec);
     if (!r) {
         api_image_add_holders(call, spec.image);
         r = api_create_read_request(call, &spec, machine);

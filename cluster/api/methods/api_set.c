@@ -2,6 +2,7 @@
 // runs. Everything else takes effect with its next start, because its host and the target of a
 // migration must use what it was started with. Hotplugged devices are an exception: the next
 // start's configuration has that change first, then the current configuration follows.
+// With `live`, so is the machine's size (api_resize.h).
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -10,6 +11,7 @@
 #include "base/retry.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_resize.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
@@ -191,7 +193,15 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     const struct machine_record *before = &entry->machine;
     struct machine_record *texts = call->changed;
     api_set_free_texts(texts);
-    texts->config_text = machine_spec_to_text(now);
+    struct machine_record after = *before;
+    struct machine_spec resized = *now; // shares its contents
+    if (call->resize) {
+        if (api_resize_reserve(call, entry, &after, change))
+            return -call->err.code;
+        resized.config.cpus = after.cpus;
+        resized.config.memory = after.memory;
+    }
+    texts->config_text = machine_spec_to_text(&resized);
     texts->next = machine_spec_to_text(next);
     if (!texts->config_text || !texts->next)
         return error_set(&call->err, ENOMEM, "out of memory");
@@ -199,8 +209,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     if (!later) {
         free(texts->next);
         texts->next = NULL;
+        after.shrink_memory = after.shrink_cpus = 0;
     }
-    struct machine_record after = *before;
     after.config_text = texts->config_text;
     after.next = texts->next;
     after.path_policy = texts->path_policy =
@@ -213,7 +223,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     if (entry->owner.stage == OWNER_NONE)
         machine_record_advance(&after);
     // The previous attempt, whose outcome was unknown, may have made the change.
-    if (equal(after.config_text, before->config_text) && equal(after.next, before->next))
+    if (equal(after.config_text, before->config_text) && equal(after.next, before->next) &&
+        after.shrink_cpus == before->shrink_cpus && after.shrink_memory == before->shrink_memory)
         return 1;
     int r = api_set_check(call, entry, now, next);
     if (!r && later)
@@ -233,6 +244,8 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
         struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
         *owner = entry->owner;
         owner->new_disks = new_disks;
+    } else if (!stopped && (after.cpus != before->cpus || after.memory != before->memory)) {
+        change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner; // for usage_follow()
     }
     return 0;
 }
@@ -396,8 +409,15 @@ int api_vm_set(struct api_call *call)
     if (!r)
         r = config_origin_check(origin, json_object_get(call->params, "next"), &call->err);
     api_blame_caller(call, r);
+    struct api_resize resize = {0};
+    if (!r && json_field_flag(call->params, "live"))
+        r = api_resize_plan(call, &resize);
     if (!r)
         r = api_set_commit(call, api_set_fill_set);
+    if (!r && call->resize)
+        r = api_resize_await(call);
+    control_client_close(resize.machine);
+    call->resize = NULL;
     if (!r && config_members_in(json_object_get(call->params, "next")) & CONFIG_DISKS)
         api_set_await_deadline(call);
     return r;

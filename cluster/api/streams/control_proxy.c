@@ -61,6 +61,15 @@ static int add_device(struct control_proxy *proxy, json_t *params, json_t **resu
     return record_device_plug(proxy->dir, proxy->machine, proxy->name, id, err);
 }
 
+// Only the agent may change the size, because it has to be reserved first.
+static int control_proxy_show_size(struct control_proxy *proxy, json_t *params, json_t **result,
+                                   struct error *err)
+{
+    if (json_object_size(params))
+        return error_set(err, EPERM, "cannot resize a cluster machine directly. Use `ferry set`");
+    return control_client_call(proxy->machine, "resize", NULL, NULL, 0, CALL_MS, result, err);
+}
+
 static void control_proxy_answer(const json_t *request, json_t *result, const char *code,
                                  const struct error *err)
 {
@@ -180,6 +189,7 @@ static const struct special_method {
                      struct error *err); // answers on its own
 } special_methods[] = {
     {.name = "cpu", .call = change_cpu},
+    {.name = "resize", .call = control_proxy_show_size},
     {.name = "device.add", .call = add_device},
     {.name = "agent.connect", .take_over = control_proxy_connect_socket},
     {.name = "guest.connect", .take_over = control_proxy_connect_socket},

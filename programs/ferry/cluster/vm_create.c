@@ -250,6 +250,8 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         r = -err->code;
     if (r)
         return r;
+    if (o->machine.options.fixed_size) // otherwise ferryd chooses
+        json_object_set_new(json_object_get(params, "description"), "resizable", json_false());
     json_object_set_new(params, "start", json_boolean(!o->stopped));
     if (json_object_size(o->placement.constraints))
         json_object_set(params, "placement", o->placement.constraints);

@@ -1,5 +1,6 @@
 // `ferry set` for a cluster machine. Each live change is a request of its own, which ferryd both
-// applies and saves. Everything else is saved for the next start in one final request.
+// applies and saves. Everything else is saved for the next start in one final request, which
+// also resizes the running machine.
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -29,6 +30,7 @@ struct vm_change {
     const char *name;
     struct set_options rest; // what is left for the next start; borrows from `set`
     json_t *report;
+    struct error shortfall; // set if the guest didn't reach its new size
     // The machine as last read.
     json_t *machine;
     struct machine_spec now, next;
@@ -76,7 +78,6 @@ static void vm_set_report_saved(const struct vm_change *change, const struct mac
 {
     const struct set_options *o = &change->rest;
     const enum set_effect later = SET_AT_NEXT_START;
-    set_size_report(o, change->name, NULL, later, change->report, NULL);
     set_options_report_deferred(o, change->report);
     for (const struct device_edit *edit = o->edits; edit < o->edits + o->edit_count; edit++)
         set_report_edit(change->report, later, edit);
@@ -95,16 +96,32 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
     int r = vm_set_edit(change, &after, err);
     if (r)
         return r;
-    const config_members changed = machine_config_differences(&change->next.config, &after);
-    r = daemon_call(&change->set->common, "vm.set",
-                    json_pack("{s:s, s:O, s:o, s:o*}", "name", change->name, "revision",
-                              json_object_get(change->machine, "revision"), "next",
-                              machine_spec_changes(&after, changed), "use_room",
-                              change->set->use_spare_capacity ? json_true() : NULL),
-                    &result, err);
-    if (!r)
-        vm_set_report_saved(change, &after);
-    return r;
+    // A size that is already saved may not have been applied yet.
+    const struct set_options *o = change->set;
+    const config_members sizes = (set_options_have(o, "cpus") ? CONFIG_CPUS : 0) |
+                                 (set_options_have(o, "memory") ? CONFIG_MEMORY : 0);
+    const config_members changed = machine_config_differences(&change->next.config, &after) | sizes;
+    json_auto_t *params =
+        json_pack("{s:O, s:o, s:o*}", "revision", json_object_get(change->machine, "revision"),
+                  "next", machine_spec_changes(&after, changed), "use_room",
+                  o->use_spare_capacity ? json_true() : NULL);
+    if (sizes && change->running) {
+        json_object_set_new(params, "live", json_true());
+        json_field_set_number(params, "timeout_ns",
+                              MIN(o->timeout_ns, API_DEVICE_SECONDS * NSEC_PER_SEC));
+    }
+    r = vm_set_call(change, "vm.set", json_copy(params), &result, err);
+    // The ferryd of 0.4.0 rejects both parameters, but can still save the size.
+    if (r && error_is(err, "invalid-params") && json_object_del(params, "live") == 0) {
+        json_object_del(params, "timeout_ns");
+        r = vm_set_call(change, "vm.set", json_copy(params), &result, err);
+    }
+    if (r)
+        return r;
+    set_size_report(o, change->name, json_object_get(result, "resize"), SET_NOW, change->report,
+                    &change->shortfall);
+    vm_set_report_saved(change, &after);
+    return 0;
 }
 
 static int vm_set_save(struct vm_change *change, struct error *err)
@@ -344,6 +361,10 @@ int vm_set(const char *name, void *options, struct error *err)
         set_options_note_nics(o, &change.next.config);
     if (!r)
         vm_report_protection(&o->common, name, NULL);
+    if (!r && change.shortfall.code) {
+        *err = change.shortfall;
+        r = -err->code;
+    }
     json_decref(change.machine);
     machine_spec_free(&change.now);
     machine_spec_free(&change.next);

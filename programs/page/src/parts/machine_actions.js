@@ -105,26 +105,44 @@ const remove = (list, then) => ({
 // ---- dialogs for one machine ----
 
 // A dialog for a change that needs a start. `next(values)` is the change, and `options(values)` the same for `ferry vm set`.
-function atNextStart(machine, { fields = [], next, options, ...dialog }) {
+// With `live`, the cluster first tries to resize the running machine.
+function atNextStart(machine, { fields = [], next, options, live, ...dialog }) {
+    let outcome;
     return {
         ...dialog,
         waits: ({ now }) => now && SHUTDOWN,
-        done: ({ now }) => (now ? `Restarted ${machine.name} to apply the change.` : `The change will take effect the next time ${machine.name} starts.`),
+        done: ({ now }) => (now ? `Restarted ${machine.name} to apply the change.` : outcome || `The change will take effect the next time ${machine.name} starts.`),
         fields: [...fields, mayRestart(machine) && hasProcess(machine) && { key: 'now', label: 'Restart now', initial: false }],
         command: (values) => [ferry('vm', 'set', fullName(machine), options(values)), values.now && ferry('vm', 'restart', fullName(machine))],
         run: async (values) => {
             const { revision } = await get(path('machines', machine.uuid));
-            await change(machine, '', { revision, next: next(values) }, 'PATCH');
+            const result = await change(machine, '', { revision, next: next(values), ...(live && !values.now && { live }) }, 'PATCH');
+            outcome = result.resize && resizeText(machine, result.resize);
             if (values.now) await restartOne(machine);
         },
     };
+}
+
+// Explains the outcome of a live resize, and throws if the guest fell short.
+function resizeText(machine, outcome) {
+    const parts = [
+        [outcome.cpus, (count) => many(count, 'vCPU')],
+        [outcome.memory, (size) => `${bytes(size)} of memory`],
+    ].filter(([part]) => part);
+    const text = parts.map(([{ wanted, actual, reached, deferred }, format]) => {
+        if (deferred) return `${machine.name} will have ${format(wanted)} at its next start: ${deferred}.`;
+        return reached ? `${machine.name} now has ${format(actual)}.` : `You requested ${format(wanted)}, but the guest has ${format(actual)}. The new size is saved.`;
+    });
+    if (parts.some(([part]) => !part.reached && !part.deferred)) throw new Error(text.join(' '));
+    return text.join(' ');
 }
 
 function resize(machine) {
     const { cpus, memory } = machine.next || machine;
     return atNextStart(machine, {
         title: `Resize ${machine.name}`,
-        text: html`The new size takes effect the next time the machine starts. To grow a disk, go to <a href=${toMachine(machine, 'devices')}>Disks and networks</a>.`,
+        text: html`The new size takes effect immediately if possible, and otherwise the next time the machine starts. To grow a disk, go to <a href=${toMachine(machine, 'devices')}>Disks and networks</a>.`,
+        live: true,
         verb: 'Resize',
         fields: [
             { key: 'cpus', label: 'vCPUs', initial: String(cpus), ...CPUS },

@@ -1,0 +1,97 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Live resizing in a cluster: reservations and quotas, and resized machines that migrate, restore and fail over.
+security=
+. tests/lib/hosts.sh
+. tests/lib/cluster_copies.sh
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+require "three hosts form a cluster" hosts_start 3
+
+console() { cat "$work/run$(host_of "$1")/$(machine_field "$1" uuid)/console.log"; }
+# The guests report "online=N" for vCPUs, and "blocks=N" for plugged memory.
+guest_has() { [ "$(console "$1" | grep -ao "${2%=*}=[0-9a-z]*" | tail -n 1)" = "$2" ]; }
+reserves() { machine_runs_with "$1" ".cpus == $2 and .memory == $3 * 1048576"; }
+press() { printf %s "$2" | timeout 1 "$ferry" console "$1" --runtime-dir "$work/run1" >/dev/null 2>&1; guest_has "$1" "key=$2"; }
+remove() { quiet on 1 vm kill "$@" && quiet on 1 vm delete "$@" --wait; }
+
+# ---- vCPUs and quotas ----
+quiet on 1 cluster tenant set acme --cpus 3
+quiet on 1 cluster client-certificate ada --tenant acme --out "$work/ada"
+require "a tenant's machine runs" create web cpus --tenant acme --max-cpus 4 --disk data:1M --host h2
+quiet on 1 set acme/web --any-host
+await guest_has acme/web online=1
+says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
+check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
+says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
+quiet as ada cluster api vm.set name=web "revision=$(machine_field acme/web revision)" \
+    'next={"boot_size":{"cpus":9,"max_cpus":9,"memory":"1G","max_memory":"1G"}}'
+says "a tenant's boot size isn't stored" 0 null machine_field acme/web next
+require "the guest stops releasing vCPUs" await press acme/web k
+says "so shrinking falls short" 1 "*requested 1 CPU*has 3 CPUs*" as ada set web --cpus 1 --timeout 100ms
+check "and frees none of the quota" refuses "vCPU quota" on 1 clone acme/web --disks-only
+check "the machine migrates with its reservation" eval 'quiet on 1 migrate acme/web h3 && reserves acme/web 3 32'
+ferryd_kill 3
+ferryd_start 3
+require "the guest complies later" await press acme/web r
+check "and a restarted agent releases the vCPUs" await reserves acme/web 1 32
+says "which leaves nothing pending" 0 null machine_field acme/web next
+quiet on 1 snapshot acme/web small
+quiet as ada set web --cpus 3
+quiet on 1 snapshot acme/web large
+check "a smaller snapshot is restored" quiet on 1 restore acme/web small --yes
+check "and its guest resumes and grows" eval 'await guest_has acme/web online=3 && ! guest_has acme/web boot=3'
+says "a shrink succeeds" 0 "*2 CPUs: effective now*" as ada set web --cpus 2
+check "and is released when the command returns" reserves acme/web 2 32
+check "a larger snapshot is restored" quiet on 1 restore acme/web large --yes
+check "but its guest boots within the reservation" await guest_has acme/web boot=2
+remove acme/web
+
+# ---- memory and capacity: each host has 512 MiB ----
+require "a machine has a memory region" create db memory --max-memory 416M --disk data:1M --host h2
+quiet on 1 set db --any-host
+await guest_has db blocks=0
+require "and a neighbor" create other idle --memory 200M --host h2
+says "which explains how to become resizable" 0 "*next start*--resizable*" on 1 set other --cpus 2
+says "growth beyond the maximum is deferred" 0 "*next start*maximum*" on 1 set db --memory 480M
+says "so is growth beyond the host's capacity" 0 "*next start*capacity*" on 1 set db --memory 416M
+check "and neither reserves anything" reserves db 1 32
+says "growth that fits is applied" 0 "*288 MiB: effective now*" on 1 set db --memory 288M
+check "and reserved" eval 'reserves db 1 288 && await guest_has db blocks=2'
+remove other
+check "a clone resumes with the plugged memory" eval 'quiet on 1 clone db --name twin && await guest_has twin blocks=2'
+check "and shrinks" eval 'quiet on 1 set twin --memory 32M && reserves twin 1 32'
+remove twin
+echo secret >"$work/password"
+tests/lib/restic_repository.py "$work/backups" secret
+quiet on 1 backup db --to "$work/backups" --password-file "$work/password"
+quiet on 1 backup restore db --name copy
+says "a backup has the current size and the maximum" 0 "288 416" \
+    machine_field copy 'description | "\(.memory / 1048576) \(.max_memory / 1048576)"'
+quiet on 1 vm delete copy --wait
+check "a drain moves the plugged memory" eval 'quiet on 1 cluster drain h2 && await machine_runs_off db h2 1 && await guest_has db blocks=2'
+[ "$(host_of db)" = 3 ] || quiet on 1 migrate db h3
+check "the machine shrinks on its new host" quiet on 1 set db --memory 160M
+power_off 3
+check "it fails over" await machine_runs_off db h3 1
+check "and boots with its current size" eval 'reserves db 1 160 && await guest_has db blocks=0'
+quiet on 1 vm kill db
+
+echo '{"balloon": true}' >"$work/balloon.json"
+require "a guest has a balloon" create soft "balloon size=64M" --file "$work/balloon.json" --memory 128M --max-memory 256M
+shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
+check "which shrinks it below its boot size" await shrinks_now
+check "but releases nothing" reserves soft 1 128
+
+# ---- defaults ----
+export FERRY_IMAGE_DIR="$work/images1"
+quiet "$ferry" image import "$work/raw" --name own --quiet
+is_resizable() { # NAME OPTION...
+    quiet on 1 vm create "$@" --image own --pool data --stopped 2>/dev/null && machine_field "$1" description.resizable
+}
+says "image-based machines are resizable" 0 true is_resizable usual
+says "unless the user opts out" 0 null is_resizable fixed --fixed-size
+quiet host_store put ferry/hosts/h3 "$(host_store get ferry/hosts/h3 | tail -n 1 | jq -c '.format = 10')"
+says "or a host hasn't been upgraded" 0 null is_resizable early
+says "in which case maximums are rejected" 1 "*'h3'*Upgrade*" on 1 set early --max-cpus 2
+check "no machine ran twice" check_traces
+finish
