@@ -49,6 +49,9 @@ require "its memory is intact" verifies 2
 
 check "a snapshot is taken" ferry snapshot m "$work/m.snap"
 check "which omits the unused capacity" [ "$(stat -c %s "$work/m.snap")" -lt $((600 << 20)) ]
+check "it's dumped" ferry dump m "$work/core"
+says "with a segment for the plugged memory" 0 "*LOAD*LOAD*" readelf -lW "$work/core"
+check "which has the guest's data" not cmp -s -i 65M -n 128M "$work/core" /dev/zero
 for how in --preload ""; do
     require "it's restored ${how:-lazily}" restore $how
     check "its memory is intact" verifies 2
