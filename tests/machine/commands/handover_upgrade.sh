@@ -23,7 +23,7 @@ says "and its ferry rm" 0 "$warning" at b ferry rm old
 check "the machine still stops when its command exits" await is_at c old ended
 says "its last host says where the exit status is" 125 "*host where the command ran*" at c ferry wait old
 
-require "this release starts a command" ferry run $command_image -d --name new --report "$work/report" -- sh -c "$job"
+require "this release starts a command" ferry run $command_image -d --fixed-size --name new --report "$work/report" -- sh -c "$job"
 says "the plan warns about an old target" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --dry-run
 says "so does the migration" 0 "$warning" ferry migrate new b --ferry-path "$old/ferry" --disks copy --downtime 30s
 check "without promising results on the target" [ "${says_output#*results/}" = "$says_output" ]
@@ -32,7 +32,7 @@ check "a shutdown doesn't wait for a handover" ferry stop --at-shutdown
 says "the first host has the exit status" 5 "new: exited 5" ferry wait new
 says "and the output" 0 "early?late*" ferry logs new
 
-require "another command starts" ferry run $command_image -d --name visitor -- sh -c "$job"
+require "another command starts" ferry run $command_image -d --fixed-size --name visitor -- sh -c "$job"
 PATH=$old:$PATH receive b --token secret --detach
 says "a migration to an old receiver warns" 0 "$warning" ferry migrate visitor "$place" --token secret --disks copy --downtime 30s
 require "the machine returns" at b "$old/ferry" migrate visitor a --ferry-path "$(command -v ferry)" --disks copy --downtime 30s
@@ -42,4 +42,8 @@ check "no process remains on the former hosts" await is_idle
 : >"$guest_home/go"
 says "the last host has the exit status" 5 "visitor: exited 5" at c ferry wait visitor
 says "and the output" 0 "early?late" at c ferry logs visitor
+
+# shellcheck disable=SC2086 # several arguments
+require "a resizable machine starts" ferry run $command_image -d --name resizable -- sleep infinity
+says "the plan rules out an old target" 1 "*resizable*0.4.0*--fixed-size*" ferry migrate resizable b --ferry-path "$old/ferry" --dry-run
 finish
