@@ -119,7 +119,7 @@ struct option_spec {
                .offset = offsetof(type, member), .help = __VA_ARGS__)
 // NOLINTEND(bugprone-macro-parentheses)
 
-enum { OPTIONS_LIMIT = 64 }; // rows of a table
+enum { OPTIONS_LIMIT = 96 }; // rows of a table
 
 // An option from a similar tool, such as "--volume", and what to do instead. A hint that starts
 // with "use --OPTION" is shown only by commands that have that option. "*" matches any other

@@ -19,6 +19,7 @@
 #include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/qcow2/backing_record.h"
 
 // A trial gets more time than its slowest helper may take to start. Its helpers exit immediately.
@@ -235,6 +236,8 @@ int machine_launch_saved(const char *name, struct start_request *request, struct
                 : snapshot_restore_recover(SNAPSHOTS_OF(request->runtime_dir, name), err);
     if (!r)
         r = saved_machine_read(request->runtime_dir, name, &config, err);
+    if (!r && request->snapshot) // a saved configuration has no boot size
+        r = machine_size_resume(&config, snapshot_config(request->snapshot), err);
     // The machine's process checks this again, when no other process can start the machine. But by
     // then the logs of the previous run no longer exist.
     if (!r && !request->force)

@@ -17,7 +17,7 @@ truncate -s 9M "$work/two"
 require "there are a network and a tap" eval 'ferry net create office --subnet 10.9.0.0/24 --no-dhcp && ip tuntap add tap7 mode tap multi_queue'
 require "three machines are made" eval 'stopped full idle && stopped firmware idle && stopped gone idle'
 require "one has nearly all options" ferry set full --initrd "$work/initrd" --cpus 2 --memory 64M --cpu x86-64-v2 \
-    --resizable --max-cpus 4 --max-memory 1G \
+    --nested --resizable --max-cpus 4 --max-memory 1G \
     --disk "$work/one,format=raw,bps=10M,iops=500,burst=1s,cache=unsafe" --disk "$work/two,format=raw,ro,sector=4096,serial=two" \
     --net user,allow=internet,allow=host,udp=5353:53,bps=1M --net tap=tap7,queues=2,mac=52:54:00:00:00:07 \
     --net "socket=$work/peer,listen" --net office,ip=10.9.0.7,open=tcp:22,router,iops=100 --publish 8080:80 \
