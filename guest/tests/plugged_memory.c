@@ -2,10 +2,12 @@
 // rewriting and verifying pages all over its blocks, and prints "memory blocks=N" as it does so.
 // - Block 1 is never plugged, so that the region has a hole.
 // - Like Linux, it repeats a request that was "busy" only after a configuration change.
+// - reboot=1 resets the machine when an unplug request is "busy".
 // - hostile=1 waits for one block, tries to use more memory than that, and exits.
 #include "guest/drivers/virtio.h"
 #include "guest/drivers/virtio_common.h"
 #include "guest/lib/console.h"
+#include "guest/lib/machine_end.h"
 #include "guest/lib/options.h"
 #include "guest/lib/pages.h"
 #include "guest/lib/time.h"
@@ -92,6 +94,8 @@ static void memory_follow(void)
     busy_generation = response == BUSY ? generation : -1;
     if (response == BUSY)
         console_line("memory busy");
+    if (response == BUSY && blocks && option_number("reboot", 0))
+        guest_reset(NULL);
 }
 
 // A ring keeps its block plugged until the device is reset, and DMA fails after that.

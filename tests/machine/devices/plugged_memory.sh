@@ -1,38 +1,102 @@
 #!/bin/sh
 # test: quick kvm
+# test[rare]: check kvm -- rare
 # virtio-mem: a guest gets exactly the memory that was requested, keeps its contents through migrations, snapshots and
 # restores, and returns it to the host. The guest exits as soon as it finds a wrong page.
 . tests/lib/migration.sh
 
 export FERRY_RUNTIME_DIR="$work/a"
+name=m
 start() { # APPEND OPTION...
     start_append=$1
     shift
     ferry kill m >/dev/null 2>&1
     ferry wait m >/dev/null 2>&1
     free_name m
-    at a ferry run --name m --detach --kernel "$GUEST" --append "test=memory $start_append" --memory 64M --debug-exit "$@"
+    ferry run --name m --detach --kernel "$GUEST" --append "test=memory $start_append" --memory 64M --debug-exit "$@"
 }
 size_of() { echo $(((64 + 128 * $1) << 20)); } # BLOCKS
-resize() { ask m "{\"id\": 1, \"method\": \"resize\", \"params\": {${1:+\"memory\": $1}}}"; }
+resize() { ask "$name" "{\"id\": 1, \"method\": \"resize\", \"params\": {${1:+\"memory\": $1}}}"; }
 request() { resize "$(size_of "$1")" | jq -e .result; }
 is_rejected() { resize "$1" | jq -e .error; }
 reports() { resize "" | jq -e ".result.memory.$1 == $(size_of "$2")" >/dev/null; } # MEMBER BLOCKS
-lines() { grep -c "$1" "$FERRY_RUNTIME_DIR/m/console.log"; }
+lines() { grep -c "$1" "$FERRY_RUNTIME_DIR/$name/console.log"; }
 printed() { [ "$(lines "$1")" -gt "${2:-0}" ]; }
 printed_or_stopped() { printed "$@" || printed result=; }
 verifies() { # BLOCKS
     await printed_or_stopped "blocks=$1" $(($(lines "blocks=$1") + 1)) && ! printed result= && reports actual "$1" && return
-    tail -3 "$FERRY_RUNTIME_DIR/m/console.log"
+    tail -3 "$FERRY_RUNTIME_DIR/$name/console.log"
     return 1
 }
 resizes() { request "$1" && verifies "$1"; }
 resident() { ferry stats m --format json | jq '.memory.process_resident_bytes / 1048576 | floor'; }
 move() { # HOST
     receive "$1"
-    ferry migrate m "$place" --downtime 3s && FERRY_RUNTIME_DIR=$work/$1
+    ferry migrate "$name" "$place" --downtime 3s && FERRY_RUNTIME_DIR=$work/$1
 }
 restore() { ferry kill m && await is_state m ended && ferry rm m && ferry restore --detach "$@" "$work/m.snap"; }
+
+# Writes a copy of good.snap whose configuration has another nine-digit memory size.
+forge() { # BYTES
+    cp --sparse=always "$work/good.snap" "$work/m.snap"
+    python3 - "$work/m.snap" "$1" <<'PYTHON'
+import struct, sys
+def crc32c(data):
+    crc = 0xffffffff
+    for byte in data:
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (crc & 1) * 0x82f63b78
+    return struct.pack("<I", crc ^ 0xffffffff)
+with open(sys.argv[1], "r+b") as file:
+    header = file.read(4096)[:32]
+    metadata = file.read(struct.unpack("<Q", header[24:])[0])
+    metadata = metadata.replace(b'"memory":335544320', b'"memory":' + sys.argv[2].encode())
+    header += crc32c(metadata)
+    file.seek(0)
+    file.write((header + crc32c(header)).ljust(4096, b"\0") + metadata)
+PYTHON
+}
+
+if [ "${1:-}" = rare ]; then
+    require "a machine starts" start reboot=1 --max-memory 4160M --balloon
+    require "and grows" resizes 2
+    check "a snapshot is taken" ferry snapshot m "$work/good.snap"
+    ferry pause m >/dev/null
+    check "it's asked to shrink" request 1
+    receive b
+    check "a slow migration starts" ferry migrate m "$place" --bandwidth 16K --downtime 3s --detach
+    ferry resume m >/dev/null
+    check "a reboot keeps the blocks that are being migrated" await printed "ready plugged=2"
+    require "the machine arrives" await is_at b m running
+    FERRY_RUNTIME_DIR=$work/b
+    check "and finishes shrinking there" verifies 1
+
+    require "a saved machine starts" start "" --max-memory 4160M
+    require "and grows" resizes 1
+    check "a named snapshot is taken" ferry snapshot m first
+    check "it grows" resizes 3
+    check "the snapshot is cloned" ferry clone m/first --name clone
+    name=clone
+    check "the clone has the snapshot's memory" verifies 1
+    check "it grows" resizes 2
+    check "it migrates while it's mapped from the file" move a
+    check "its memory is intact" verifies 2
+    name=m FERRY_RUNTIME_DIR=$work/b
+
+    cp --sparse=never "$work/good.snap" "$work/m.snap"
+    require "a snapshot that has lost its holes is restored" restore --preload
+    check "its memory is intact" verifies 2
+    forge "$(size_of 1)"
+    says "a snapshot can't bring more blocks than its size allows" 1 "*plugged memory exceeds*" restore
+
+    require "a machine with a large maximum starts" start "" --max-memory 64G
+    pid=$(ferry ps --format json | jq '.[] | select(.name == "m").pid')
+    check "its address space is limited" prlimit --pid "$pid" --as=$(($(cut -d' ' -f1 "/proc/$pid/statm") * 4096 + (2 << 30)))
+    check "it can't grow beyond that limit" is_rejected "$(size_of 32)"
+    check "but still grows within it" resizes 2
+    finish
+fi
 
 require "a machine starts with a maximum" start "" --max-memory 4160M
 check "sizes below the boot size are rejected" is_rejected $((32 << 20))
