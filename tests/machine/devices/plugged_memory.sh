@@ -88,11 +88,10 @@ if [ "${1:-}" = rare ]; then
     require "a snapshot that has lost its holes is restored" restore --preload
     check "its memory is intact" verifies 2
     forge "$(size_of 1)"
-    says "a snapshot can't bring more blocks than its size allows" 1 "*plugged memory exceeds*" restore
+    says "a snapshot can't bring more blocks than its size allows" 2 "*plugged memory exceeds*" restore
 
-    require "a machine with a large maximum starts" start "" --max-memory 64G
-    pid=$(ferry ps --format json | jq '.[] | select(.name == "m").pid')
-    check "its address space is limited" prlimit --pid "$pid" --as=$(($(cut -d' ' -f1 "/proc/$pid/statm") * 4096 + (2 << 30)))
+    ulimit -v $((4 << 20))
+    require "a maximum beyond RLIMIT_AS doesn't prevent a start" start "" --max-memory 64G
     check "it can't grow beyond that limit" is_rejected "$(size_of 32)"
     check "but still grows within it" resizes 2
     finish

@@ -41,8 +41,9 @@ def measure(command, path, requests):
 
 def ferry():
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
-        options = ["--initrd", INITRD, "--max-memory", "4352M", "--name", "grow", "--runtime-dir", directory]
-        return measure(peers.ferry(APPEND, "256M", options, KERNEL), f"{directory}/grow/control.sock",
+        options = ["--initrd", INITRD, "--max-memory", "4352M", "--name", "grow"]
+        command = ["/usr/bin/env", f"FERRY_RUNTIME_DIR={directory}", *peers.ferry(APPEND, "256M", options, KERNEL)]
+        return measure(command, f"{directory}/grow/control.sock",
                        [{"id": 1, "method": "resize", "params": {"memory": BOOT + ADDED}}])
 
 
