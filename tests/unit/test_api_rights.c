@@ -368,6 +368,20 @@ START_TEST(a_tenants_texts_are_limited)
 }
 END_TEST
 
+START_TEST(nesting_waits_until_all_hosts_are_upgraded)
+{
+    struct record host = {record_key_of(RECORD_HOST, "other"),
+                          {.host = {.mod = 1,
+                                    .facts = strdup("{}"),
+                                    .format = _i ? FORMAT_EDITS : FORMAT_EDITS - 1}}};
+    ck_assert_int_eq(record_view_add(&call.view, &host), 0);
+    char *edited = describe("{'cpu': 'host,+nested'}");
+    begin_change(OWN)->next = edited;
+    ck_assert_int_eq(record_rules_check(&call, &change), _i ? 0 : -EBUSY);
+    free(edited);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("rights in the API");
@@ -384,6 +398,7 @@ int main(void)
     tcase_add_test(tests, a_client_host_changes_only_itself);
     tcase_add_test(tests, tokens_give_no_new_rights_and_belong_to_their_tenant);
     tcase_add_loop_test(tests, an_unchanged_next_config_hides_no_edit, 0, 2);
+    tcase_add_loop_test(tests, nesting_waits_until_all_hosts_are_upgraded, 0, 2);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

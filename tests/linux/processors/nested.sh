@@ -31,7 +31,11 @@ kernel=build/linux/vmlinux
 script=$(base64 <<END | tr -d '\n'
 cd /inner
 for module in irqbypass ccp kvm kvm-$1; do [ ! -e \$module.ko ] || insmod \$module.ko; done
-./ferry run testguest.elf --memory 16M --append 'test=pattern size=256K check=1' </dev/null
+./ferry run testguest.elf --name first --memory 16M --append 'test=pattern size=256K check=1' </dev/null &
+until [ -e /sys/devices/system/cpu/cpu1/online ]; do sleep 5; done
+./ferry kill first
+echo 1 >/sys/devices/system/cpu/cpu1/online
+taskset 2 ./ferry run testguest.elf --name late --memory 16M --append test=hello </dev/null && echo 'late vCPU works'
 END
 )
 count() { grep -c "$1" "$work/$here/outer/$2"; } # PATTERN FILE
@@ -75,7 +79,7 @@ snapshot_inside() {
 
 here=a
 require "a machine starts with --nested" at a ferry run $kernel --name outer --detach --nested --memory 192M \
-    --initrd /nested.cpio --append "console=ttyS0 quiet cryptomgr.notests ferry.mode=cmd64=$script \
+    --max-cpus 2 --initrd /nested.cpio --append "console=ttyS0 quiet cryptomgr.notests ferry.mode=cmd64=$script \
 initcall_blacklist=ftrace_check_for_weak_functions,tracer_init_tracefs,trace_eval_init"
 require "ferry runs its test guest inside" inner_guest_runs
 require "the inner guest survives a migration that interrupts it" migrate_inside
@@ -90,6 +94,8 @@ here=c
 require "the snapshot is restored" at c ferry restore --detach "$work/snapshot"
 at c ferry resume outer >/dev/null
 check "its inner guest continues" inner_guest_runs
-end_machine c outer
+at c ask outer '{"id":1,"method":"resize","params":{"cpus":2}}' >/dev/null
+await settled 'late vCPU works' 0
+check "a vCPU that is added later can run inner guests too" shows c outer 'late vCPU works' || console c outer | tail
 check "the host's kernel is quiet" kernel_is_quiet
 finish
