@@ -63,14 +63,24 @@ void user_connection_to_guest(struct user_connection *c, const struct user_frame
         user_stream_put(stream, syn, user_frame_write_syn(f, frame, OWN_MSS, SHIFT, syn));
         return;
     }
+    // Offering more than the buffer holds would lose segments whenever the peer falls behind.
+    const uint32_t end = f->acknowledged + (c->is_drained && c->capacity ? c->capacity : f->window);
+    const bool extends = (int32_t)(end - c->window_end) > 0;
+    const bool is_duplicate = !extends && f->acknowledged == c->window_start && !f->data_length &&
+                              !f->synchronizes && !f->finishes && !f->resets;
+    // The guest expects one duplicate for each segment after a loss (RFC 5681, 3.2). If it receives
+    // more, it assumes that the network reorders segments, and waits for a timeout at the next
+    // loss.
+    if (is_duplicate && c->is_unsolicited)
+        return;
     uint8_t *copy = user_stream_reserve(stream, length);
     if (copy)
         memcpy(copy, frame, length);
-    if (!copy || !c->capacity || f->resets)
+    if (!copy || f->resets)
         return;
-    // Offering more than the buffer holds would lose segments whenever the peer falls behind.
-    const uint32_t end = f->acknowledged + (c->is_drained ? c->capacity : f->window);
-    if ((int32_t)(end - c->window_end) > 0) // a window must not shrink
+    c->window_start = f->acknowledged;
+    if (extends) // a window must not shrink
         c->window_end = end;
-    user_frame_set_window(f, copy, (c->window_end - f->acknowledged) >> SHIFT);
+    if (c->capacity)
+        user_frame_set_window(f, copy, (c->window_end - f->acknowledged) >> SHIFT);
 }

@@ -24,9 +24,11 @@ struct user_connection {
     bool owes_ack;           // see user_engine_acknowledge()
     bool is_silent;          // no frame has come from the guest since the last round of probes
     bool is_drained;         // libslirp's receive buffer is known to be empty
+    bool is_unsolicited;     // libslirp is acknowledging at our request, not the guest's
     uint8_t guest_shift;     // the scale of the guest's windows
     uint16_t library_window; // what libslirp last offered, from `guest_acknowledged`
     uint32_t capacity;       // the largest window that we offer; 0 if the guest can't scale
+    uint32_t window_start;   // the last acknowledgment that was passed on to the guest
     uint32_t window_end;     // the sequence number up to which the guest may send
     // For each direction: the sequence number after all that was sent, and the last one that was
     // acknowledged. `guest_end` counts only with `has_guest_fin`.
@@ -43,5 +45,6 @@ void user_connection_from_guest(struct user_connection *c, const struct user_fra
 // Records libslirp's segment. Returns false if the guest must not receive it.
 bool user_connection_note_segment(struct user_connection *c, const struct user_frame *f);
 // Queues libslirp's segment, with the scaling option if it's a SYN, or else with a scaled window.
+// Drops an unsolicited acknowledgment that doesn't move the window.
 void user_connection_to_guest(struct user_connection *c, const struct user_frame *f,
                               const uint8_t *frame, size_t length, struct user_stream *stream);

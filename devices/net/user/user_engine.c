@@ -516,6 +516,14 @@ static void user_engine_force_ack(struct user_engine *e, const struct user_conne
     library.slirp_input(e->slirp, probe, (int)length);
 }
 
+// The same, but the guest only receives the acknowledgment if it moves the window.
+static void user_engine_update_window(struct user_engine *e, struct user_connection *c)
+{
+    c->is_unsolicited = true;
+    user_engine_force_ack(e, c);
+    c->is_unsolicited = false;
+}
+
 // Runs at the start of a turn, when the events that libslirp wants reveal which buffers are empty.
 static void user_engine_acknowledge(struct user_engine *e)
 {
@@ -524,7 +532,7 @@ static void user_engine_acknowledge(struct user_engine *e)
             continue;
         c->owes_ack = false;
         c->is_drained = c->turn != e->turn || !(c->wanted & EPOLLOUT);
-        user_engine_force_ack(e, c);
+        user_engine_update_window(e, c);
         c->is_drained = false;
     }
     e->owes_acks = false;
@@ -580,15 +588,18 @@ static bool user_engine_admit(struct user_engine *e, const uint8_t *frame, size_
 
 // Data beyond libslirp's own window would make it miscalculate all later windows, so ask it to
 // extend the window first. That only fails after a loss, or if the guest exceeds our window too.
-static bool user_engine_fit_segment(struct user_engine *e, const struct user_connection *c)
+static bool user_engine_fit_segment(struct user_engine *e, struct user_connection *c)
 {
     const struct user_frame *f = &e->input_frame;
     const uint32_t end = f->sequence + f->data_length;
     if (!f->data_length || f->synchronizes ||
         (int32_t)(end - c->guest_acknowledged) <= c->library_window)
         return true;
-    user_engine_force_ack(e, c);
-    return (int32_t)(end - c->guest_acknowledged) <= c->library_window;
+    user_engine_update_window(e, c);
+    const bool fits = (int32_t)(end - c->guest_acknowledged) <= c->library_window;
+    if (!fits) // TCP acknowledges every segment that it discards, including window probes
+        user_engine_force_ack(e, c);
+    return fits;
 }
 
 static void user_engine_take_frame(struct user_engine *e, uint8_t *frame, size_t length)

@@ -470,10 +470,12 @@ def window_updates():
             expect("a stalled upload resumes as soon as the peer reads", failure_of(read_to_end, served), None)
 
 
-def window_scaling():
-    def send_window(connection):
-        return struct.unpack_from("I", connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 232), 228)[0]
+def tcp_info(connection, field):
+    offset = {"total_retrans": 100, "data_segs_out": 156, "delivered": 192, "snd_wnd": 228}[field]
+    return struct.unpack_from("I", connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, offset + 4), offset)[0]
 
+
+def window_scaling():
     data = os.urandom(2 << 20)
     for mtu, scales in (65520, True), (1500, True), (65520, False):
         with Guest(host, WIRE, "tcp=8080:80", mtu=mtu) as guest, guest.listen("0.0.0.0", 80) as inner, lan.listen("::", 101) as outer:
@@ -485,7 +487,7 @@ def window_scaling():
                 with own, peer:
                     transfer(own, peer, data[:1200])
                     expect(f"the window to {name} is {'scaled' if scales else 'unscaled'} with the MTU {mtu}",
-                           eventually(lambda: send_window(own) > 65535 if scales else send_window(own) == 65535))
+                           eventually(lambda: tcp_info(own, "snd_wnd") > 65535 if scales else tcp_info(own, "snd_wnd") == 65535))
                     expect("data arrives intact in both directions", transfer(own, peer, data) and transfer(peer, own, data))
                     if name != PUBLIC:
                         continue
@@ -494,6 +496,19 @@ def window_scaling():
                     fill(own)
                     expect("the engine accepts everything within its window, even if the peer doesn't read",
                            eventually(lambda: fcntl.ioctl(own, SIOCOUTQNSD, bytes(4)) == struct.pack("i", count_unacknowledged(own))))
+
+
+def lossy_uploads():
+    with Guest(host, WIRE, mtu=1500) as guest, lan.listen(PUBLIC, 102) as server:
+        # Misaddress some segments. If the rule dropped them, TCP would know that they were never sent.
+        guest.shell("""ip link set eth0 gso_max_segs 1; ip route change default via 10.0.2.2 congctl reno
+            nft 'table ip loss { chain out { type filter hook postrouting priority 0;
+                tcp dport 102 numgen inc mod 200 == 20 tcp sport set 1; }; }'""")
+        with guest.connect(PUBLIC, 102) as client, server.accept()[0] as served:
+            expect("an upload survives lost segments", transfer(client, served, os.urandom(1 << 20)))
+            expect("the guest had to retransmit", tcp_info(client, "total_retrans") > 0)
+            # Linux counts the SYN and every duplicate acknowledgment as a delivery, and mistakes a surplus for reordering.
+            expect("no segment is acknowledged twice", tcp_info(client, "delivered") <= 1 + tcp_info(client, "data_segs_out"))
 
 
 def chatty_connections():
@@ -768,7 +783,7 @@ def long_pause():
 
 USUAL = (udp_isolation, pings_and_missing_routes, published_udp, published_tcp, ends_of_connections, slow_peers, broken_connections,
          odd_addresses, transfers, limit_of_connections, limit_in_every_state, limit_of_machine, socket_buffers, window_updates,
-         window_scaling, limit_of_ports, limit_of_conntrack, names, confinement)
+         window_scaling, lossy_uploads, limit_of_ports, limit_of_conntrack, names, confinement)
 for case in [globals()[name] for name in sys.argv[2:]] or USUAL:
     try:
         case()
