@@ -5,6 +5,7 @@
 // vCPU sleeps for N us on average after every work_us=M (500) of execution. Otherwise, it also
 // reports what it loses in a typical millisecond on the CPU, which is the cost of the host's ticks.
 #include "guest/lib/console.h"
+#include "guest/lib/cpu.h"
 #include "guest/lib/histogram.h"
 #include "guest/lib/kvm.h"
 #include "guest/lib/options.h"
@@ -90,6 +91,7 @@ bool test_duty(void)
         console_line("duty needs kvmclock, and supports up to %u periods", PERIODS_MAX);
         return false;
     }
+    cpu_start_all(); // enables the local APIC, whose timer ends each sleep
     // Being preempted between the two clocks would shift this guest's periods.
     uint64_t epoch = kvm_clock_epoch_ns(), tolerance = time_ns_to_tsc(100000), start, now;
     do {

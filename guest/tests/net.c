@@ -112,8 +112,9 @@ static void bulk_datagram(struct inet *from, const struct inet_datagram *datagra
 static void bulk_report(const struct bulk *bulk)
 {
     uint64_t us = time_tsc_to_ns(bulk->last - bulk->first) / 1000;
-    console_line("net receive frames=%lu bytes=%lu mb_per_s=%lu lost=%lu reordered=%lu",
-                 bulk->frames, bulk->bytes, us ? bulk->bytes / us : 0, bulk->lost, bulk->reordered);
+    console_line("net receive frames=%lu bytes=%lu mb_per_s=%lu lost=%lu reordered=%lu us=%lu",
+                 bulk->frames, bulk->bytes, us ? bulk->bytes / us : 0, bulk->lost, bulk->reordered,
+                 us);
 }
 
 // Ends seconds= after the first frame.

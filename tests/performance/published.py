@@ -41,7 +41,8 @@ TABLES = [
           "two machines on a bridge.", [
               *rows("IOPS at queue depth 32", "blk-direct-read-32", "iops", "higher", QEMU, Baseline("bare disk", "bare disk")),
               *rows("Datagram throughput", "net-bulk", "mb_per_s", "higher",
-                    Baseline("QEMU with vhost", "qemu vhost"), Baseline("QEMU without vhost", "qemu"))]),
+                    Baseline("QEMU with vhost", "qemu vhost"), Baseline("QEMU without vhost", "qemu")),
+              *rows("Datagrams delivered", "net-bulk", "arrived_percent", "higher", Baseline("QEMU without vhost", "qemu"))]),
     Table("The default network", "A network namespace takes the guest's place, and transfers data over one TCP connection.", [
         *rows("Upload rate", "user-net", "upload", "higher", PASST, TCP),
         *rows("Download rate", "user-net", "download", "higher", PASST),

@@ -61,6 +61,8 @@ check("a clear gain is reported, with its interval",
       re.fullmatch(r"0\.500 \(0\.4\d+ to 0\.[56]\d+\) ahead", " ".join(comparison(fast).cells()[-2:])))
 slow = measure(ferry=subject(10, 11, 12), qemu=subject(20, 22, 24), qemu_tuned=subject(5, 6))
 check("the baseline counts with its best settings", comparison(slow).verdict() == "behind")
+erratic = measure(ferry=subject(10, 11, 12), qemu=subject(20, 22, 24), qemu_tuned=subject(5, 30, 31))
+check("ferry is only ahead if it beats every setting", comparison(erratic).verdict() == "no measurable difference")
 noisy = measure(ferry=subject(10, 20, 30), qemu=subject(12, 24, 36))
 check("noise isn't reported as a gain", comparison(noisy).verdict() == "no measurable difference")
 biased = fast | {"values": fast["values"] | {harness.CONTROL: fast["values"]["qemu"]}}

@@ -106,18 +106,22 @@ def begin_debian():
 def wait_for_ssh(port):
     """Until the server's greeting, as `ferry run` does: both networks accept connections before the guest does
     (programs/ferry/text/start_phases.c)."""
-    begin = time.monotonic()
+    begin, was_listening = time.monotonic(), False
     while time.monotonic() < begin + LIMIT:
         try:
             with socket.create_connection(("127.0.0.1", port), 0.2 + (time.monotonic() - begin) / 8) as connection:
+                was_listening = True
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 connection.sendall(b"SSH-2.0-bench\r\n")
                 if connection.recv(4) == b"SSH-":
                     return time.monotonic_ns()
+        except ConnectionRefusedError as error:
+            if was_listening:
+                raise RuntimeError("the machine stopped before its SSH server responded") from error
         except OSError:
             pass
         time.sleep(0.02)
-    raise RuntimeError("no answer of the SSH server")
+    raise RuntimeError(f"the SSH server didn't respond within {LIMIT} s")
 
 
 def debian_on_ferry(*options):
@@ -128,9 +132,10 @@ def debian_on_ferry(*options):
         port = next(int(line.split()[1]) for line in config if line.split()[0] == "Port")
         seconds = (wait_for_ssh(port) - start) / 1e9
         return {"ssh_s": seconds, **memory_and_disk_of_ferry("machine", DEBIAN_RAM)}
+    except RuntimeError as error:
+        raise RuntimeError(f"{error}. Its console ends with: {ferry('logs', 'machine')[-2000:]}") from error
     finally:
-        ferry("kill", "machine")
-        ferry("rm", "machine")
+        ferry("rm", "--force", "machine")
 
 
 def debian_on_q35():
@@ -160,7 +165,7 @@ def make_small_disk():
 
 def small_lab(_):
     make_small_disk()
-    return ["--memory", "4G"]
+    return ["--memory", "4G", "--file", SMALL_DISK, "--file", f"{SMALL_DISK}.boot-files"]
 
 
 def begin_small():

@@ -173,7 +173,7 @@ CASES = [
          NEAR_FIXED, {**fixed_streams(1, 2, 4), **multifd(2), "bare TCP": bare_tcp}, rounds=5),
     case("migrate-1gbit-compressible", "Migrating 400 MiB of compressible data over 1 Gbit/s, with TLS",
          Scenario(400, COMPRESSIBLE, rate=GIGABIT, tls=True), NEAR_FIXED,
-         {**fixed_streams(1, 2, 4), **multifd(2, multifd_compression="zstd")}, rounds=5),
+         {**fixed_streams(1, 2, 4), **multifd(2), **multifd(2, 4, multifd_compression="zstd")}, rounds=5),
     downtime(),
     *map(busy_guest, (25, 50, 100, 200)),
 ]

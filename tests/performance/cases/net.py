@@ -6,6 +6,7 @@ QEMU is measured with and without vhost-net, which moves its data path into the 
 import functools
 import os
 import re
+import select
 import subprocess
 
 import peers
@@ -76,18 +77,16 @@ def bulk(command_of, load):
         sender.finish()
         sent = numbers(sender, rb"result=pass")
         receiver.wait_for(rb"net receive frames=\d+.*\n")
-        while receiver.read(1.5) and b"\n" not in receiver.output[-1:]:
+        # The receiver reports once a second for as long as frames arrive, so only silence shows that a report is final.
+        while select.select([receiver.out], [], [], 1.5)[0] and receiver.read():
             pass
-    except RuntimeError:
-        if b"net receive frames" not in receiver.output:
-            raise
     finally:
         receiver.kill()
     got = numbers(receiver, rb"net receive frames=")
     cpu = sum(g.usage.ru_utime + g.usage.ru_stime for g in (sender, receiver))
     # The receiver counts whole frames, and the sender only their payload.
     payload = got["bytes"] - got["frames"] * (TCP_HEADERS if sent["gso"] else UDP_HEADERS)
-    return {"mb_per_s": got["mb_per_s"], "arrived_percent": 100 * payload / max(1, sent["frames"] * sent["size"]),
+    return {"mb_per_s": got["bytes"] / got["us"], "arrived_percent": 100 * payload / max(1, sent["frames"] * sent["size"]),
             "cpu_us_per_mb": cpu * 1e12 / max(1, got["bytes"])}
 
 
