@@ -122,8 +122,10 @@ quiet on 1 vm start --no-wait apart/large
 check "another machine fits nowhere" await eval 'machine_field apart/large reason | grep -q "too little memory"'
 on 1 cluster token create --role admin --tenant apart --name curious >"$work/apart"
 check "no method or event reveals a host's paths or capacity" hub tests/cluster/lying_tenant.py canaries "$work"
-says "the tenant learns that its disk is too small" 1 "*smaller than the image*" \
-    tess vm create small --image own --disk-size 4K --memory 128M --restart never --wait
+# This machine boots a kernel, because a partial KVM would reject firmware before it gets to the disk.
+FERRY_IMAGE_DIR="$work/images1" quiet on 1 vm create small --tenant apart --image own --kernel "$guest" --disk-size 4K \
+    --memory 128M --restart never --stopped
+says "the tenant learns that its disk is too small" 1 "*smaller than the image*" tess vm start small --wait
 quiet tess vm delete small
 check "ferryd logs the full error" grep -q "failed for tenant 'apart'.*canary" "$work/log1"
 quiet on 1 cluster token revoke curious
