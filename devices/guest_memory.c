@@ -197,8 +197,11 @@ void guest_memory_forget_holes(struct guest_memory *mem)
 int guest_memory_read(const struct guest_memory *mem, uint64_t gpa, void *out, size_t length)
 {
     const void *p = guest_memory_slice(mem, gpa, length);
-    if (!p)
+    if (!p) {
+        // Even a validated address can be unplugged later, which must not expose host memory.
+        memset(out, 0, length);
         return -EFAULT;
+    }
     memcpy(out, p, length);
     return 0;
 }

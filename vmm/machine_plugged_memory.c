@@ -88,7 +88,8 @@ static bool plugged_memory_is_busy(const struct machine *m)
     return m->holds || ram_loader_is_loading(m->ram_loader);
 }
 
-// Once the machine is frozen, no I/O is in flight, so only rings can still refer to the blocks.
+// Once the machine is frozen, no I/O is in flight, so rings are the only host pointers that
+// devices still hold. Guest addresses may outlive a block, because every access looks them up.
 static int plugged_memory_unplug(struct machine *m, unsigned first, unsigned count,
                                  struct error *err)
 {

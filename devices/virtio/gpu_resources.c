@@ -60,14 +60,13 @@ void gpu_resources_clear(struct gpu_resources *all)
         gpu_resources_remove(all, &all->list[0]);
 }
 
-// Checks the pieces, and notes where each one ends.
-static bool gpu_place_pieces(const struct guest_memory *memory, struct gpu_piece *pieces,
-                             uint32_t count)
+// Notes where each piece ends. A saved piece may no longer be RAM, in which case it reads as zeros.
+static bool gpu_place_pieces(struct gpu_piece *pieces, uint32_t count)
 {
     uint64_t end = 0;
     for (uint32_t i = 0; i < count; i++) {
         end += pieces[i].length;
-        if (end > UINT32_MAX || !guest_memory_slice(memory, pieces[i].gpa, pieces[i].length))
+        if (end > UINT32_MAX)
             return false;
         pieces[i].end = (uint32_t)end;
     }
@@ -84,7 +83,7 @@ int gpu_resources_attach(struct gpu_resources *all, struct gpu_resource *resourc
         count <= GPU_PIECES_LIMIT - all->pieces ? malloc(count * sizeof(*pieces)) : NULL;
     if (!pieces)
         return -ENOMEM;
-    if (!read(source, pieces, count) || !gpu_place_pieces(all->memory, pieces, count)) {
+    if (!read(source, pieces, count) || !gpu_place_pieces(pieces, count)) {
         free(pieces);
         return -EINVAL;
     }

@@ -136,8 +136,13 @@ static bool gpu_read_pieces(void *source, struct gpu_piece *pieces, uint32_t cou
     struct virtio_gpu *gpu = source;
     size_t size = count * sizeof(*pieces);
     rate_limiter_charge(&gpu->limiter, 0, size);
-    return virtqueue_chain_read(&gpu->chain, sizeof(struct virtio_gpu_resource_attach_backing),
-                                pieces, size) == size;
+    if (virtqueue_chain_read(&gpu->chain, sizeof(struct virtio_gpu_resource_attach_backing), pieces,
+                             size) != size)
+        return false;
+    for (uint32_t i = 0; i < count; i++)
+        if (!guest_memory_slice(gpu->resources.memory, pieces[i].gpa, pieces[i].length))
+            return false;
+    return true;
 }
 
 static int gpu_attach(struct virtio_gpu *gpu, const union gpu_command *c)

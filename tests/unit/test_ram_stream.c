@@ -109,11 +109,55 @@ START_TEST(test_all_arrives)
 }
 END_TEST
 
+static void on_rejected(void *opaque, const struct error *err)
+{
+    ck_assert_ptr_nonnull(strstr(err->message, "out of bounds"));
+    atomic_store((_Atomic uint32_t *)opaque, UINT32_MAX);
+}
+
+// The source sends pages for a hole below the destination's only plugged block.
+START_TEST(test_unplugged_blocks_are_rejected)
+{
+    struct side from = {0}, to = {0};
+    struct ram_receiver *receiver;
+    struct ram_sender *sender;
+    struct page_bitmap pages;
+    struct error err = {0};
+    _Atomic uint32_t done = 0;
+    const struct ram_receiver_events events = {on_round, on_rejected, &done};
+    make_side(&from);
+    make_side(&to);
+    guest_memory_destroy(&to.memory);
+    ck_assert_int_eq(guest_memory_add_pluggable(&to.memory, 0, 2), 0);
+    to.memory.pluggable->hva = to.hva;
+    guest_memory_set_plugged(&to.memory, 1, true);
+    connect_sides(&from, &to, 1);
+    from.hva[0] = 1;
+    ck_assert_int_eq(page_bitmap_init(&pages, &from.memory), 0);
+    pages.words[0][0] = 1;
+    ck_assert_int_eq(
+        ram_receiver_start(&receiver, &to.memory, NULL, NULL, to.channels, 1, &events, &err), 0);
+    ck_assert_int_eq(ram_sender_start(&sender, &from.memory, NULL, from.channels, 1,
+                                      &(struct ram_sender_options){0}, &err),
+                     0);
+    ram_sender_round(sender, &pages, 1, true, &err); // may finish before the rejection
+    AWAIT(atomic_load(&done) != 0);
+    ck_assert_uint_eq(done, UINT32_MAX);
+    ck_assert_uint_eq(to.hva[0], 0);
+    ram_sender_stop(sender);
+    ram_receiver_stop(receiver);
+    page_bitmap_free(&pages);
+    free_side(&from, 1);
+    free_side(&to, 1);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("ram stream");
     TCase *tc = tcase_create("ram stream");
     tcase_add_loop_test(tc, test_all_arrives, 0, 2);
+    tcase_add_test(tc, test_unplugged_blocks_are_rejected);
     suite_add_tcase(suite, tc);
     return run_suite(suite);
 }

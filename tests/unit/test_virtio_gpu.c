@@ -248,6 +248,30 @@ START_TEST(the_state_has_the_picture)
 }
 END_TEST
 
+START_TEST(unplugged_memory_is_black_and_can_be_saved)
+{
+    struct byte_writer w = {0};
+    struct byte_reader r;
+    uint32_t pixel = 0x123456;
+    fake_machine_add_blocks(&machine, 1);
+    guest_memory_set_plugged(&machine.memory, 0, true);
+    ck_assert_uint_eq(SEND(RESOURCE_CREATE_2D, 1, BGRX, 1, 1), OK);
+    ck_assert_uint_eq(SEND(RESOURCE_ATTACH_BACKING, 1, 1, 0, FAKE_BLOCKS_GPA >> 32, 4, 0), OK);
+    ck_assert_uint_eq(SEND(SET_SCANOUT, 0, 0, 1, 1, 0, 1), OK);
+    gpu->ops->quiesce(gpu);
+    guest_memory_set_plugged(&machine.memory, 0, false);
+    if (_i) {
+        gpu->ops->save(gpu, &w);
+        byte_reader_init(&r, w.data, w.length);
+        ck_assert_int_eq(gpu->ops->load(gpu, &r, &(struct error){0}), 0);
+        byte_writer_free(&w);
+    }
+    gpu->ops->resume(gpu);
+    virtio_gpu_read_row(gpu, 0, 1, &pixel);
+    ck_assert_uint_eq(pixel, 0);
+}
+END_TEST
+
 int main(void)
 {
     Suite *s = suite_create("virtio-gpu");
@@ -261,6 +285,7 @@ int main(void)
     tcase_add_test(t, commands_have_a_rate);
     tcase_add_test(t, the_driver_learns_another_size);
     tcase_add_test(t, the_state_has_the_picture);
+    tcase_add_loop_test(t, unplugged_memory_is_black_and_can_be_saved, 0, 2);
     suite_add_tcase(s, t);
     return run_suite(s);
 }

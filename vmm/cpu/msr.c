@@ -52,7 +52,6 @@ static const struct msr_range {
     {0xda0, 0xda0, "XSS", MSR_NEEDED},
     {0x4b564d00, 0x4b564d01, "kvmclock", MSR_NEEDED},
     {0x4b564d03, 0x4b564d03, "KVM_STEAL_TIME", MSR_NEEDED},
-    {0x4b564d04, 0x4b564d04, "KVM_PV_EOI_EN", MSR_NEEDED},
     {0xc0000081, 0xc0000084, "SYSCALL", MSR_NEEDED},
     {0xc0000102, 0xc0000102, "KERNEL_GS_BASE", MSR_NEEDED},
     {0xc0000103, 0xc0000103, "TSC_AUX", MSR_NEEDED},
@@ -63,6 +62,8 @@ static const struct msr_range {
     {0x480, 0x493, "VMX", MSR_FOR_NESTING},
     {0xc0000104, 0xc0000104, "SVM", MSR_FOR_NESTING},
     {0xc0010114, 0xc0010117, "SVM", MSR_FOR_NESTING},
+    // KVM rejects an address that has been unplugged. Without this MSR, a guest uses ordinary EOIs.
+    {0x4b564d04, 0x4b564d04, "KVM_PV_EOI_EN", MSR_DISPENSABLE},
     // These describe the host, so this host's own values are right.
     {0x8b, 0x8b, "UCODE_REV", MSR_DISPENSABLE},
     {0xce, 0xce, "PLATFORM_INFO", MSR_DISPENSABLE},
