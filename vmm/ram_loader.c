@@ -34,7 +34,7 @@ struct ram_loader {
 
     // The step. It belongs to the main thread while `is_ready` is set, and else to the loader's.
     unsigned region;
-    uint8_t *fresh; // the new memory of the whole region, so that its parts merge into one mapping
+    uint8_t *fresh;        // the step's new memory
     uint64_t first, count; // pages of the region
     uint64_t words[STEP_PAGES / 64];
     uint64_t next_step_ns;
@@ -78,7 +78,7 @@ static int ram_loader_read_step(struct ram_loader *l, struct error *err)
     const struct guest_memory_region *region = &l->memory->regions[l->region];
     const uint64_t *in_file = &l->used.in_file.words[l->region][l->first / 64];
     const uint64_t offset = region->file_offset + l->first * GUEST_PAGE_SIZE;
-    uint8_t *fresh = l->fresh + l->first * GUEST_PAGE_SIZE;
+    uint8_t *fresh = l->fresh;
     if (atomic_load(&l->memory->has_holes)) // huge pages would fill the holes of the balloon
         madvise(fresh, l->count * GUEST_PAGE_SIZE, MADV_NOHUGEPAGE);
     for (uint64_t page = 0, run; (run = ram_loader_find_run(l->words, &page, l->count));
@@ -115,21 +115,24 @@ static int ram_loader_submit_step(struct ram_loader *l, struct error *err)
     return r ? error_set_errno(err, -r, "cannot replace the snapshot mapping") : 0;
 }
 
-static int ram_loader_load_region(struct ram_loader *l, struct error *err)
+// Maps new memory for the whole extent, so that its steps merge into one mapping.
+static int ram_loader_load_extent(struct ram_loader *l, uint64_t offset, uint64_t size,
+                                  struct error *err)
 {
-    const uint64_t size = l->memory->regions[l->region].size, pages = size / GUEST_PAGE_SIZE;
+    const uint64_t end = (offset + size) / GUEST_PAGE_SIZE;
     l->fresh = ram_map_region(size, err);
     if (!l->fresh)
         return -err->code;
-    for (l->first = 0; l->first < pages; l->first += l->count) {
-        ram_loader_choose_step(l, pages - l->first);
+    for (l->first = offset / GUEST_PAGE_SIZE; l->first < end; l->first += l->count) {
+        ram_loader_choose_step(l, end - l->first);
         int r = ram_loader_read_step(l, err);
         if (!r)
             r = ram_loader_submit_step(l, err);
         if (r) {
-            munmap(l->fresh + l->first * GUEST_PAGE_SIZE, size - l->first * GUEST_PAGE_SIZE);
+            munmap(l->fresh, (end - l->first) * GUEST_PAGE_SIZE);
             return r;
         }
+        l->fresh += l->count * GUEST_PAGE_SIZE;
     }
     return 0;
 }
@@ -139,9 +142,12 @@ static int ram_loader_load(struct ram_loader *l, struct error *err)
     int r = used_pages_open(&l->used, l->memory);
     if (r)
         return error_set(err, -r, "out of memory");
-    for (l->region = 0; l->region < l->memory->count && !r; l->region++)
-        if (l->memory->regions[l->region].size)
-            r = ram_loader_load_region(l, err);
+    for (l->region = 0; l->region < l->memory->count && !r; l->region++) {
+        const struct guest_memory_region *region = &l->memory->regions[l->region];
+        for (uint64_t at = 0, size; !r && (size = guest_memory_next_extent(region, &at));
+             at += size)
+            r = ram_loader_load_extent(l, at, size, err);
+    }
     used_pages_close(&l->used);
     return r;
 }
@@ -197,7 +203,7 @@ int ram_loader_apply(struct ram_loader *l, uint64_t halted_ns)
 {
     struct guest_memory_region *region = &l->memory->regions[l->region];
     const uint64_t start = l->first * GUEST_PAGE_SIZE, length = l->count * GUEST_PAGE_SIZE;
-    uint8_t *mapped = region->hva + start, *fresh = l->fresh + start;
+    uint8_t *mapped = region->hva + start, *fresh = l->fresh;
     used_pages_find_private(&l->used, l->region, l->first, l->count, l->words);
     for (uint64_t page = 0, run; (run = ram_loader_find_run(l->words, &page, l->count));
          page += run)

@@ -481,7 +481,11 @@ static int create_restored(struct process *p, struct error *err)
     const enum machine_gap_kind clock = p->request->is_clone     ? MACHINE_GAP_OF_CLONE
                                         : p->request->keep_clock ? MACHINE_GAP_NONE
                                                                  : MACHINE_GAP_BY_DATE;
-    return snapshot_load(snapshot, p->machine, p->request->load_whole, clock, err);
+    // KVM pins some pages for inner guests, and would keep using them after the background loader
+    // had replaced them. Clones don't use that loader.
+    const bool pins_pages = machine_kvm(p->machine)->nested_size > 0;
+    const bool whole = p->request->load_whole || (pins_pages && !p->request->is_clone);
+    return snapshot_load(snapshot, p->machine, whole, clock, err);
 }
 
 // Makes volumes of storage pools usable on this host. Another host may have created or grown
