@@ -79,8 +79,10 @@ static void source_freeze_on_main(void *opaque)
     call->result = machine_freeze(s->machine, &s->was_running, call->err);
     s->frozen = call->result == 0;
     s->clock_read_ns = clock_boottime_ns(); // first, because it is read before the state is saved
-    if (s->frozen)
-        call->result = machine_state_save(s->machine, &s->state, call->err);
+    if (!s->frozen)
+        return;
+    machine_announce_stop(s->machine);
+    call->result = machine_state_save(s->machine, &s->state, call->err);
 }
 
 static void release_on_main(void *opaque)

@@ -565,11 +565,22 @@ bool machine_is_held(const struct machine *m)
     return m->holds > 0;
 }
 
+// Parks the vCPUs and serves their last requests, none of which can unpark them again.
+static void machine_park_and_serve(struct machine *m)
+{
+    const bool were_frozen = m->vcpus_frozen;
+    m->vcpus_frozen = true;
+    vcpus_park(&m->vcpus);
+    serve_requests(m); // a reset that was served later would clear the memory
+    m->vcpus_frozen = were_frozen;
+}
+
 int machine_freeze(struct machine *m, bool *was_running, struct error *err)
 {
     serve_requests(m);
     if (m->space && machine_resume(m, false, err) < 0)
         return -err->code;
+    machine_park_and_serve(m);
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
         return machine_refuse(m, "freeze", err);
     *was_running = m->state == MACHINE_RUNNING;
@@ -578,12 +589,6 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
         machine_lease_check(m); // the lease may have been lost during the halt
         if (m->state == MACHINE_LEASE_LOST)
             return machine_refuse(m, "freeze", err);
-        if (atomic_load(&m->request) || atomic_load(&m->failed_vcpu)) {
-            // A vCPU may have requested a machine stop just before it parked. Handle that
-            // request first.
-            serve_requests(m);
-            return error_set(err, ECANCELED, "the guest shut down or rebooted");
-        }
     }
     int rc = machine_disks_settle(m, err);
     if (rc < 0) {
@@ -592,7 +597,6 @@ int machine_freeze(struct machine *m, bool *was_running, struct error *err)
         return rc;
     }
     m->state = MACHINE_PAUSED;
-    machine_announce_stop(m); // the machine may migrate again soon
     m->frozen = true;
     m->frozen_running = *was_running;
     return 0;
@@ -609,13 +613,11 @@ void machine_unfreeze(struct machine *m, bool resume)
 
 int machine_freeze_vcpus(struct machine *m, struct error *err)
 {
+    machine_park_and_serve(m);
+    if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
+        return error_set(err, EBUSY, "the machine is %s", machine_state_name(m->state));
     m->vcpus_frozen = true;
-    vcpus_park(&m->vcpus);
-    serve_requests(m); // a reset that was served later would clear the memory
-    if (m->state == MACHINE_RUNNING || m->state == MACHINE_PAUSED)
-        return 0;
-    m->vcpus_frozen = false;
-    return machine_refuse(m, "freeze", err);
+    return 0;
 }
 
 void machine_unfreeze_vcpus(struct machine *m)

@@ -174,8 +174,6 @@ void machine_resume_paused(struct machine *machine);
 void machine_end(struct machine *machine, enum machine_stop_reason reason);
 // Unlocks and closes `lock_fds` and `map_fds` of one disk, and closes its base.
 void machine_disk_close(struct machine *machine, unsigned index);
-// machine_announce.c: ends the announcements of machine_announce() early.
-void machine_announce_stop(struct machine *machine);
 // machine_renewal.c: frees the timer of machine_renew_addresses().
 void machine_renewal_stop(struct machine *machine);
 

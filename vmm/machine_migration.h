@@ -22,8 +22,8 @@ void machine_hold(struct machine *machine, bool on);
 bool machine_is_held(const struct machine *machine);
 
 // Halts the machine without an event: vCPUs parked, I/O drained. Until machine_unfreeze(), no other
-// caller can resume it. *was_running returns whether it was running. Returns -ECANCELED if the
-// guest has requested a stop or a reset, which is handled first.
+// caller can resume it. *was_running returns whether it was running. The guest's pending requests
+// are served first, so this may reset the machine, or stop it and return -EBUSY.
 int machine_freeze(struct machine *machine, bool *was_running, struct error *err);
 void machine_unfreeze(struct machine *machine, bool resume);
 // Keeps the vCPUs parked until machine_unfreeze_vcpus(), without changing the machine's state or
@@ -156,6 +156,8 @@ void machine_memory_end_filling(struct machine *machine, bool loads_file);
 // After a migration: asks the guest to announce its addresses to the network, and announces them
 // for the guest several times within a second.
 void machine_announce(struct machine *machine);
+// Cancels the remaining announcements, which would misdirect traffic once the machine has left.
+void machine_announce_stop(struct machine *machine);
 // Call it once, after machine_start_loaded(). Takes the link of each NIC down for a few seconds if
 // the NIC's network has other addresses than the guest knows. machine_announce() includes this.
 void machine_renew_addresses(struct machine *machine);

@@ -36,4 +36,9 @@ heard() { grep -q 'guest-crashed' "$work/events" || { ferry resume repeated; fal
 check "the event tells" await heard
 ferry kill repeated >/dev/null
 wait $listener
+
+panic endless "panic count=1000000000" --on-panic ignore --detach >/dev/null
+await console_has endless "mode=panic now"
+snapshots() { for i in 1 2 3 4 5 6 7 8; do ferry snapshot endless "$work/snapshot$i" || return; done; }
+check "ignored panics don't disrupt a freeze" snapshots
 finish

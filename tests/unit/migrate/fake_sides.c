@@ -165,6 +165,9 @@ void machine_forwarding_inject_frames(struct machine *machine, unsigned nic,
 {
 }
 
+void machine_announce_stop(struct machine *machine)
+{
+}
 void machine_announce(struct machine *machine)
 {
 }
