@@ -87,7 +87,7 @@ json_t *machine_balloon_status(struct machine *m)
     virtio_balloon_status(m->balloon, &status);
     // The value comes from the guest and can be anything.
     uint64_t actual = status.actual < size ? status.actual : size;
-    // Memory may have been unplugged since the target was set.
+    // The target may have been set while memory was being unplugged, or come from a saved state.
     uint64_t target = status.target < size ? status.target : size;
     return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o}", "size_bytes", (json_int_t)size,
                      "target_bytes", (json_int_t)(size - target), "current_bytes",

@@ -98,6 +98,8 @@ struct machine {
     struct device *balloon;        // NULL if there is none
     struct device *memory_device;  // virtio-mem; NULL if the memory can't grow
     bool memory_needs_retry;       // its driver was told that the machine is busy
+    bool unplug_failed;            // the last attempt halted the machine in vain
+    struct log_limit unplug_limit; // of attempts that follow a failure or weren't requested
     struct device *guest_port;     // the port of ferry-guest; NULL if there is none
     struct machine_guest *guest;   // its hub
     struct device *agent;          // the port of the guest agent; NULL if there is none
@@ -194,6 +196,9 @@ void machine_disk_retry(struct machine *machine, unsigned index);
 // While the machine is halted: 0 if no disk holds requests any longer. Otherwise the machine's
 // state can't be saved.
 int machine_disks_settle(struct machine *machine, struct error *err);
+// Whether a request has been in flight for over a second. A halt would block the main thread until
+// it completes, and with it lease renewals, so halts that can wait should check this first.
+bool machine_disks_are_slow(struct machine *machine);
 // Flushes and then unlocks the disks, even if flushing fails.
 void machine_disks_flush_and_unlock(struct machine *machine);
 

@@ -35,7 +35,8 @@ void machine_memory_serve(struct machine *m)
 {
     machine_plugged_memory_serve(m);
     // A freeze would resume a machine that waits for space.
-    if (!ram_loader_is_ready(m->ram_loader) || m->holds || m->frozen || m->space)
+    if (!ram_loader_is_ready(m->ram_loader) || m->holds || m->frozen || m->space ||
+        machine_disks_are_slow(m))
         return;
     const uint64_t halted_ns = clock_monotonic_ns();
     bool was_running;

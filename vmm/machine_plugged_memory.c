@@ -4,6 +4,7 @@
 
 #include "base/clock.h"
 #include "base/units.h"
+#include "devices/virtio/virtio_balloon.h"
 #include "devices/virtio/virtio_mem.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
@@ -88,6 +89,21 @@ static bool plugged_memory_is_busy(const struct machine *m)
     return m->holds || ram_loader_is_loading(m->ram_loader);
 }
 
+// Unplugging halts the machine, so only progress toward the requested size is unlimited. Drivers
+// also need the occasional unplug of their own, such as after kexec.
+static int plugged_memory_may_unplug(struct machine *m, struct error *err)
+{
+    const bool is_requested =
+        guest_memory_plugged_size(&m->ram.memory) > virtio_mem_requested(m->memory_device);
+    bool last;
+    if (machine_disks_are_slow(m))
+        return error_set(err, EBUSY, "a disk is slow to respond");
+    if ((!is_requested || m->unplug_failed) &&
+        !log_limit_allows(&m->unplug_limit, clock_monotonic_ns(), &last))
+        return error_set(err, EBUSY, "the guest is sending too many requests");
+    return 0;
+}
+
 // Once the machine is frozen, no I/O is in flight, so rings are the only host pointers that
 // devices still hold. Guest addresses may outlive a block, because every access looks them up.
 static int plugged_memory_unplug(struct machine *m, unsigned first, unsigned count,
@@ -95,6 +111,9 @@ static int plugged_memory_unplug(struct machine *m, unsigned first, unsigned cou
 {
     const uint64_t gpa = m->ram.memory.pluggable->gpa + first * MEMORY_BLOCK_SIZE;
     bool was_running;
+    if (plugged_memory_may_unplug(m, err))
+        return -err->code;
+    m->unplug_failed = true;
     int r = machine_freeze(m, &was_running, err);
     if (r)
         return r;
@@ -103,6 +122,7 @@ static int plugged_memory_unplug(struct machine *m, unsigned first, unsigned cou
             r = error_set(err, EBUSY, "it contains a queue of device '%s'", d->id);
     if (!r)
         r = ram_unplug(&m->ram, &m->kvm, first, count, err);
+    m->unplug_failed = r != 0;
     machine_unfreeze(m, was_running);
     return r;
 }
@@ -214,6 +234,9 @@ void machine_plugged_memory_request(struct machine *m, uint64_t bytes)
 {
     if (!m->memory_device)
         return;
+    // The balloon holds a fixed amount, which the guest would lose on top of the unplugged blocks.
+    if (m->balloon && bytes < m->config.memory)
+        virtio_balloon_set_target(m->balloon, 0);
     virtio_mem_request(m->memory_device, bytes - m->config.boot_size.memory);
     plugged_memory_update_config(m);
 }

@@ -3,6 +3,8 @@
 // - Block 1 is never plugged, so that the region has a hole.
 // - Like Linux, it repeats a request that was "busy" only after a configuration change.
 // - reboot=1 resets the machine when an unplug request is "busy".
+// - read=1 submits a disk read as soon as it has a block.
+// - eoi=1 points KVM's PV EOI MSR at its first block, and leaves it there.
 // - hostile=1 waits for one block, tries to use more memory than that, and exits.
 #include "guest/drivers/virtio.h"
 #include "guest/drivers/virtio_common.h"
@@ -10,10 +12,12 @@
 #include "guest/lib/machine_end.h"
 #include "guest/lib/options.h"
 #include "guest/lib/pages.h"
+#include "guest/lib/privileged.h"
 #include "guest/lib/time.h"
 #include "guest/tests/test.h"
 
 enum { PLUG, UNPLUG, UNPLUG_ALL };
+enum { MSR_PV_EOI = 0x4b564d04 };
 enum { ACK, NACK, BUSY };
 enum { BLOCKS_MAX = 8, SAMPLES = 16, SAMPLE_PAGES = 64, PAGE = 4096 };
 
@@ -124,6 +128,30 @@ static bool memory_attack(void)
     return memory_expect("DMA completed", virtqueue_has_used(&entropy), false);
 }
 
+// Every unplug request halts the machine, so the host must not accept them indefinitely.
+static bool memory_churn(void)
+{
+    unsigned response = ACK;
+    for (unsigned i = 0; i < 50 && (response = memory_ask(UNPLUG, 1)) == ACK; i++)
+        memory_ask(PLUG, 1);
+    return memory_expect("repeated unplug", response, BUSY);
+}
+
+static void memory_read_disk_once(void)
+{
+    static struct virtio_device disk;
+    static struct virtqueue requests;
+    static uint8_t header[16], sector[512], status;
+    const struct virtqueue_buffer buffers[] = {
+        {header, sizeof(header), false}, {sector, sizeof(sector), true}, {&status, 1, true}};
+    if (disk.common || !virtio_open(&disk, VIRTIO_BLK, 0, 0) ||
+        !virtqueue_open(&requests, &disk, 0, 0))
+        return;
+    virtio_ready(&disk);
+    virtqueue_add(&requests, buffers, 3, &disk);
+    virtqueue_kick(&requests);
+}
+
 bool test_memory(void)
 {
     cpu_start_all();
@@ -136,7 +164,11 @@ bool test_memory(void)
     for (unsigned round = 0;; round++) {
         memory_follow();
         if (blocks && option_number("hostile", 0))
-            return memory_attack();
+            return memory_attack() && memory_churn();
+        if (blocks && option_number("read", 0))
+            memory_read_disk_once();
+        if (blocks && option_number("eoi", 0))
+            wrmsr(MSR_PV_EOI, memory_address(0) | 1);
         for (unsigned i = 0; i < blocks; i++)
             if (!memory_verify(i))
                 return false;

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/clock.h"
 #include "base/files/file_stamp.h"
 #include "base/log.h"
 #include "devices/block/block_image.h"
@@ -161,6 +162,14 @@ void machine_disk_retry(struct machine *m, unsigned index)
     struct device *device = machine_devices_find_disk(m, m->config.disks[index].number);
     device->ops->resume(device);
     device->ops->quiesce(device);
+}
+
+bool machine_disks_are_slow(struct machine *m)
+{
+    for (unsigned i = 0; i < m->config.disk_count; i++)
+        if (machine_disk_oldest_request(m, i) < clock_monotonic_ns() - NSEC_PER_SEC)
+            return true;
+    return false;
 }
 
 int machine_disks_settle(struct machine *m, struct error *err)

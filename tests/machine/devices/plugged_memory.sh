@@ -1,6 +1,7 @@
 #!/bin/sh
 # test: quick kvm
 # test[rare]: check kvm -- rare
+# test[hanging]: check kvm -- hanging
 # virtio-mem: a guest gets exactly the memory that was requested, keeps its contents through migrations, snapshots and
 # restores, and returns it to the host. The guest exits as soon as it finds a wrong page.
 . tests/lib/migration.sh
@@ -30,16 +31,17 @@ verifies() { # BLOCKS
 }
 resizes() { request "$1" && verifies "$1"; }
 resident() { ferry stats m --format json | jq '.memory.process_resident_bytes / 1048576 | floor'; }
+writable() { awk '/^VmData/ { print int($2 / 1024) }' "/proc/$(ask m '{"id": 1, "method": "query"}' | jq .result.pid)/status"; }
 move() { # HOST
     receive "$1"
     ferry migrate "$name" "$place" --downtime 3s && FERRY_RUNTIME_DIR=$work/$1
 }
 restore() { ferry kill m && await is_state m ended && ferry rm m && ferry restore --detach "$@" "$work/m.snap"; }
 
-# Writes a copy of good.snap whose configuration has another nine-digit memory size.
-forge() { # BYTES
+# Writes a copy of good.snap whose configuration has a size replaced by one with as many digits.
+forge() { # OLD NEW
     cp --sparse=always "$work/good.snap" "$work/m.snap"
-    python3 - "$work/m.snap" "$1" <<'PYTHON'
+    python3 - "$work/m.snap" "$@" <<'PYTHON'
 import struct, sys
 def crc32c(data):
     crc = 0xffffffff
@@ -51,12 +53,30 @@ def crc32c(data):
 with open(sys.argv[1], "r+b") as file:
     header = file.read(4096)[:32]
     metadata = file.read(struct.unpack("<Q", header[24:])[0])
-    metadata = metadata.replace(b'"memory":335544320', b'"memory":' + sys.argv[2].encode())
+    metadata = metadata.replace(*(b'memory":' + size.encode() for size in sys.argv[2:]))
     header += crc32c(metadata)
     file.seek(0)
     file.write((header + crc32c(header)).ljust(4096, b"\0") + metadata)
 PYTHON
 }
+
+if [ "${1:-}" = hanging ]; then
+    nbdkit --foreground --unix "$work/nbd" --pidfile "$work/nbd.pid" memory 1M &
+    server=$!
+    at_exit "kill -KILL $server"
+    await test -s "$work/nbd.pid"
+    require "a machine starts" start read=1 --max-memory 1088M --disk "nbd+unix:///?socket=$work/nbd"
+    kill -STOP $server
+    require "it grows" resizes 1
+    check "its disk hangs" await eval 'ferry ps | grep -q "is hanging"'
+    check "it's asked to shrink" request 0
+    check "the guest has to wait" await printed busy
+    says "without the machine being halted" 0 "*cannot unplug memory: a disk is slow*" ferry logs --vmm m
+    kill -CONT $server
+    shrinks() { request 0 && reports actual 0; }
+    check "it shrinks once the disk responds" await shrinks
+    finish
+fi
 
 if [ "${1:-}" = rare ]; then
     require "a machine starts" start reboot=1 --max-memory 4160M --balloon
@@ -87,8 +107,20 @@ if [ "${1:-}" = rare ]; then
     cp --sparse=never "$work/good.snap" "$work/m.snap"
     require "a snapshot that has lost its holes is restored" restore --preload
     check "its memory is intact" verifies 2
-    forge "$(size_of 1)"
+    forge "$(size_of 2)" "$(size_of 1)"
     says "a snapshot can't bring more blocks than its size allows" 2 "*plugged memory exceeds*" restore
+    forge $((4160 << 20)) $((4161 << 20))
+    says "or a boot_size with a partial block" 2 "*doesn't match its boot size*" ferry restore --detach "$work/m.snap"
+
+    require "a machine with a balloon starts" start eoi=1 --max-memory 4160M --balloon
+    ferry events m >"$work/events" &
+    is_announced() { resizes 2 && resizes 1 && grep -q "resize .*\"actual\":$(size_of 1)" "$work/events"; }
+    check "an event reports each new size" await is_announced
+    balloon() { ask m "{\"id\": 1, \"method\": \"balloon\", \"params\": {${1:+\"size\": $1}}}" | jq .result.target_bytes; }
+    says "the balloon has a target" 0 $((32 << 20)) balloon $((32 << 20))
+    check "the machine shrinks" resizes 0
+    says "which resets the target" 0 "$(size_of 0)" balloon
+    check "it migrates even though an MSR points to unplugged memory" move c
 
     ulimit -v $((4 << 20))
     require "a maximum beyond RLIMIT_AS doesn't prevent a start" start "" --max-memory 64G
@@ -119,6 +151,8 @@ for how in --preload ""; do
     require "it's restored ${how:-lazily}" restore $how
     check "its memory is intact" verifies 2
     check "it shrinks" resizes 0
+    [ -z "$how" ] || preloaded=$(writable)
+    [ -n "$how" ] || check "loading didn't commit memory for the hole" [ "$(writable)" -lt $((preloaded + 96)) ]
     check "and blocks that return are empty" resizes 3
 done
 boots=$(lines "ready plugged=0")
@@ -142,7 +176,7 @@ check "and the guest is told to try again" verifies 1
 require "a hostile guest starts" start hostile=1 --max-memory 1088M
 check "it's given one block" request 1
 ferry wait m >/dev/null 2>&1
-says "it can't reach any other, with its CPU, a ring or DMA" 0 "*result=pass*" ferry logs m
+says "it can't reach any other, with its CPU, a ring or DMA, or keep unplugging" 0 "*result=pass*" ferry logs m
 
 require "a maximum beyond the address width doesn't prevent a start" start "" --max-memory 1T --cpu host,phys-bits=36
 check "but is reduced" [ "$(resize "" | jq .result.memory.max)" -le "$(size_of 480)" ]
