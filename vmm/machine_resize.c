@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "devices/cpu_hotplug.h"
+#include "devices/firmware/fw_cfg.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/layout.h"
 #include "vmm/machine_clock.h"
@@ -49,6 +50,16 @@ static bool machine_resize_park(struct machine *m)
     return were_running;
 }
 
+static void machine_resize_note_vcpus(struct machine *m, unsigned count)
+{
+    m->config.cpus = count;
+    m->size_changed = true;
+    // Firmware that has yet to start the vCPUs will wait until exactly this many have responded.
+    const uint8_t cpus[2] = {(uint8_t)count};
+    if (m->firmware.settings)
+        fw_cfg_update(m->firmware.settings, FW_CFG_CPUS, cpus, sizeof(cpus));
+}
+
 // Keeps only the first `count` vCPUs. All of them must be parked.
 static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
 {
@@ -59,8 +70,7 @@ static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
         m->config.cpu_time.vcpu[i] = (struct cpu_setting){0};
     if (cpu_control_resized(&m->cpu, &m->config.cpu_time, &why))
         log_warning("cannot update the CPU settings after removing vCPUs: %s", why.message);
-    m->config.cpus = count;
-    m->size_changed = true;
+    machine_resize_note_vcpus(m, count);
 }
 
 // Grows to `count` vCPUs, or changes nothing. All of them must be parked.
@@ -76,8 +86,7 @@ static int machine_resize_add_vcpus(struct machine *m, unsigned count, struct er
         return r;
     }
     machine_lease_trace_vcpus(m, before);
-    m->config.cpus = count;
-    m->size_changed = true;
+    machine_resize_note_vcpus(m, count);
     return 0;
 }
 

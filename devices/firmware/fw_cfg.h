@@ -20,7 +20,7 @@
 enum {
     FW_CFG_ITEMS = 24,
     FW_CFG_NAME_SIZE = 56, // with the terminating zero
-    FW_CFG_CPUS = 0x05,    // u16: number of CPUs at the start
+    FW_CFG_CPUS = 0x05,    // u16: number of present CPUs
     FW_CFG_MAX_CPUS = 0x0f,
 };
 
@@ -37,6 +37,8 @@ int fw_cfg_enable_dma(struct fw_cfg *fw_cfg, struct guest_memory *memory, const 
 bool fw_cfg_read_file(struct fw_cfg *fw_cfg, const char *name, void *bytes, size_t length);
 // Removes all items, so that the next ones can be added.
 void fw_cfg_clear(struct fw_cfg *fw_cfg);
+// Overwrites the item that has this key and length, if there is one.
+void fw_cfg_update(struct fw_cfg *fw_cfg, uint16_t key, const void *bytes, size_t length);
 // Add a copy of the bytes. Return 0, -ENOSPC or -ENOMEM.
 int fw_cfg_add(struct fw_cfg *fw_cfg, uint16_t key, const void *bytes, size_t length);
 int fw_cfg_add_file(struct fw_cfg *fw_cfg, const char *name, const void *bytes, size_t length);

@@ -15,4 +15,12 @@ check "an installer and a new disk" ferry run --name new --detach --force --firm
 check "the installer starts" await shows new 'ferry-installer: starting'
 check "after its reset the new system does" await shows new 'ferry-installed: starting'
 passing || ferry logs new | head -n 20 | sed 's/^/# /'
+
+check "a resizable machine starts" ferry run --name grown --detach --force --firmware bios --memory 64M --max-cpus 4 \
+    --disk "$work/new2.img,size=1M" --disk "$installer,ro"
+boots() { [ "$(ferry logs grown | grep -c 'ferry-installed: starting')" -ge "$1" ]; }
+check "it's reset while paused" eval 'await boots 1 && ferry pause grown && ferry reset grown'
+says "vCPUs are added before the BIOS runs" 0 '*"result"*' ask grown '{"id": 1, "method": "resize", "params": {"cpus": 4}}'
+ferry resume grown >/dev/null
+check "and it still boots" await boots 2
 finish
