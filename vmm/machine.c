@@ -397,7 +397,7 @@ static int machine_build(struct machine *m, const struct cpuid_table *cpuid, str
     if (rc < 0)
         return rc;
     if (!m->incoming)
-        machine_size_choose(&m->config, m->kvm.abilities.vcpus, UINT64_MAX);
+        machine_size_choose(&m->config, m->kvm.abilities.vcpus);
     rc =
         machine_size_check(&m->config, err) ?: kvm_create_vm(&m->kvm, m->layout->kvm_identity, err);
     if (rc < 0)

@@ -36,19 +36,20 @@ static void hotplug_tell(struct machine *m, const char *event, const char *id)
         m->listener.device_event(m->listener.opaque, event, id, NULL);
 }
 
-int machine_devices_may_change(const struct machine *m, struct error *err)
+int machine_may_change(const struct machine *m, struct error *err)
 {
     if (machine_is_held(m))
-        return error_set(err, EBUSY,
-                         "cannot change devices while a migration or snapshot is in progress");
+        return error_set(err, EBUSY, "a migration or snapshot is in progress");
     if (machine_is_in_doubt(m))
-        return error_set(
-            err, EBUSY,
-            "cannot change devices: the machine may be running on the migration destination");
+        return error_set(err, EBUSY, "the machine may be running on the migration destination");
     if (m->state != MACHINE_RUNNING && m->state != MACHINE_PAUSED)
-        return error_set(err, EBUSY, "cannot change devices: the machine is %s",
-                         machine_state_name(m->state));
+        return error_set(err, EBUSY, "the machine is %s", machine_state_name(m->state));
     return 0;
+}
+
+int machine_devices_may_change(const struct machine *m, struct error *err)
+{
+    return machine_may_change(m, err) ? error_prefix(err, "cannot change devices") : 0;
 }
 
 // Returns the index of the disk or network with this ID, or -1 if there is none.

@@ -18,7 +18,9 @@ enum { MACHINE_ID_SIZE = 24 };
 
 struct device;
 
-// Returns 0 if devices may be changed now, else -errno with the reason.
+// Returns 0 if the machine's hardware may be changed now, else -EBUSY with only the reason.
+int machine_may_change(const struct machine *machine, struct error *err);
+// The same, with a complete message for a change of devices.
 int machine_devices_may_change(const struct machine *machine, struct error *err);
 // Adds a disk and notifies the guest. `disk` has the form of an element of "disks". `files` are its
 // open files; this call locks the image. `connected` is the connected backend of an NBD disk, so

@@ -26,7 +26,7 @@ static void plugged_memory_reduce(struct machine *m, uint64_t blocks, const char
         return;
     boot->max_memory = limit;
     if (m->config.max_memory || !blocks)
-        log_warning("the maximum memory size is limited to %s by %s",
+        log_warning("the maximum memory size is limited to %s because %s",
                     units_format_size(limit, text, sizeof(text)), why);
 }
 
@@ -37,13 +37,13 @@ static void plugged_memory_fit(struct machine *m, uint64_t gpa)
     fixed.boot_size = (struct boot_size){0};
     machine_slots_assign(&fixed);
     if (machine_slots_used(&fixed) >> MEMORY_DEVICE_SLOT & 1)
-        plugged_memory_reduce(m, 0, "another device in the PCI slot for virtio-mem");
+        plugged_memory_reduce(m, 0, "another device is using virtio-mem's PCI slot");
     // By default the upper half of the addresses remains free, for Linux's mitigation of L1TF.
     const unsigned bits = cpuid_mappable_bits(m->cpuid) - (m->config.max_memory ? 0 : 1);
     plugged_memory_reduce(m, (MAX(UINT64_C(1) << bits, gpa) - gpa) / MEMORY_BLOCK_SIZE,
-                          "the CPU model's phys-bits");
+                          "the CPU model's phys-bits can't address more");
     plugged_memory_reduce(m, MIN(m->kvm.abilities.slots - FIRST_BLOCK_SLOT, MEMORY_BLOCKS_LIMIT),
-                          "the number of memslots");
+                          "there are no more memslots");
 }
 
 int machine_plugged_memory_place(struct machine *m, struct error *err)

@@ -147,7 +147,7 @@ int machine_resize(struct machine *m, uint64_t cpus, uint64_t memory, struct err
     if (cpus > boot.max_cpus)
         return error_set(err, EINVAL, "invalid vCPU count %" PRIu64 ": expected 1 to %u", cpus,
                          boot.max_cpus);
-    int r = machine_devices_may_change(m, err);
+    int r = machine_may_change(m, err);
     if (!r && memory)
         r = machine_plugged_memory_prepare(m, memory, err);
     if (!r && cpus)

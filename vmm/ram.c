@@ -200,7 +200,7 @@ int ram_plug(struct ram *ram, const struct kvm *kvm, unsigned first, unsigned co
     uint8_t *hva = ram->memory.pluggable->hva + first * MEMORY_BLOCK_SIZE;
     // With strict overcommit accounting, this is where the host can refuse.
     if (mprotect(hva, count * MEMORY_BLOCK_SIZE, PROT_READ | PROT_WRITE) != 0)
-        return error_set_errno(err, errno, "the host didn't grant the memory");
+        return error_set_errno(err, errno, "the host's overcommit or data size limit was reached");
     advise(hva, count * MEMORY_BLOCK_SIZE);
     for (unsigned i = 0; i < count; i++) {
         r = ram_set_block_slot(ram, kvm, first + i, true);

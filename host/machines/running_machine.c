@@ -220,7 +220,7 @@ static bool running_machine_admits_size(const struct machine_config *record,
                                         const struct guest_hardware *seen)
 {
     struct machine_config started = *record; // shares its strings
-    machine_size_choose(&started, MACHINE_CPUS_LIMIT, UINT64_MAX);
+    machine_size_choose(&started, MACHINE_CPUS_LIMIT);
     const struct boot_size limits = started.boot_size, *claimed = &seen->boot_size;
     const struct boot_size *arrived = &record->boot_size; // with a migration or saved memory
     return MAX(seen->cpus, claimed->max_cpus) <= MAX(limits.max_cpus, arrived->max_cpus) &&

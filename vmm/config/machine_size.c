@@ -13,7 +13,7 @@ unsigned machine_size_max_cpus(const struct machine_config *config)
     return MAX(config->cpus, config->max_cpus ?: standard);
 }
 
-void machine_size_choose(struct machine_config *config, unsigned vcpu_limit, uint64_t growth_limit)
+void machine_size_choose(struct machine_config *config, unsigned vcpu_limit)
 {
     config->boot_size = (struct boot_size){0};
     if (!config->resizable && !config->max_cpus && !config->max_memory)
@@ -23,7 +23,7 @@ void machine_size_choose(struct machine_config *config, unsigned vcpu_limit, uin
         growth = MAX(config->max_memory, config->memory) - config->memory;
     if (config->tuning.prealloc) // also set with huge pages
         growth = 0;
-    growth = MIN(growth, MIN(growth_limit, MACHINE_MEMORY_LIMIT - config->memory));
+    growth = MIN(growth, MACHINE_MEMORY_LIMIT - config->memory);
     config->boot_size = (struct boot_size){
         .cpus = config->cpus,
         .max_cpus = MAX(config->cpus, MIN(machine_size_max_cpus(config), vcpu_limit)),

@@ -18,8 +18,8 @@ static inline struct boot_size machine_config_boot_size(const struct machine_con
 // The most vCPUs that the machine can have after its next cold start, if the host allows that many.
 unsigned machine_size_max_cpus(const struct machine_config *config);
 // Replaces config->boot_size for a cold start. The maximums are reduced to `vcpu_limit` vCPUs and
-// to whole blocks within `growth_limit` additional bytes, but are never below the current size.
-void machine_size_choose(struct machine_config *config, unsigned vcpu_limit, uint64_t growth_limit);
+// to whole blocks of memory, but are never below the current size.
+void machine_size_choose(struct machine_config *config, unsigned vcpu_limit);
 // Checks that the current size can be reached from a boot size that came from a migration or a
 // snapshot. Returns 0, or -EINVAL with a message.
 int machine_size_check(const struct machine_config *config, struct error *err);

@@ -54,7 +54,7 @@ check "a snapshot is taken" ferry snapshot m four
 obeys k && request 3 >/dev/null
 receive c
 ferry migrate m "$place" --bandwidth 32K --downtime 1ms --timeout 10m --detach >/dev/null 2>&1
-says "a migration blocks resizing" 0 "*while a migration or snapshot*" resize 5
+says "a migration blocks resizing" 0 '*"a migration or snapshot is in progress*' resize 5
 press r
 check "the guest can still eject a vCPU" await last_line online=3
 check "which is kept" status '.actual == 4'
