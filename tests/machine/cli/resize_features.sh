@@ -20,7 +20,8 @@ continues() { survives "$1" "$boot"; }
 boots() { await is_ready "$1" && survives "$1" "$small"; }
 migrate() { ferry migrate "$@" --downtime 10s && FERRY_RUNTIME_DIR=$work/$2; }
 
-require "a machine starts" eval 'run web $resource --resizable --disk "$work/disk,size=64K" && await is_ready web'
+# Without exit=none, the guest would power off when it boots with a fixed size and finds no virtio-mem device.
+require "a machine starts" eval 'run web "$resource exit=none" --resizable --disk "$work/disk,size=64K" && await is_ready web'
 require "and grows" resize web "$small"
 while IFS='|' read -r what commands <&3; do
     check "$what" eval "$commands"
