@@ -128,7 +128,7 @@ static void setup(void)
     memset(&fake, 0, sizeof(fake));
     memset(vcpu_list, 0, sizeof(vcpu_list));
     cpu_time = (struct cpu_time){.count = 2};
-    vcpus = (struct vcpus){.list = vcpu_list, .count = 2, .cpu_time = &cpu_time};
+    vcpus = (struct vcpus){.list = vcpu_list, .count = 2, .limit = 2, .cpu_time = &cpu_time};
     for (unsigned i = 0; i < 2; i++) {
         vcpu_list[i] = (struct vcpu){.all = &vcpus, .index = i, .stats_fd = (int)i};
         atomic_store(&vcpu_list[i].tid, (pid_t)syscall(SYS_gettid));
