@@ -304,7 +304,8 @@ static void build_tables(const struct subcommand *command, struct getopt_tables 
     else if (command->takes_command)
         *s++ = '-'; // makes getopt return each argument, with the code ARGUMENT
     *s++ = ':';     // makes getopt distinguish a missing value from an unknown option
-    for (const struct option_spec *o = command->options; o->name && count < OPTIONS_LIMIT; o++) {
+    for (const struct option_spec *o = command->options; o->name; o++) {
+        assert(count < OPTIONS_LIMIT);
         tables->longs[count] = (struct option){
             o->name, o->argument ? required_argument : no_argument, NULL, LETTER_BASE + count};
         count++;
