@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm cpu namespaces STAND_IN=generic -- clone migrate-unshaped migrate-tls migrate-downtime migrate-disk-25 sched-cost
-# test[start]: soak lab limit=1800 -- start* linux exits memory* plug-memory virsh*
+# test[start]: soak lab limit=1800 -- start* linux* exits memory* plug-memory virsh*
 # test[image]: soak lab limit=10000 -- image* second-run
 # test[devices]: soak lab namespaces limit=1800 -- blk* net* user-net*
 # test[sched]: soak kvm alone -- sched*

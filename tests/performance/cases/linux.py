@@ -28,6 +28,10 @@ def measure(command):
         guest.kill()
 
 
+def ferry(*options):
+    return lambda: measure(peers.ferry(APPEND, "256M", ["--initrd", INITRD, *options], KERNEL))
+
+
 def qemu(command_of):
     return lambda: measure(command_of(peers.MICROVM_LINUX, APPEND, "256M", ["-initrd", INITRD], KERNEL))
 
@@ -35,7 +39,8 @@ def qemu(command_of):
 CASES = [
     Case("linux", "Booting stock Linux to init (1 vCPU, 256 MiB, serial console)",
          [Metric("init_ms", "ms", goal=(0.6, "microvm*"))],
-         {"ferry": lambda: measure(peers.ferry(APPEND, "256M", ["--initrd", INITRD], KERNEL)),
-          "microvm": qemu(peers.qemu), "microvm-only build": qemu(peers.minimal_qemu)},
+         {"ferry": ferry(), "microvm": qemu(peers.qemu), "microvm-only build": qemu(peers.minimal_qemu)},
          guest=FULL_KVM),
+    Case("linux-resizable", "Booting stock Linux to init with the default maximums for live resizing",
+         [Metric("init_ms", "ms", goal=(1.03, "fixed size"))], {"ferry": ferry("--resizable"), "fixed size": ferry()}, guest=FULL_KVM),
 ]
