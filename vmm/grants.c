@@ -528,8 +528,8 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
     config->force = record->force;
     config->tuning = record->tuning;
     config->cpu_time = record->cpu_time;
-    // The machine may have got fewer vCPUs since this host has saved its configuration.
-    for (unsigned i = config->cpus; i < CPU_SETTINGS_VCPUS; i++)
+    // The machine's maximum may have been lowered since this host saved its configuration.
+    for (unsigned i = machine_size_possible_cpus(config); i < CPU_SETTINGS_VCPUS; i++)
         config->cpu_time.vcpu[i] = (struct cpu_setting){0};
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];

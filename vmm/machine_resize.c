@@ -65,9 +65,6 @@ static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
 {
     struct error why = {0};
     vcpus_shrink(&m->vcpus, count);
-    // A configuration with settings for a missing vCPU would be invalid on the next host.
-    for (unsigned i = count; i < CPU_SETTINGS_VCPUS; i++)
-        m->config.cpu_time.vcpu[i] = (struct cpu_setting){0};
     if (cpu_control_resized(&m->cpu, &m->config.cpu_time, &why))
         log_warning("cannot update the CPU settings after removing vCPUs: %s", why.message);
     machine_resize_note_vcpus(m, count);

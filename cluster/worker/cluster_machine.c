@@ -11,6 +11,7 @@
 #include "host/machines/image_check.h"
 #include "host/machines/machine_options.h"
 #include "host/pools/volumes.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_spec.h"
 #include "vmm/cpu/cpu_model.h"
 
@@ -373,7 +374,9 @@ static int cluster_machine_complete(struct cluster_machine *machine, json_t **im
     if (!r)
         r = machine_option_complete_append(config, err);
     if (!r)
-        r = cluster_machine_blame_request(machine_config_check(config, err), err);
+        r = cluster_machine_blame_request(machine_size_check_maximums(config, CONFIG_MAXIMUMS, err)
+                                              ?: machine_config_check(config, err),
+                                          err);
     if (!r)
         r = machine->for_others ? check_paths(config, err)
                                 : cluster_machine_check_files(config, err);

@@ -474,15 +474,45 @@ static bool restore_memory_fits(const char *state_path, const json_t *record,
     return fits;
 }
 
+// Like snapshot_op_find_memory(), but also fills `then` with the saved guest's configuration.
+static bool snapshot_op_read_memory(const struct snapshot_home *home, const char *name,
+                                    const struct machine_config *config,
+                                    struct machine_config *then, char state[PATH_MAX])
+{
+    struct error ignored = {0};
+    json_auto_t *record = snapshot_read(home, name, then, &ignored);
+    return json_field_flag(record, "memory") &&
+           snapshot_file_path(home, name, "state", state, &ignored) == 0 &&
+           restore_memory_fits(state, NULL, then, config);
+}
+
 bool snapshot_op_find_memory(const struct snapshot_home *home, const char *name,
                              const struct machine_config *config, char state[PATH_MAX])
 {
     auto_config struct machine_config then = {0};
-    struct error ignored = {0};
-    json_auto_t *record = snapshot_read(home, name, &then, &ignored);
-    return json_field_flag(record, "memory") &&
-           snapshot_file_path(home, name, "state", state, &ignored) == 0 &&
-           restore_memory_fits(state, NULL, &then, config);
+    return snapshot_op_read_memory(home, name, config, &then, state);
+}
+
+// Rejects a restore that would discard the saved memory only because the machine has shrunk since.
+static int snapshot_op_check_size(const struct snapshot_op *op, const struct machine_config *next,
+                                  struct error *err)
+{
+    auto_config struct machine_config then = {0};
+    char state[PATH_MAX];
+    if (snapshot_op_read_memory(&op->location.home, op->name, next, &then, state) ||
+        !then.boot_size.cpus || (then.cpus <= next->cpus && then.memory <= next->memory))
+        return 0;
+    struct machine_config grown = *next; // shares its strings
+    grown.cpus = then.cpus;
+    grown.memory = then.memory;
+    if (!snapshot_op_find_memory(&op->location.home, op->name, &grown, state))
+        return 0;
+    const bool is_mib = then.memory % (1 << 20) == 0;
+    return error_refuse(
+        err, "wrong-state", EBUSY,
+        "the machine is smaller than its snapshot. Resize it first with `ferry set NAME --cpus %u "
+        "--memory %llu%c`, or pass --disks-only to restore without memory",
+        then.cpus, (unsigned long long)then.memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
 }
 
 // The copies of the snapshot's disks don't exist yet, and the saved state has all devices. So a
@@ -513,6 +543,8 @@ static int snapshot_op_check_restore(const struct snapshot_op *op, struct error 
         r = snapshot_op_read_config(json_object_get(op->request, "next"), &next, err);
     if (!r)
         r = restore_check_disks(op, &home, &restored, err);
+    if (!r && json_field_flag(op->request, "keep_description")) // the guest is meant to resume
+        r = snapshot_op_check_size(op, &next, err);
     if (!r)
         r = snapshot_op_try_restore(op, &next, restored, err);
     // Volumes that aren't files may only be made at the start.

@@ -23,6 +23,7 @@
 #include "vmm/config/claimed_settings.h"
 #include "vmm/config/guest_hardware.h"
 #include "vmm/config/machine_offer.h"
+#include "vmm/cpu/cpu_model.h"
 
 struct restoring {
     struct backup *backup;
@@ -328,6 +329,8 @@ static int restoring_describe(struct restoring *s, struct error *err)
     if (!r && !s->restore->is_trial)
         r = claimed_settings_apply(&s->claims, s->restore->accepts_settings ? CLAIMS_ON_HOST : 0,
                                    config, err);
+    else if (!r && cpu_model_is_nested(config->cpu_model))
+        r = cpu_model_set_nested(&config->cpu_model, false, err);
     if (!r && hardware->has_kernel)
         r = restoring_name_file(s, "kernel", &config->kernel, err);
     if (!r && hardware->has_initrd)

@@ -18,6 +18,7 @@
 #include "host/networks/network_check.h"
 #include "vmm/boot/firmware_files.h"
 #include "vmm/cpu/cpu_host.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/host_memory.h"
 
 struct preview {
@@ -308,6 +309,9 @@ static int preview_check_memory(struct preview *p, struct error *err)
 
 static int preview_check_processor(struct preview *p, struct error *err)
 {
+    if (cpu_model_is_nested(p->source.cpu_model))
+        json_array_append_new(p->notes, json_string("the machine uses nested virtualization, which "
+                                                    "exposes more of the destination's kernel"));
     return cpu_host_check(&p->description.cpuid, p->source.cpu_model, err);
 }
 

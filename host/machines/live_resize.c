@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "base/json_fields.h"
+#include "base/log.h"
 #include "base/retry.h"
 #include "base/units.h"
 #include "host/machines/machine_client.h"
@@ -32,18 +33,20 @@ static uint64_t live_resize_actual(const json_t *status, const char *resource)
 
 // ---- planning ----
 
-static void live_resize_defer_fixed(struct size_change *change, const char *condition)
+static void live_resize_defer_fixed(struct size_change *change, const char *name,
+                                    const char *condition)
 {
     error_set(&change->deferred, ENOTSUP,
               "the machine was started with a fixed size. To enable live resizing from its next "
-              "start, use `ferry set --resizable`%s",
-              condition);
+              "start, use `ferry set %s --resizable`%s",
+              name, condition);
 }
 
-static void live_resize_plan_cpus(struct size_change *cpus, const struct boot_size *boot)
+static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
+                                  const struct boot_size *boot)
 {
     if (!boot->cpus && cpus->wanted != cpus->previous)
-        live_resize_defer_fixed(cpus, "");
+        live_resize_defer_fixed(cpus, name, "");
     else if (boot->cpus && cpus->wanted > boot->max_cpus)
         error_set(&cpus->deferred, ERANGE, "the machine was started with --max-cpus %u",
                   boot->max_cpus);
@@ -60,7 +63,7 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
     const uint64_t target = base + roundup(MAX(memory->wanted, base) - base, MEMORY_BLOCK_SIZE);
     char size[32];
     if (target > base && !has_region)
-        live_resize_defer_fixed(memory, " (without --prealloc or --hugepages)");
+        live_resize_defer_fixed(memory, resize->name, " (without --prealloc or --hugepages)");
     else if (has_region && target > now->boot_size.max_memory)
         error_set(&memory->deferred, ERANGE, "the machine was started with a maximum of %s",
                   units_format_size(now->boot_size.max_memory, size, sizeof(size)));
@@ -77,7 +80,8 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
 
 static void live_resize_defer_paused(struct size_change *change)
 {
-    if (!change->wanted || change->wanted == change->previous || change->deferred.code)
+    if (!change->wanted || change->wanted == change->previous ||
+        (change->deferred.code && !change->target))
         return;
     change->target = 0;
     error_set(&change->deferred, EAGAIN, "the machine is paused");
@@ -98,7 +102,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     resize->cpus.previous = live_resize_actual(status, "cpus") ?: now->cpus;
     resize->memory.previous = live_resize_actual(status, "memory") ?: now->memory;
     if (resize->cpus.wanted)
-        live_resize_plan_cpus(&resize->cpus, &now->boot_size);
+        live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
@@ -130,8 +134,11 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
     if (r || !cpus || !cpu_cgroup_is_wanted(&config.cpu_time))
         return r;
     // Weights are per vCPU. A guest gains nothing by keeping a vCPU that it was asked to release.
-    return machine_scope_update_weight(control_client_peer_pid(machine), &config.cpu_time,
-                                       (unsigned)MIN(cpus, MACHINE_CPUS_LIMIT), err);
+    struct error why = {0};
+    if (machine_scope_update_weight(control_client_peer_pid(machine), &config.cpu_time,
+                                    (unsigned)MIN(cpus, MACHINE_CPUS_LIMIT), &why))
+        log_warning("the machine's CPU weight wasn't adjusted to its new size: %s", why.message);
+    return 0;
 }
 
 // ---- waiting for the guest ----
@@ -193,8 +200,10 @@ static int live_resize_await_memory(const struct live_resize *resize,
         return -err->code;
     if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
         return 0;
+    // A deferred change leaves the balloon alone, unless it's only waiting for the driver to load.
+    if (memory->deferred.code && memory->deferred.code != ENODEV)
+        return 0;
     int r = live_resize_set_balloon(machine, memory->wanted, err);
-    // A driver that loads later still finds the target.
     while (!r && !memory->deferred.code &&
            !(r = live_resize_ask(machine, "balloon", &balloon, err))) {
         *actual = json_field_number(balloon, "current_bytes");

@@ -19,13 +19,15 @@ struct size_change {
 };
 
 struct live_resize {
+    const char *name; // of the machine, for advice; set by the caller
     struct size_change cpus, memory;
     bool has_balloon;
     bool needs_balloon; // memory.wanted is below the boot size
 };
 
-// Decides what can be applied live, without changing anything. Zero `resize` and set the wanted
-// sizes first. This also works for fixed-size machines, including those that 0.4.0 started.
+// Decides what can be applied live, without changing anything. Zero `resize` and set the name and
+// the wanted sizes first. This also works for fixed-size machines, including those that 0.4.0
+// started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
 // Requests a plan's targets (0: unchanged) without waiting for the guest. `timeout_ms` applies to

@@ -239,8 +239,6 @@ static int running_machine_add_settings(struct machine_config *config,
     if (running_machine_admits_size(record, hardware))
         live |= CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE;
     int r = machine_config_take(config, record, CONFIG_ALL & ~CONFIG_DEVICES, err);
-    for (unsigned i = hardware->cpus; live & CONFIG_CPUS && i < CPU_SETTINGS_VCPUS; i++)
-        config->cpu_time.vcpu[i] = (struct cpu_setting){0}; // the vCPU was removed
     return r ? r
              : guest_hardware_apply(hardware, is_saved ? CONFIG_GUEST_SETTINGS : live, config, err);
 }

@@ -26,6 +26,7 @@
 #include "host/machines/saved_machine.h"
 #include "host/snapshots/snapshot_transfer.h"
 #include "migrate/source.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/qcow2/qcow2_chain.h"
 
 enum { SECTOR_SIZE = 512 };
@@ -415,6 +416,13 @@ static void request_check_answer(const struct migration_request *q, const json_t
 {
     if (json_field_number(answer, "version") < 1)
         request_report(q->obstacles, "ferry on the destination is too old. Upgrade it first");
+    else if (json_field_number(answer, "version") < 2 &&
+             (cpu_model_is_nested(q->config.cpu_model) || cpu_model_is_nested(q->saved.cpu_model)))
+        request_report(q->obstacles,
+                       "the machine uses nested virtualization, which ferry 0.4.0 on the "
+                       "destination doesn't support. Upgrade the destination, or run `ferry set %s "
+                       "--remove nested` and restart the machine",
+                       q->name);
     else if (q->dry_run && !json_object_get(answer, "plan"))
         request_report(q->obstacles, "this host has no record of the machine's files and networks, "
                                      "so a dry run can't check them");

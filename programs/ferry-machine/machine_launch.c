@@ -20,6 +20,7 @@
 #include "host/snapshots/snapshots.h"
 #include "programs/ferry-machine/machine_process.h"
 #include "vmm/config/machine_size.h"
+#include "vmm/cpu/cpu_model.h"
 #include "vmm/qcow2/backing_record.h"
 
 // A trial gets more time than its slowest helper may take to start. Its helpers exit immediately.
@@ -397,6 +398,10 @@ int machine_launch_admit(struct machine_config *config, struct start_request *re
         r = grants_apply(request->grants, offer, record, config, origin, command, err);
     if (!r && !request->own_images && !request->origin)
         r = machine_launch_check_options(&request->grants->devices, config, err);
+    if (!r && cpu_model_is_nested(config->cpu_model) &&
+        !(record && cpu_model_is_nested(record->cpu_model)))
+        log_warning("%s uses nested virtualization, which exposes more of this host's kernel",
+                    origin);
     return r ? r : start_request_manage(config, request->lease, err);
 }
 

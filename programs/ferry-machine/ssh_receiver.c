@@ -23,7 +23,8 @@
 #include "host/snapshots/snapshots.h"
 #include "migrate/channel.h"
 
-enum { REQUEST_LIMIT = 1 << 20, ANSWER_VERSION = 1 };
+enum { REQUEST_LIMIT = 1 << 20 };
+enum { ANSWER_VERSION = 2 }; // version 2 added nested virtualization
 
 static void ssh_receiver_wipe(void *memory)
 {

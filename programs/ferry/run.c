@@ -37,6 +37,7 @@
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
 #include "programs/ferry/text/start_phases.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
 
@@ -413,10 +414,8 @@ static int run_complete_config(struct run_options *o, struct error *err)
     new_machine_set_agent(&o->new_machine.options, config);
     int r = o->cpu_time ? cpu_settings_from_json(&config->cpu_time, o->cpu_time, err) : 0;
     json_decref(o->cpu_time);
-    if (!r && config->max_cpus && config->max_cpus < config->cpus)
-        r = error_set(err, EINVAL, "--max-cpus must be at least as large as --cpus");
-    if (!r && config->max_memory && config->max_memory < config->memory)
-        r = error_set(err, EINVAL, "--max-memory must be at least as large as --memory");
+    if (!r && !o->lease.epoch)
+        r = machine_size_check_maximums(config, CONFIG_MAXIMUMS, err);
     if (!r && o->new_machine.options.nested)
         r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r)

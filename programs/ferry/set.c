@@ -450,15 +450,16 @@ static int set_apply(struct change *change, struct error *err)
     const struct set_options *o = change->set;
     struct error size_error = {0}; // doesn't prevent the other changes
     json_auto_t *outcome = NULL;
-    int r = 0, resized = change->client ? set_size_apply(o, change->name, change->client,
-                                                         &change->resize, &outcome, &size_error)
+    struct set_guest guest = {.name = change->name};
+    int r = 0, resized = change->client ? set_size_apply(o, &guest, change->client, &change->resize,
+                                                         &outcome, &size_error)
                                         : 0;
     if (resized)
         error_prefix(&size_error, "cannot resize '%s'%s", change->name,
                      change->is_unnamed ? "" : " until its next start");
     else
-        resized = set_size_report(o, change->name, outcome, set_effect_of(change, NULL),
-                                  change->report, &size_error);
+        resized = set_size_report(o, &guest, outcome, set_effect_of(change, NULL), change->report,
+                                  &size_error);
     set_options_report_deferred(o, change->report);
     if (change->restart != UNCHANGED)
         set_report_add(change->report,
@@ -604,6 +605,7 @@ static int set_check(struct change *change, struct set_options *o, struct error 
                 ?: host_path_admit_shares(&trial, err);
     if (!r)
         r = machine_config_check(&trial, err);
+    change->resize.name = change->name;
     if (!r && change->client)
         r = set_size_plan(o, change->client, change->is_unnamed, &change->resize, err);
     if (!r)
@@ -812,8 +814,9 @@ const struct subcommand command_set = {
         "`ferry run`), and changes are always saved. While a machine is running, you can "
         "add or remove disks and NICs, change disk sizes, I/O limits, link states, open "
         "ports and CPU time. Image-based and --resizable machines also gain or lose vCPUs and "
-        "memory immediately, and the command fails if the guest falls short. Other changes take "
-        "effect at the next start, and `ferry info` lists them as pending.\n\n"
+        "memory immediately, and the command fails if the guest doesn't reach the new size in "
+        "time. Other changes take effect at the next start, and `ferry info` lists them as "
+        "pending.\n\n"
         "To change a device, specify its ID from `ferry info`, followed by options. Disks "
         "accept size=SIZE, size=+SIZE, size=auto (after resizing a block device or NBD "
         "export), limits, cache, serial, backup, backing and reconnect-delay. NICs accept "

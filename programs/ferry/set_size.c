@@ -16,7 +16,7 @@
 FILE_SYMBOL("set_size_script", "programs/ferry-guest/online.sh");
 extern const char set_size_script[];
 
-enum { SIZE_TEXT = 40, ONLINE_PAUSE_MS = 50 };
+enum { SIZE_TEXT = 40, ONLINE_PAUSE_MS = 50, BUSY_PAUSE_MS = 100, SHORTEST_AGENT_MS = 1000 };
 
 static const struct size_resource {
     const char *key; // the option, the member of an outcome, and $RESOURCE for online.sh
@@ -41,14 +41,16 @@ static const char *set_size_format(bool is_memory, uint64_t size, char text[SIZE
 // Brings a resource online in the guest, and retries for `timeout_ns` while part of `size` is
 // missing. The host sends the script because 0.4.0's agent doesn't run it automatically. Returns
 // how much is missing, or -1 if there's no agent to ask.
-static int64_t set_size_bring_online(const struct set_options *o, const char *name, const char *key,
-                                     uint64_t size, uint64_t timeout_ns)
+static int64_t set_size_bring_online(const struct set_options *o, struct set_guest *guest,
+                                     const char *key, uint64_t size, uint64_t timeout_ns)
 {
     struct guest_access access;
     struct guest_script_result result;
     struct error ignored = {0};
-    if (!guest_access_is_possible(&o->common, name) ||
-        guest_access_open(&access, &o->common, name, &ignored))
+    if (guest->agent == SET_AGENT_ASSUMED)
+        return 0;
+    if (guest->agent == SET_AGENT_ABSENT || !guest_access_is_possible(&o->common, guest->name) ||
+        guest_access_open(&access, &o->common, guest->name, &ignored))
         return -1;
     char text[SIZE_TEXT];
     snprintf(text, sizeof(text), "%" PRIu64, size);
@@ -56,7 +58,10 @@ static int64_t set_size_bring_online(const struct set_options *o, const char *na
     struct retry retry = retry_begin(timeout_ns / NSEC_PER_MSEC, ONLINE_PAUSE_MS);
     guest_client_limit(access.client, -1, retry.deadline_ns + ACCESS_TIMEOUT_MS * NSEC_PER_MSEC);
     int64_t missing = -1;
-    while (!guest_client_await_program(access.client, ACCESS_TIMEOUT_MS, &ignored) &&
+    const uint64_t wait_ms = MAX(o->timeout_ns / NSEC_PER_MSEC, SHORTEST_AGENT_MS);
+    if (guest_client_await_program(access.client, (int)MIN(wait_ms, ACCESS_TIMEOUT_MS), &ignored))
+        guest->agent = SET_AGENT_ABSENT;
+    while (guest->agent == SET_AGENT_ASK &&
            !guest_script_query(access.client, set_size_script, variables, &result, &ignored) &&
            !result.status) {
         const uint64_t claimed = strtoull(result.output, NULL, 10);
@@ -87,26 +92,44 @@ int set_size_plan(const struct set_options *o, struct control_client *machine, b
     return error_append(err, "It can't be applied live because %s", change->deferred.message);
 }
 
-int set_size_apply(const struct set_options *o, const char *name, struct control_client *machine,
-                   struct live_resize *resize, json_t **outcome, struct error *err)
+void set_size_prepare_guest(const struct set_options *o, struct set_guest *guest)
+{
+    set_size_bring_online(o, guest, "memory", 0, 0);
+}
+
+static void set_size_defer(struct size_change *change, const char *why)
+{
+    if (change->target)
+        error_set(&change->deferred, EBUSY, "%s", why);
+    change->target = 0;
+}
+
+int set_size_apply(const struct set_options *o, struct set_guest *guest,
+                   struct control_client *machine, struct live_resize *resize, json_t **outcome,
+                   struct error *err)
 {
     struct size_change *memory = &resize->memory;
-    // Linux stops accepting blocks while too many of them are offline.
     if (memory->target > memory->previous)
-        set_size_bring_online(o, name, "memory", memory->previous, 0);
-    int r =
-        live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err);
-    if (r == -ENOMEM && memory->target) {
-        memory->target = 0;
-        memory->deferred = *err;
+        set_size_prepare_guest(o, guest);
+    struct retry retry = retry_begin(o->timeout_ns / NSEC_PER_MSEC, BUSY_PAUSE_MS);
+    while (
+        live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
+        if (err->code == ENOMEM && memory->target) {
+            set_size_defer(memory, err->message);
+        } else if (!error_is(err, "wrong-state")) {
+            return -err->code;
+        } else if (!retry_pause(&retry)) {
+            static const char busy[] = "the machine is busy with a snapshot, dump or migration";
+            set_size_defer(&resize->cpus, busy);
+            set_size_defer(memory, busy);
+        }
         *err = (struct error){0};
-        r = live_resize_request(machine, resize->cpus.target, 0, ACCESS_TIMEOUT_MS, err);
     }
-    return r ? r : live_resize_finish(resize, machine, o->timeout_ns, outcome, err);
+    return live_resize_finish(resize, machine, o->timeout_ns, outcome, err);
 }
 
 // Reports one resource, and appends to `shortfall` unless the guest reached the requested size.
-static void set_size_report_one(const struct set_options *o, const char *name,
+static void set_size_report_one(const struct set_options *o, struct set_guest *guest,
                                 const struct size_resource *resource, const json_t *change,
                                 enum set_effect effect, json_t *report, struct error *shortfall)
 {
@@ -119,7 +142,7 @@ static void set_size_report_one(const struct set_options *o, const char *name,
     // Repeating the current size brings online what an older agent missed after a reboot.
     if (!is_deferred && actual >= previous && wanted >= previous)
         missing =
-            set_size_bring_online(o, name, resource->key, actual, is_reached ? o->timeout_ns : 0);
+            set_size_bring_online(o, guest, resource->key, actual, is_reached ? o->timeout_ns : 0);
     if (missing > 0) {
         actual -= (uint64_t)missing;
         is_reached = false;
@@ -146,18 +169,18 @@ static void set_size_report_one(const struct set_options *o, const char *name,
         json_object_set_new(entry, "guest_command", json_string(resource->online_command));
 }
 
-int set_size_report(const struct set_options *o, const char *name, json_t *outcome,
+int set_size_report(const struct set_options *o, struct set_guest *guest, json_t *outcome,
                     enum set_effect effect, json_t *report, struct error *err)
 {
     struct error shortfall = {0};
     for (const struct size_resource *resource = size_resources; resource->key; resource++)
         if (set_options_have(o, resource->key))
-            set_size_report_one(o, name, resource, json_object_get(outcome, resource->key), effect,
+            set_size_report_one(o, guest, resource, json_object_get(outcome, resource->key), effect,
                                 report, &shortfall);
     if (!*shortfall.message)
         return 0;
     return error_set(err, ETIMEDOUT,
                      "cannot fully resize '%s': %s. The guest may still catch up; to check, run: "
                      "ferry info %s",
-                     name, shortfall.message, name);
+                     guest->name, shortfall.message, guest->name);
 }

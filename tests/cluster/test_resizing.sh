@@ -36,14 +36,16 @@ require "the guest complies later" await press acme/web r
 check "and a restarted agent releases the vCPUs" await reserves acme/web 1 32
 says "which leaves nothing pending" 0 null machine_field acme/web next
 quiet on 1 snapshot acme/web small
-quiet as ada set web --cpus 3
+check "a new vCPU is capped" quiet on 1 set acme/web --cpus 3 --cpu-cap 2=50%
 quiet on 1 snapshot acme/web large
 check "a smaller snapshot is restored" quiet on 1 restore acme/web small --yes
 check "and its guest resumes and grows" eval 'await guest_has acme/web online=3 && ! guest_has acme/web boot=3'
+has_cap() { on 1 stats acme/web --format json | jq -e '.. | .vcpus? | arrays | .[2].cap == 500'; }
+check "with that cap" has_cap
 says "a shrink succeeds" 0 "*2 CPUs: effective now*" as ada set web --cpus 2
 check "and is released when the command returns" reserves acme/web 2 32
-check "a larger snapshot is restored" quiet on 1 restore acme/web large --yes
-check "but its guest boots within the reservation" await guest_has acme/web boot=2
+says "a larger snapshot is rejected" 1 "*ferry set*--cpus 3 --memory 32M*" on 1 restore acme/web large --yes
+check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 remove acme/web
 
 # ---- memory and capacity: each host has 512 MiB ----
@@ -51,10 +53,15 @@ require "a machine has a memory region" create db memory --max-memory 416M --dis
 quiet on 1 set db --any-host
 await guest_has db blocks=0
 require "and a neighbor" create other idle --memory 200M --host h2
-says "which explains how to become resizable" 0 "*next start*--resizable*" on 1 set other --cpus 2
+says "which explains how to become resizable" 0 "*next start*set other --resizable*" on 1 set other --cpus 2
 says "growth beyond the maximum is deferred" 0 "*next start*maximum*" on 1 set db --memory 480M
 says "so is growth beyond the host's capacity" 0 "*next start*capacity*" on 1 set db --memory 416M
 check "and neither reserves anything" reserves db 1 32
+require "another machine can grow both ways" create both memory --resizable --host h2
+quiet on 1 set both --any-host
+await guest_has both blocks=0
+says "a memory shortage doesn't hold back its vCPUs" 0 "*capacity*2 CPUs: effective now*" on 1 set both --cpus 2 --memory 416M
+remove both
 says "growth that fits is applied" 0 "*288 MiB: effective now*" on 1 set db --memory 288M
 check "and reserved" eval 'reserves db 1 288 && await guest_has db blocks=2'
 remove other
@@ -81,6 +88,15 @@ require "a guest has a balloon" create soft "balloon size=64M" --file "$work/bal
 shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
 check "which shrinks it below its boot size" await shrinks_now
 check "but releases nothing" reserves soft 1 128
+
+echo '{"guest_program": true}' >"$work/agent.json"
+require "a tenant's machine has an agent" create app cpus --tenant acme --file "$work/agent.json" --max-cpus 2
+says "so the tenant isn't told that it's missing" 0 "app: 2 CPUs: effective now?note: 'app' is not protected*" \
+    as ada set app --cpus 2
+socket=$work/run$(host_of acme/app)/$(machine_field acme/app uuid)/control.sock
+require "the machine becomes unreachable" mv "$socket" "$socket.away"
+says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 1
+mv "$socket.away" "$socket"
 
 # ---- defaults ----
 export FERRY_IMAGE_DIR="$work/images1"

@@ -127,6 +127,8 @@ FERRY_IMAGE_DIR="$work/images1" quiet on 1 vm create small --tenant apart --imag
     --memory 128M --restart never --stopped
 says "the tenant learns that its disk is too small" 1 "*smaller than the image*" tess vm start small --wait
 quiet tess vm delete small
+check "a tenant's own --nested isn't ignored" forbidden tess vm create inner --image own --nested --stopped
+check "nor is its maximum" refuses "max-cpus must be" tess vm create inner --image own --cpus 3 --max-cpus 2 --stopped
 check "ferryd logs the full error" grep -q "failed for tenant 'apart'.*canary" "$work/log1"
 quiet on 1 cluster token revoke curious
 quiet on 1 vm kill apart/stranded

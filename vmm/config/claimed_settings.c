@@ -13,6 +13,7 @@
 #include "vmm/config/machine_config_internal.h"
 #include "vmm/config/machine_limits.h"
 #include "vmm/config/nic_changes.h"
+#include "vmm/cpu/cpu_model.h"
 
 enum { ALLOW_SIZE = 4096, NIC_TEXT_SIZE = 4 * NET_FORWARDS_SIZE, CPU_LIST_SIZE = 4096 };
 
@@ -149,8 +150,12 @@ int claimed_settings_apply(const struct claimed_settings *claims, config_members
     config->cpu_time = (struct cpu_settings){.machine = claimed_cpu_restrictions(&cpu->machine)};
     for (unsigned i = 0; i < CPU_SETTINGS_VCPUS; i++)
         config->cpu_time.vcpu[i] = claimed_cpu_restrictions(&cpu->vcpu[i]);
-    return machine_config_take(config, &claims->unchecked,
-                               accepted & CLAIMS_ON_HOST & ~(config_members)CONFIG_NETS, err);
+    if (!(accepted & CONFIG_CPU_MODEL) && cpu_model_is_nested(config->cpu_model) &&
+        cpu_model_set_nested(&config->cpu_model, false, err))
+        return -err->code;
+    return machine_config_take(
+        config, &claims->unchecked,
+        accepted & CLAIMS_ON_HOST & ~(config_members)(CONFIG_NETS | CONFIG_CPU_MODEL), err);
 }
 
 // ---- claims as options ----
@@ -252,6 +257,8 @@ static void claimed_print_all(FILE *out, const struct machine_config *config, ui
         claimed_print(out, "restart", "%s", machine_restart_names[config->restart]);
     claimed_print_cpu_time(out, &config->cpu_time);
     claimed_print_tuning(out, &config->tuning);
+    if (cpu_model_is_nested(config->cpu_model))
+        claimed_print_flag(out, "nested");
     if (config->force)
         claimed_print_flag(out, "force");
 }

@@ -13,8 +13,10 @@
 #include "vmm/config/guest_hardware.h"
 
 // The members that a user can accept. A cluster has its own restart policy, and shares no folders.
-#define CLAIMS_IN_CLUSTER (CONFIG_NETS | CONFIG_CPU_TIME | CONFIG_TUNING | CONFIG_FORCE)
-#define CLAIMS_ON_HOST    (CLAIMS_IN_CLUSTER | CONFIG_SHARES | CONFIG_VSOCK | CONFIG_RESTART)
+// The only claim in a CPU model is nested virtualization.
+#define CLAIMS_IN_CLUSTER                                                                          \
+    (CONFIG_NETS | CONFIG_CPU_MODEL | CONFIG_CPU_TIME | CONFIG_TUNING | CONFIG_FORCE)
+#define CLAIMS_ON_HOST (CLAIMS_IN_CLUSTER | CONFIG_SHARES | CONFIG_VSOCK | CONFIG_RESTART)
 
 struct claimed_settings {
     struct machine_config unchecked;
@@ -51,6 +53,7 @@ int claimed_settings_add_nic(struct claimed_settings *claims, const struct guest
                              const struct net_config *asked, enum nic_grant grant,
                              struct machine_config *config, struct error *err);
 // Applies the other restrictions, and the members that are `accepted`, except for the NICs.
+// `config` must already have the guest's CPU model.
 int claimed_settings_apply(const struct claimed_settings *claims, config_members accepted,
                            struct machine_config *config, struct error *err);
 

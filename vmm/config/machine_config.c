@@ -336,7 +336,7 @@ int machine_config_check(const struct machine_config *config, struct error *err)
     if (config->vsock.socket && strlen(config->vsock.socket) > SOCKET_PATH_LIMIT)
         return error_set(err, EINVAL, "the vsock path is too long (maximum: %d bytes)",
                          SOCKET_PATH_LIMIT);
-    if (cpu_settings_check(&config->cpu_time, config->cpus, err) != 0 ||
+    if (cpu_settings_check(&config->cpu_time, machine_size_possible_cpus(config), err) != 0 ||
         host_tuning_check(config, err) != 0)
         return -EINVAL;
     r = check_disks(config, err);

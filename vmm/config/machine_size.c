@@ -13,6 +13,21 @@ unsigned machine_size_max_cpus(const struct machine_config *config)
     return MAX(config->cpus, config->max_cpus ?: standard);
 }
 
+unsigned machine_size_possible_cpus(const struct machine_config *config)
+{
+    return MAX(machine_size_max_cpus(config), config->boot_size.max_cpus);
+}
+
+int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
+                                struct error *err)
+{
+    if (chosen & CONFIG_MAX_CPUS && config->max_cpus && config->max_cpus < config->cpus)
+        return error_set(err, EINVAL, "--max-cpus must be at least as large as --cpus");
+    if (chosen & CONFIG_MAX_MEMORY && config->max_memory && config->max_memory < config->memory)
+        return error_set(err, EINVAL, "--max-memory must be at least as large as --memory");
+    return 0;
+}
+
 void machine_size_choose(struct machine_config *config, unsigned vcpu_limit)
 {
     config->boot_size = (struct boot_size){0};
@@ -59,7 +74,5 @@ int machine_size_resume(struct machine_config *config, const struct machine_conf
 {
     if (!machine_size_fits(saved, config))
         return error_set(err, EACCES, "the saved memory doesn't match the machine's size");
-    for (unsigned i = saved->cpus; i < CPU_SETTINGS_VCPUS; i++)
-        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
     return machine_config_take(config, saved, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE, err);
 }

@@ -17,6 +17,13 @@ static inline struct boot_size machine_config_boot_size(const struct machine_con
 
 // The most vCPUs that the machine can have after its next cold start, if the host allows that many.
 unsigned machine_size_max_cpus(const struct machine_config *config);
+// The most vCPUs that it can have now or after that start. Each of them can have its own CPU time
+// settings, which apply whenever the vCPU is present.
+unsigned machine_size_possible_cpus(const struct machine_config *config);
+// Returns -EINVAL if a maximum that the user has just `chosen` is below the size. Saved maximums
+// aren't checked, because a machine may outgrow them at its next start.
+int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
+                                struct error *err);
 // Replaces config->boot_size for a cold start. The maximums are reduced to `vcpu_limit` vCPUs and
 // to whole blocks of memory, but are never below the current size.
 void machine_size_choose(struct machine_config *config, unsigned vcpu_limit);

@@ -176,10 +176,10 @@ static int make_core_group(struct error *err)
 static int cpu_control_check(const struct cpu_control *c, const struct cpu_settings *settings,
                              enum cpu_backend backend, struct error *err)
 {
-    int r = cpu_settings_check(settings, c->vcpus->count, err);
+    int r = cpu_settings_check(settings, c->vcpus->limit, err);
     if (r)
         return r;
-    r = check_affinity(settings, c->vcpus->count, err);
+    r = check_affinity(settings, c->vcpus->limit, err);
     if (r)
         return r;
     if (settings->backend != CPU_BACKEND_AUTO && settings->backend != backend)

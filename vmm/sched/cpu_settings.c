@@ -255,7 +255,7 @@ int cpu_settings_check(const struct cpu_settings *settings, unsigned cpus, struc
     for (unsigned i = cpus; i < CPU_SETTINGS_VCPUS; i++)
         if (is_set(&settings->vcpu[i]))
             return error_set(err, EINVAL,
-                             "cannot configure vCPU %u: the machine has only %u vCPU%s, and "
+                             "cannot configure vCPU %u: the machine can have only %u vCPU%s, and "
                              "numbering starts at 0",
                              i, cpus, cpus == 1 ? "" : "s");
     if (settings->backend == CPU_BACKEND_NONE && cpu_settings_any(settings))

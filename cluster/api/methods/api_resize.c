@@ -1,5 +1,7 @@
 #include "cluster/api/methods/api_resize.h"
 
+#include <string.h>
+
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/agent/resize_step.h"
@@ -33,14 +35,21 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
         machine_record_ends_guest(&entry->machine))
         return 0;
     const struct live_resize wanted = {
+        .name = api_text(call, "name"),
+        .cpus.previous = entry->machine.cpus,
+        .memory.previous = entry->machine.memory,
         .cpus.wanted = sizes & CONFIG_CPUS ? next.config.cpus : 0,
         .memory.wanted = sizes & CONFIG_MEMORY ? next.config.memory : 0,
     };
     *resize = (struct api_resize){.epoch = entry->owner.epoch, .plan = wanted};
     // If the machine is unreachable, its size can still be changed for the next start.
-    if (reach_control(call, &resize->machine) == 0 &&
-        live_resize_plan(plan, resize->machine, &call->err) == 0)
-        call->resize = resize;
+    if (reach_control(call, &resize->machine) ||
+        live_resize_plan(plan, resize->machine, &call->err)) {
+        *plan = wanted;
+        api_resize_defer(&plan->cpus, "the machine is unreachable");
+        plan->memory.deferred = plan->cpus.deferred;
+    }
+    call->resize = resize;
     call->err = (struct error){0};
     return 0;
 }
@@ -51,10 +60,35 @@ static void api_resize_apply(const struct live_resize *plan, struct machine_reco
                       plan->memory.target ?: resize_target_memory(machine));
 }
 
+static bool api_resize_fits(struct api_call *call, const struct machine_entry *entry,
+                            const struct live_resize *plan)
+{
+    struct machine_record grown = entry->machine; // borrows the strings
+    grown.next = NULL;
+    api_resize_apply(plan, &grown);
+    const char *host = entry->owner.host;
+    return strcmp(api_restart_place(call, entry, &grown, host).host, host) == 0;
+}
+
+// Defers the growth of each resource that the host is short of. Fails if the records can't be read.
+static int api_resize_check_capacity(struct api_call *call, const struct machine_entry *entry)
+{
+    static const char full[] = "the machine's current host doesn't have enough spare capacity";
+    struct live_resize *plan = &call->resize->plan;
+    const struct live_resize only_cpus = {.cpus.target = plan->cpus.target};
+    struct record_view own;
+    const int r = api_all_begin(call, &own);
+    if (!r && plan->cpus.target > entry->machine.cpus && !api_resize_fits(call, entry, &only_cpus))
+        api_resize_defer(&plan->cpus, full);
+    if (!r && plan->memory.target > entry->machine.memory && !api_resize_fits(call, entry, plan))
+        api_resize_defer(&plan->memory, full);
+    api_all_end(call, &own);
+    return r;
+}
+
 int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
                        struct machine_record *after, struct change *change)
 {
-    static const char full[] = "the machine's current host doesn't have enough spare capacity";
     struct live_resize *plan = &call->resize->plan;
     if (!plan->cpus.target && !plan->memory.target)
         return 0;
@@ -66,20 +100,9 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
     if (entry->owner.stage != OWNER_STARTED || entry->owner.epoch != call->resize->epoch)
         return error_refuse(&call->err, "changed", EAGAIN,
                             "cannot resize '%s': it just stopped or moved. Try again", after->name);
-    const bool adds_cpus = plan->cpus.target > after->cpus;
-    const bool adds_memory = plan->memory.target > after->memory;
-    if (adds_cpus || adds_memory) {
-        struct machine_entry grown = *entry; // borrows the strings
-        grown.machine.next = NULL;
-        api_resize_apply(plan, &grown.machine);
-        if (survey_serialize(call, change))
-            return -call->err.code;
-        const bool fits = api_restart_still_fits(call, &grown, entry->owner.host);
-        if (!fits && adds_cpus)
-            api_resize_defer(&plan->cpus, full);
-        if (!fits && adds_memory)
-            api_resize_defer(&plan->memory, full);
-    }
+    const bool grows = plan->cpus.target > after->cpus || plan->memory.target > after->memory;
+    if (grows && (survey_serialize(call, change) || api_resize_check_capacity(call, entry)))
+        return -call->err.code;
     api_resize_apply(plan, after);
     return 0;
 }

@@ -18,6 +18,7 @@
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/machine_spec.h"
+#include "vmm/cpu/cpu_model.h"
 
 // Machines from an image may have to wait for its download.
 #define IMAGE_TIMEOUT (15 * 60 * NSEC_PER_SEC)
@@ -131,6 +132,8 @@ static int request_config(struct create_options *o, json_t *params, struct error
     int r = new_machine_publish(&o->machine.options, config, err);
     if (!r)
         r = request_image(&o->machine, params, err);
+    if (!r && o->machine.options.nested)
+        r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r && cluster_machine_init(&usual))
         r = error_set(err, ENOMEM, "out of memory");
     if (r)
@@ -250,7 +253,7 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         r = -err->code;
     if (r)
         return r;
-    if (o->machine.options.fixed_size) // otherwise ferryd chooses
+    if (o->machine.image && o->machine.options.fixed_size) // otherwise ferryd chooses
         json_object_set_new(json_object_get(params, "description"), "resizable", json_false());
     json_object_set_new(params, "start", json_boolean(!o->stopped));
     if (json_object_size(o->placement.constraints))
@@ -272,6 +275,10 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         return 0;
     }
     r = daemon_call(&o->vm.common, "vm.create", json_incref(params), &result, err);
+    // The ferryd of 0.4.0 rejects this key, but all of its machines have a fixed size anyway.
+    if (r && o->machine.options.fixed_size && strstr(err->message, "resizable") &&
+        json_object_del(json_object_get(params, "description"), "resizable") == 0)
+        r = daemon_call(&o->vm.common, "vm.create", json_incref(params), &result, err);
     char full[DAEMON_NAME_SIZE];
     snprintf(full, sizeof(full), "%s%s%s", o->tenant ? o->tenant : "", o->tenant ? "/" : "", name);
     if (o->machine.image && !o->vm.timeout)

@@ -11,6 +11,7 @@
 #include "programs/ferry/port.h"
 #include "programs/ferry/report/set_report.h"
 #include "vmm/config/machine_limits.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/nic_changes.h"
 #include "vmm/cpu/cpu_model.h"
 #include "vmm/helpers/port_forward.h"
@@ -226,6 +227,8 @@ static int set_options_edit_settings(const struct set_options *o, struct machine
         members |= CONFIG_KERNEL | CONFIG_INITRD | CONFIG_APPEND;
     const bool is_nested = set_options_want_nested(o, config);
     int r = machine_config_take(config, &o->added, members, err);
+    if (!r)
+        r = machine_size_check_maximums(config, members, err);
     if (!r && is_nested)
         r = cpu_model_set_nested(&config->cpu_model, true, err);
     if (!r && set_options_have(o, "agent")) {

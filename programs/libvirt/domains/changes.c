@@ -313,7 +313,7 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
 
 static int change_live_cpus(struct libvirt_call *call, struct domain *domain, unsigned count)
 {
-    struct live_resize resize = {.cpus.wanted = count};
+    struct live_resize resize = {.name = domain->machine, .cpus.wanted = count};
     json_auto_t *outcome = NULL;
     if (call->flags & MAXIMUM)
         return libvirt_fail(call, LIBVIRT_WRONG_STATE,

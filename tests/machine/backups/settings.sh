@@ -52,7 +52,7 @@ check "the disks go with their machines" rmdir "$work/disks"
 
 restore full 2>"$work/notes"
 check "without consent, the machine gets nothing of the host" json_is '
-    .shares == null and .vsock == null and .restart == null and .tuning == null and (.force | not) and
+    .cpu == "x86-64-v2" and .shares == null and .vsock == null and .restart == null and .tuning == null and (.force | not) and
     (.nets | all(.kind == "user" and .forward == []))' new inspect full
 check "and keeps each restriction" jq -e '
     [.nets[].allow] == [["internet"], ["none"], ["none"], ["none"]] and .nets[0].limits.bytes_per_second == 1048576 and

@@ -1,7 +1,7 @@
 #!/bin/sh
 # test: quick kvm
 # --nested is part of the CPU model, and is only ever enabled or disabled on request.
-. tests/lib/machine.sh
+. tests/lib/migration.sh
 model() { jq -r .cpu "$FERRY_RUNTIME_DIR/.machines/$1/description.json"; }
 after() { ferry set web "$@" >/dev/null 2>&1 && model web; }
 
@@ -17,4 +17,14 @@ require "the machine has a snapshot" ferry snapshot web now
 require "which is exported" ferry snapshot export web now "$work/web.ova"
 says "importing it mentions the option" 0 "*--nested*" ferry snapshot import "$work/web.ova" --name copy --append test=idle
 says "because an archive can't enable nesting" 0 "host" model copy
+
+use_fake_ssh
+says "a migration plan mentions nesting" 0 "*nested virtualization*" ferry migrate web b --offline --dry-run
+cat >"$work/old-ferry" <<'END'
+#!/bin/sh
+ferry "$@" | sed -u 's/"version": 2/"version": 1/'
+END
+chmod +x "$work/old-ferry"
+says "and rules out a 0.4.0 host" 1 "*0.4.0*ferry set web --remove nested*" \
+    ferry migrate web b --offline --dry-run --ferry-path "$work/old-ferry"
 finish

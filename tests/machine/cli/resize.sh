@@ -18,8 +18,27 @@ says "it shrinks" 0 "web: 2 CPUs: effective now" ferry set web --cpus 2
 check "before the command exits" info web '.cpus == 2'
 says "exceeding the maximum is deferred" 0 "web: 5 CPUs: effective at the next start?note: *--max-cpus 4" ferry set web --cpus 5
 says "and shown as pending" 0 "*CPUs: *2*Maximum: *4 CPUs*change cpus: 5" ferry info web
+says "a new maximum can't be below the size" 1 "*--max-cpus must be*" ferry set web --max-cpus 3
 ferry pause web >/dev/null
 says "so is resizing a paused machine" 0 "*next start*paused" ferry set web --cpus 1
+
+# Runs a command while a snapshot of "web" waits for permission to pause it.
+during_snapshot() {
+    LD_PRELOAD='' python3 -S - "$FERRY_RUNTIME_DIR/web/control.sock" "$work/state" "$@" <<'END'
+import json, socket, subprocess, sys
+control, state, (gate, theirs) = socket.socket(socket.AF_UNIX), open(sys.argv[2], "w+b"), socket.socketpair()
+control.connect(sys.argv[1])
+request = {"id": 1, "method": "snapshot", "params": {"file": {"fd": 0}, "gate": {"fd": 1}}, "fds": 2}
+socket.send_fds(control, [json.dumps(request).encode() + b"\n"], [state.fileno(), theirs.fileno()])
+theirs.close()
+assert gate.recv(1)
+sys.exit(subprocess.call(sys.argv[3:]))
+END
+}
+ferry resume web >/dev/null
+says "or one whose snapshot outlasts the timeout" 0 "*next start*busy with a snapshot*" \
+    during_snapshot ferry set web --cpus 3 --timeout 10ms
+says "after which it can be resized" 0 "*effective now*" ferry set web --cpus 3
 
 require "a guest ignores requests" run deaf idle --cpus 2 --resizable --disk "$work/disk,size=1M"
 says "falling short is an error that doesn't stop other changes" 1 "*disk0 size 2 MiB*requested 1 CPU, but the guest has 2 CPUs*" \

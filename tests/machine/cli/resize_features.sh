@@ -45,9 +45,10 @@ END
 FERRY_RUNTIME_DIR=$work/a
 
 if [ "$resource" = cpus ]; then
-    check "an added vCPU can have its own weight" eval 'resize web 3 && ferry set web --cpu-weight 2=50 && has_size web 3'
-    says "which prevents its removal" 1 "*vCPU 2*" ferry set web --cpus 2
-    check "before anything changes" has_size web 3
+    check "an added vCPU can have its own weight" eval 'ferry set web --cpus 3 --cpu-weight 2=50 && has_size web 3'
+    has_weight() { ferry stats web --format json | jq -e '.. | .vcpus? | arrays | .[2].weight == 50'; }
+    check "which survives its removal and a migration" eval 'resize web 2 && migrate web b && migrate web a && resize web 3 && has_weight'
+    says "a vCPU beyond the maximum can't" 1 "*vCPU 16*" ferry set web --cpu-weight 16=50
 else
     host_kib=$(awk '/^(Mem|Swap)Total/ { sum += $2 } END { print sum }' /proc/meminfo)
     says "more memory than the host has is deferred" 0 "*next start*not applied live because the machine *" \

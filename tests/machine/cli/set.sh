@@ -9,12 +9,15 @@ ends() { ferry kill "$1" >/dev/null && await is_state "$1" ended; }
 
 run web "hotplug rounds=3" --balloon --disk "$work/first,size=1M" >/dev/null
 check "a guest waits for devices" await sh -c 'ferry logs web | grep -q "hotplug ready"'
-says "CPUs wait for the next start" 0 "web: 2 CPUs: effective at the next start*fixed size*ferry set --resizable*" ferry set web --cpus 2
+says "CPUs wait for the next start" 0 "web: 2 CPUs: effective at the next start*fixed size*ferry set web --resizable*" ferry set web --cpus 2
 check "so the machine still has one" has web '.cpus == 1'
 says "and so does less memory, without a driver for the balloon" 0 "web: memory 24 MiB: effective at the next start*no balloon driver*" ferry set web --memory 24M
 run small "balloon size=8M" --balloon >/dev/null
 await sh -c 'ferry balloon small --format json | jq -e .driver'
 says "with a driver, it comes at once" 0 "small: memory 28 MiB: effective now" ferry set small --memory 28M
+ferry pause small >/dev/null
+says "unless the machine is paused" 0 "*next start*paused" ferry set small --memory 20M
+says "which leaves the balloon alone" 0 "*target: 28 MiB*" ferry balloon small
 ferry rm --force small >/dev/null
 says "more than at the start doesn't" 0 "web: memory 48 MiB: effective at the next start*fixed size*" ferry set web --memory 48M
 says "but the guest gets back what the balloon has taken" 0 "*target: 32 MiB*" ferry balloon web
