@@ -69,7 +69,7 @@ sleep 1 # the job asks ferryd once a second
 kill -CONT "$stalled"
 check "the machine starts" await machine_is large running
 await has_no_job large
-says "because the backup gives way" 0 "the machine is starting*" status large failure
+says "because the backup gives way" 0 "*the machine is starting*" status large failure
 quiet on 1 vm delete large --wait
 quiet on 1 backup repository rm "$work/slow"
 mv "$nas" "$nas.away"
