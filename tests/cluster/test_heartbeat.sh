@@ -41,7 +41,7 @@ heartbeat=$(heartbeat_pid 2)
 # The machine doesn't answer ferryd's last query, as on a busy host.
 machine=$(pgrep -f "ferry-machine $(cat "$work/uuid2") ")
 kill -STOP $machine
-on 1 vm set m2 --memory 20M >/dev/null
+on 1 vm set m2 --on-panic pause >/dev/null # a change that doesn't wait for the machine
 sleep 1
 ferryd_kill 2
 kill -CONT $machine
