@@ -200,7 +200,7 @@ static int live_resize_await_memory(const struct live_resize *resize,
         return -err->code;
     if (!resize->needs_balloon || !resize->has_balloon || (unplugs && *actual != memory->target))
         return 0;
-    // A deferred change leaves the balloon alone, unless it's only waiting for the driver to load.
+    // A deferred shrink leaves the balloon alone, unless it's only waiting for the driver to load.
     if (memory->deferred.code && memory->deferred.code != ENODEV)
         return 0;
     int r = live_resize_set_balloon(machine, memory->wanted, err);

@@ -74,5 +74,8 @@ int machine_size_resume(struct machine_config *config, const struct machine_conf
 {
     if (!machine_size_fits(saved, config))
         return error_set(err, EACCES, "the saved memory doesn't match the machine's size");
+    // The guest may have been saved before the machine's maximum was raised.
+    for (unsigned i = machine_config_boot_size(saved).max_cpus; i < CPU_SETTINGS_VCPUS; i++)
+        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
     return machine_config_take(config, saved, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE, err);
 }

@@ -20,7 +20,7 @@ says "exceeding the maximum is deferred" 0 "web: 5 CPUs: effective at the next s
 says "and shown as pending" 0 "*CPUs: *2*Maximum: *4 CPUs*change cpus: 5" ferry info web
 says "a new maximum can't be below the size" 1 "*--max-cpus must be*" ferry set web --max-cpus 3
 ferry pause web >/dev/null
-says "so is resizing a paused machine" 0 "*next start*paused" ferry set web --cpus 1
+says "resizing a paused machine is deferred" 0 "*next start*paused" ferry set web --cpus 1
 
 # Runs a command while a snapshot of "web" waits for permission to pause it.
 during_snapshot() {
