@@ -7,6 +7,7 @@ import fnmatch
 import io
 import itertools
 import json
+import random
 import re
 import runpy
 import subprocess
@@ -24,6 +25,7 @@ import published
 publish = runpy.run_path(str(ROOT / "tests/performance/publish"))
 ROW = published.Row("Time", "start", "first_byte_ms", "lower", published.Baseline("QEMU", "qemu*"))
 failed = False
+random.seed(1)  # ferry and its control share their invented values, so the results depend on the order of their turns
 
 
 def check(what, passed):
