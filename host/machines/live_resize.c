@@ -33,6 +33,12 @@ static uint64_t live_resize_actual(const json_t *status, const char *resource)
 
 // ---- planning ----
 
+void live_resize_defer(struct size_change *change, const char *why)
+{
+    error_set(&change->deferred, EBUSY, "%s", why);
+    change->target = 0;
+}
+
 static void live_resize_defer_fixed(struct size_change *change, const char *name,
                                     const char *condition)
 {

@@ -42,3 +42,7 @@ int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t 
 //   CHANGE = {"wanted": N, "previous": N, "actual": N, "reached": BOOL, "deferred"?: REASON}
 int live_resize_finish(const struct live_resize *resize, struct control_client *machine,
                        uint64_t timeout_ns, json_t **outcome, struct error *err);
+
+// Postpones a change until the next start. In a cluster, tenants see `why`, so it must not reveal
+// anything about the host.
+void live_resize_defer(struct size_change *change, const char *why);

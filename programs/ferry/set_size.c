@@ -97,13 +97,6 @@ void set_size_prepare_guest(const struct set_options *o, struct set_guest *guest
     set_size_bring_online(o, guest, "memory", 0, 0);
 }
 
-static void set_size_defer(struct size_change *change, const char *why)
-{
-    if (change->target)
-        error_set(&change->deferred, EBUSY, "%s", why);
-    change->target = 0;
-}
-
 int set_size_apply(const struct set_options *o, struct set_guest *guest,
                    struct control_client *machine, struct live_resize *resize, json_t **outcome,
                    struct error *err)
@@ -115,13 +108,15 @@ int set_size_apply(const struct set_options *o, struct set_guest *guest,
     while (
         live_resize_request(machine, resize->cpus.target, memory->target, ACCESS_TIMEOUT_MS, err)) {
         if (err->code == ENOMEM && memory->target) {
-            set_size_defer(memory, err->message);
+            live_resize_defer(memory, err->message);
         } else if (!error_is(err, "wrong-state")) {
             return -err->code;
         } else if (!retry_pause(&retry)) {
             static const char busy[] = "the machine is busy with a snapshot, dump or migration";
-            set_size_defer(&resize->cpus, busy);
-            set_size_defer(memory, busy);
+            if (resize->cpus.target)
+                live_resize_defer(&resize->cpus, busy);
+            if (memory->target)
+                live_resize_defer(memory, busy);
         }
         *err = (struct error){0};
     }

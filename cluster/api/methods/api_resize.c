@@ -13,13 +13,6 @@
 
 enum { AGENT_MS = 10000, POLL_MS = 50 };
 
-// Tenants see `why`, so it must not reveal anything about the host.
-static void api_resize_defer(struct size_change *change, const char *why)
-{
-    change->target = 0;
-    error_set(&change->deferred, EBUSY, "%s", why);
-}
-
 int api_resize_plan(struct api_call *call, struct api_resize *resize)
 {
     auto_spec struct machine_spec next = {0};
@@ -46,7 +39,7 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     if (reach_control(call, &resize->machine) ||
         live_resize_plan(plan, resize->machine, &call->err)) {
         *plan = wanted;
-        api_resize_defer(&plan->cpus, "the machine is unreachable");
+        live_resize_defer(&plan->cpus, "the machine is unreachable");
         plan->memory.deferred = plan->cpus.deferred;
     }
     call->resize = resize;
@@ -79,9 +72,9 @@ static int api_resize_check_capacity(struct api_call *call, const struct machine
     struct record_view own;
     const int r = api_all_begin(call, &own);
     if (!r && plan->cpus.target > entry->machine.cpus && !api_resize_fits(call, entry, &only_cpus))
-        api_resize_defer(&plan->cpus, full);
+        live_resize_defer(&plan->cpus, full);
     if (!r && plan->memory.target > entry->machine.memory && !api_resize_fits(call, entry, plan))
-        api_resize_defer(&plan->memory, full);
+        live_resize_defer(&plan->memory, full);
     api_all_end(call, &own);
     return r;
 }
@@ -112,8 +105,8 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
 static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status)
 {
     if (change->target && change->target != target)
-        api_resize_defer(change,
-                         "the host couldn't provide this size, or another request changed it");
+        live_resize_defer(change,
+                          "the host couldn't provide this size, or another request changed it");
     return change->target && change->target != json_field_number(status, "requested");
 }
 
