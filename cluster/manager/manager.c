@@ -585,9 +585,10 @@ static void place_machine(struct manager *manager, struct record_view *view,
     const struct host_entry *target = record_view_host(view, host);
     struct change *change = next_change(changes, view);
     struct owner_record *owner = manager_change_owner(view, entry, change);
-    // The change is refused if the host is fenced or drained meanwhile.
+    // The change is refused if the host is fenced or drained meanwhile, or a machine on it grows.
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
     change_compare(change, RECORD_HOST, host, target->host.mod);
+    change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
@@ -652,7 +653,7 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     change_compare(change, RECORD_HOST_STATUS, to, target->status.mod);
-    // Fails if the target starts to drain.
+    // Fails if the target starts to drain, or a machine on it grows.
     change_compare(change, RECORD_HOST, to, target->host.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *owner = entry->owner;
@@ -676,6 +677,7 @@ static void begin_migration(struct manager *manager, struct record_view *view,
     struct machine_record *after = &change_put(change, RECORD_MACHINE, entry->uuid)->machine;
     *after = *machine;
     after->migrate_to[0] = 0;
+    change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
     migration_queue_begin(&manager->queue, view, owner->host, to);
     show_owner(changes, entry, owner);
 }

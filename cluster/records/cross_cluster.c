@@ -118,7 +118,7 @@ void inbound_begin(const struct record_view *view, const char *uuid,
     const struct host_entry *target = record_view_host(view, offer->target);
     change_compare(change, RECORD_OWNER, uuid, 0);
     change_compare(change, RECORD_TOMBSTONE, uuid, 0);
-    // Fails if the target starts to drain.
+    // Fails if the target starts to drain, or a machine on it grows.
     change_compare(change, RECORD_HOST, target->name, target->host.mod);
     change_compare(change, RECORD_HOST_STATUS, target->name, target->status.mod);
     struct owner_record *owner = &change_put(change, RECORD_OWNER, uuid)->owner;
@@ -131,6 +131,7 @@ void inbound_begin(const struct record_view *view, const char *uuid,
     snprintf(owner->host, sizeof(owner->host), "%s", offer->from);
     snprintf(owner->migration.id, sizeof(owner->migration.id), "%s", offer->id);
     memcpy(owner->migration.target, target->name, sizeof(target->name));
+    change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
 }
 
 // An old offer can arrive late. If it replaced the records of a newer offer, the source would never

@@ -66,7 +66,7 @@ enum record_kind {
     RECORD_BACKUP,      // by subject: its last good backup, and its last job
     RECORD_LOAD,        // by host name: its load, while any host is overloaded (loads.h)
     RECORD_OVERLOAD,    // a single record: when a host was last overloaded
-    RECORD_ADMISSION,   // a single record, rewritten by each start that is checked for capacity
+    RECORD_ADMISSION,   // a single record, rewritten by each change that takes capacity
     RECORD_VERDICT,     // by object: its last verdict, for events (cluster/api/verdicts/)
     RECORD_KINDS
 };

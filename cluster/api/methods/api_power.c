@@ -236,7 +236,8 @@ static int api_power_try(struct api_call *call, struct restart_plan *plan)
 // ---- the commit ----
 
 // Returns the machine if the trial still holds for it. Otherwise returns NULL with an error.
-static const struct machine_entry *api_power_find_tried(struct api_call *call)
+static const struct machine_entry *api_power_find_tried(struct api_call *call,
+                                                        struct change *change)
 {
     struct restart_plan *plan = call->restart;
     const struct machine_entry *entry = api_power_find(call);
@@ -247,8 +248,10 @@ static const struct machine_entry *api_power_find_tried(struct api_call *call)
     plan->is_outdated =
         entry->machine.mod != plan->mod || strcmp(entry->owner.host, plan->host) != 0;
     // Other machines may have taken the capacity during the trial.
+    const bool needs_more = entry->machine.next || strcmp(plan->trial.host, plan->host) != 0;
     if (!plan->is_outdated && plan->trial.host[0])
-        plan->is_outdated = !api_restart_still_fits(call, &restarted, plan->trial.host);
+        plan->is_outdated = api_restart_still_fits(call, &restarted, plan->trial.host,
+                                                   needs_more ? change : NULL) <= 0;
     if (!plan->is_outdated)
         return entry;
     error_refuse(&call->err, "changed", EAGAIN, "'%s' was modified by another request. Try again",
@@ -276,7 +279,7 @@ static int api_power_begin_restore(struct api_call *call, const struct machine_e
 static int api_power_fill_restart(struct api_call *call, struct change *change)
 {
     const struct restart_plan *plan = call->restart;
-    const struct machine_entry *entry = api_power_find_tried(call);
+    const struct machine_entry *entry = api_power_find_tried(call, change);
     if (!entry)
         return -call->err.code;
     const bool restores = plan->snapshot || plan->file;

@@ -5,7 +5,6 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/agent/resize_step.h"
-#include "cluster/api/balance/survey.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/reach.h"
 #include "host/machines/device_calls.h"
@@ -28,13 +27,14 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
         machine_record_ends_guest(&entry->machine))
         return 0;
     const struct live_resize wanted = {
-        .name = api_text(call, "name"),
+        .name = resize->name,
         .cpus.previous = entry->machine.cpus,
         .memory.previous = entry->machine.memory,
         .cpus.wanted = sizes & CONFIG_CPUS ? next.config.cpus : 0,
         .memory.wanted = sizes & CONFIG_MEMORY ? next.config.memory : 0,
     };
     *resize = (struct api_resize){.epoch = entry->owner.epoch, .plan = wanted};
+    record_name_of(entry->machine.tenant, entry->machine.name, resize->name);
     // If the machine is unreachable, its size can still be changed for the next start.
     if (reach_control(call, &resize->machine) ||
         live_resize_plan(plan, resize->machine, &call->err)) {
@@ -47,36 +47,21 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     return 0;
 }
 
-static void api_resize_apply(const struct live_resize *plan, struct machine_record *machine)
+// Defers the growth `size` unless the host has capacity for the planned vCPUs and for `memory`.
+static int api_resize_check_capacity(struct api_call *call, const struct machine_entry *entry,
+                                     struct size_change *size, uint64_t memory,
+                                     struct change *change)
 {
-    resize_set_target(machine, (uint32_t)plan->cpus.target ?: resize_target_cpus(machine),
-                      plan->memory.target ?: resize_target_memory(machine));
-}
-
-static bool api_resize_fits(struct api_call *call, const struct machine_entry *entry,
-                            const struct live_resize *plan)
-{
-    struct machine_record grown = entry->machine; // borrows the strings
-    grown.next = NULL;
-    api_resize_apply(plan, &grown);
-    const char *host = entry->owner.host;
-    return strcmp(api_restart_place(call, entry, &grown, host).host, host) == 0;
-}
-
-// Defers the growth of each resource that the host is short of. Fails if the records can't be read.
-static int api_resize_check_capacity(struct api_call *call, const struct machine_entry *entry)
-{
-    static const char full[] = "the machine's current host doesn't have enough spare capacity";
-    struct live_resize *plan = &call->resize->plan;
-    const struct live_resize only_cpus = {.cpus.target = plan->cpus.target};
-    struct record_view own;
-    const int r = api_all_begin(call, &own);
-    if (!r && plan->cpus.target > entry->machine.cpus && !api_resize_fits(call, entry, &only_cpus))
-        live_resize_defer(&plan->cpus, full);
-    if (!r && plan->memory.target > entry->machine.memory && !api_resize_fits(call, entry, plan))
-        live_resize_defer(&plan->memory, full);
-    api_all_end(call, &own);
-    return r;
+    struct machine_entry grown = *entry; // borrows the strings
+    grown.machine.next = NULL;
+    resize_set_target(&grown.machine, (uint32_t)call->resize->plan.cpus.target, memory);
+    const int fits = api_restart_still_fits(call, &grown, entry->owner.host, change);
+    if (!fits)
+        live_resize_defer(size, "the machine's current host doesn't have enough spare capacity");
+    else if (call->api->client_host && strcmp(entry->owner.host, call->api->host) != 0)
+        live_resize_defer(size, "a client host can't reserve another host's capacity. To grow the "
+                                "machine now, repeat the request on a member host");
+    return fits < 0 ? fits : 0;
 }
 
 int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
@@ -90,13 +75,23 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
                           "cannot resize '%s' while it's migrating. Try again when the migration "
                           "finishes",
                           after->name);
-    if (entry->owner.stage != OWNER_STARTED || entry->owner.epoch != call->resize->epoch)
+    const struct host_entry *host = record_view_host(&call->view, entry->owner.host);
+    if (!host || entry->owner.stage != OWNER_STARTED || entry->owner.epoch != call->resize->epoch)
         return error_refuse(&call->err, "changed", EAGAIN,
                             "cannot resize '%s': it just stopped or moved. Try again", after->name);
-    const bool grows = plan->cpus.target > after->cpus || plan->memory.target > after->memory;
-    if (grows && (survey_serialize(call, change) || api_resize_check_capacity(call, entry)))
+    if (plan->cpus.target > after->cpus &&
+        api_resize_check_capacity(call, entry, &plan->cpus, after->memory, change))
         return -call->err.code;
-    api_resize_apply(plan, after);
+    if (plan->memory.target > after->memory &&
+        api_resize_check_capacity(call, entry, &plan->memory, plan->memory.target, change))
+        return -call->err.code;
+    // Like a drain, growth rewrites the host record to invalidate placements that are in flight.
+    if (plan->cpus.target > after->cpus || plan->memory.target > after->memory) {
+        change_compare(change, RECORD_HOST, host->name, host->host.mod);
+        change_put(change, RECORD_HOST, host->name)->host = host->host;
+    }
+    resize_set_target(after, (uint32_t)plan->cpus.target ?: resize_target_cpus(after),
+                      plan->memory.target ?: resize_target_memory(after));
     return 0;
 }
 

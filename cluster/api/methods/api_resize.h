@@ -8,6 +8,7 @@
 struct api_resize {
     struct control_client *machine; // the caller closes it
     uint64_t epoch;                 // of the process that the plan is for
+    char name[RECORD_NAME_SIZE];    // for advice, because the request may only have the UUID
     struct live_resize plan;
 };
 

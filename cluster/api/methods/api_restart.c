@@ -8,6 +8,7 @@
 #include "base/json_fields.h"
 #include "base/text/message.h"
 #include "cluster/api/ask_worker.h"
+#include "cluster/api/balance/survey.h"
 #include "cluster/api/reach.h"
 #include "cluster/api/tenant_view.h"
 #include "cluster/placement/placement.h"
@@ -71,14 +72,17 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
     return r;
 }
 
-bool api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
-                            const char *host)
+int api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
+                           const char *host, struct change *change)
 {
     struct record_view own;
-    const bool fits = api_all_begin(call, &own) == 0 &&
-                      strcmp(api_restart_place(call, entry, &entry->machine, host).host, host) == 0;
+    if (change && survey_serialize(call, change))
+        return -call->err.code;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = strcmp(api_restart_place(call, entry, &entry->machine, host).host, host) == 0;
     api_all_end(call, &own);
-    return fits;
+    return r;
 }
 
 // Lists the volumes that a start with this configuration would make on this host.

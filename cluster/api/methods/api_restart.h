@@ -15,9 +15,10 @@ struct restart_place {
 // all records. Replaces the result of an earlier api_placement().
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record, const char *preferred);
-// Whether the machine could still start on `host`. Reads all records itself.
-bool api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
-                            const char *host);
+// Returns 1 if the machine could still start on `host`, 0 if not, or -errno. Reads all records
+// itself. Unless `change` is NULL, the store rejects it if any capacity is taken in the meantime.
+int api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
+                           const char *host, struct change *change);
 
 struct restart_trial {
     bool is_restore;  // a snapshot replaces the disks, so they may be missing
