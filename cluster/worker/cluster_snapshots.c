@@ -493,7 +493,7 @@ bool snapshot_op_find_memory(const struct snapshot_home *home, const char *name,
     return snapshot_op_read_memory(home, name, config, &then, state);
 }
 
-// Rejects a restore that would discard the saved memory only because the machine has shrunk since.
+// The restore itself would silently discard saved memory that exceeds the machine's reservation.
 static int snapshot_op_check_size(const struct snapshot_op *op, const struct machine_config *next,
                                   struct error *err)
 {
@@ -502,17 +502,13 @@ static int snapshot_op_check_size(const struct snapshot_op *op, const struct mac
     if (snapshot_op_read_memory(&op->location.home, op->name, next, &then, state) ||
         !then.boot_size.cpus || (then.cpus <= next->cpus && then.memory <= next->memory))
         return 0;
-    struct machine_config grown = *next; // shares its strings
-    grown.cpus = then.cpus;
-    grown.memory = then.memory;
-    if (!snapshot_op_find_memory(&op->location.home, op->name, &grown, state))
-        return 0;
     const bool is_mib = then.memory % (1 << 20) == 0;
     return error_refuse(
         err, "wrong-state", EBUSY,
-        "the machine is smaller than its snapshot. Resize it first with `ferry set NAME --cpus %u "
-        "--memory %llu%c`, or pass --disks-only to restore without memory",
-        then.cpus, (unsigned long long)then.memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
+        "snapshot '%s' needs more vCPUs or memory than the machine has. Pass --disks-only to "
+        "restore without memory, or first run: ferry set %s --cpus %u --memory %llu%c",
+        op->name, json_field_text(op->request, "full_name"), then.cpus,
+        (unsigned long long)then.memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');
 }
 
 // The copies of the snapshot's disks don't exist yet, and the saved state has all devices. So a

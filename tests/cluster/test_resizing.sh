@@ -44,7 +44,7 @@ has_cap() { on 1 stats acme/web --format json | jq -e '.. | .vcpus? | arrays | .
 check "with that cap" has_cap
 says "a shrink succeeds" 0 "*2 CPUs: effective now*" as ada set web --cpus 2
 check "and is released when the command returns" reserves acme/web 2 32
-says "a larger snapshot is rejected" 1 "*ferry set*--cpus 3 --memory 32M*" on 1 restore acme/web large --yes
+says "a larger snapshot is rejected" 1 "*ferry set acme/web --cpus 3 --memory 32M*" on 1 restore acme/web large --yes
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 remove acme/web
 
@@ -53,7 +53,7 @@ require "a machine has a memory region" create db memory --max-memory 416M --dis
 quiet on 1 set db --any-host
 await guest_has db blocks=0
 require "and a neighbor" create other idle --memory 200M --host h2
-says "which explains how to become resizable" 0 "*next start*set other --resizable*" on 1 set other --cpus 2
+says "which explains how to become resizable" 0 "*next start*set other --resizable*" on 1 set "$(machine_field other uuid)" --cpus 2
 says "growth beyond the maximum is deferred" 0 "*next start*maximum*" on 1 set db --memory 480M
 says "so is growth beyond the host's capacity" 0 "*next start*capacity*" on 1 set db --memory 416M
 check "and neither reserves anything" reserves db 1 32

@@ -114,7 +114,9 @@ static int api_snapshots_ask_worker(struct api_call *call, const struct machine_
     json_t *request = api_snapshots_make_request(call, entry, reads);
     if (!request)
         return -call->err.code;
-    json_object_set_new(request, "action", json_string(action));
+    char name[RECORD_NAME_SIZE];
+    record_name_of(entry->machine.tenant, entry->machine.name, name);
+    json_object_update_new(request, json_pack("{s:s, s:s}", "action", action, "full_name", name));
     if (json_field_flag(call->params, "restore") &&
         json_object_update_new(request, api_restart_describe_trial(call, entry)) != 0) {
         json_decref(request);
