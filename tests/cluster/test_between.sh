@@ -87,6 +87,8 @@ check "nor the UUID of another tenant's backups" refuses "backups of a deleted m
 quiet deleted_by berlin
 check "which its own tenant may use again" refuses "debug-exit" offer '"debug_exit":true' $taken
 check "nor a test device" refuses "debug-exit" offer '"debug_exit":true'
+check "nor nesting without permission" refuses "nested allow" offer '"kernel":"/guest","cpu":"host,+nested"'
+check "even as a vendor's CPU flag" refuses "nested allow" offer '"kernel":"/guest","cpu":"host,+vmx"'
 check "nor a socket" refuses "vsock" offer '"vsock":{"cid":3,"socket":"/run/x"}'
 check "nor a directory above that of the kernels" refuses "special characters" offer '"kernel":"/boot/.."'
 on 2 vm create shy --tenant berlin --kernel "$guest" --append test=idle --memory 64M --away machine:evil --wait >/dev/null

@@ -75,6 +75,26 @@ check "no template is left" has_no_templates
 create other idle --disk data:1M
 says "it can't clone others' machines" 1 "*machine '*' not found*" as ada vm clone "$(machine_field other uuid)"
 
+# ---- copies of a machine with nested virtualization, which never starts because this host may not support it ----
+nesting() { quiet on 1 cluster tenant set acme --nested "$1"; }
+echo secret >"$work/password"
+tests/lib/restic_repository.py "$work/backups" secret
+require "a tenant's machine has nesting" eval 'nesting allow && quiet as ada set box --nested'
+require "and a backup" quiet on 1 backup acme/box --to "$work/backups" --password-file "$work/password"
+nesting none
+check "without permission, it can't be cloned" refuses "nested allow" as ada clone box --name inner
+check "or restored with its settings" refuses "nested allow" on 1 backup restore acme/box --name restored --accept-settings
+check "neither leaves anything behind" eval 'has_no_templates && ! ls "$work/pool" | grep "inner\|restored"'
+says "a plain restore mentions the option" 0 "*--nested*" on 1 backup restore acme/box --name plain
+lacks_nesting() { [ "$(machine_field "$1" 'description.cpu | contains("nested")')" = false ]; }
+check "but doesn't enable it" lacks_nesting acme/plain
+locally() { quiet "$ferry" "$@" --runtime-dir "$work/local"; }
+require "an archive asks for nesting" eval 'locally create "$work/raw" --name outer --nested --firmware bios &&
+    locally snapshot outer now && locally snapshot export outer now "$work/outer.ova"'
+require "and is imported" quiet "$ferry" image import "$work/outer.ova" --name outer --quiet
+check "the tenant can have a machine from it" quiet on 1 vm create imported --tenant acme --image outer --pool data --disk-size 2M --stopped
+check "but without nesting" lacks_nesting acme/imported
+
 # ---- the guest's identity ----
 attach_guest_programs "$work/run1" "$work/run2"
 require "a guest runs ferry-guest" eval 'create app program --image own --pool data --disk-size 1M --net none --user root &&

@@ -55,6 +55,18 @@ says "it is killed" 0 "slots: killed" with_new kill slots
 says "old hosts couldn't grow its disk" 1 "*running ferry*doesn't support*" with_new set slots --disk disk1,size=2M
 says "or read a link state" 1 "*running ferry*doesn't support*" with_new set slots --net user,link=down
 quiet with_new vm delete slots --wait
+truncate -s 1M "$work/raw"
+quiet "$new_ferry" image import "$work/raw" --name own --image-dir "$work/images4" --quiet
+is_resizable() { # NAME HOST: creates an image-based machine through that host
+    FERRY_IMAGE_DIR=$work/images4 "$new_ferry" vm create "$1" --image own --pool own --stopped --runtime-dir "$work/run$2" \
+        >/dev/null && machine_field "$1" description.resizable
+}
+says "new machines have a fixed size" 0 "*null" is_resizable early 4
+says "even if an old host creates them" 0 "*null" is_resizable earlier 1
+says "more vCPUs are deferred on an old host" 0 "*next start*ferry set still1 --resizable*" with_new set still1 --cpus 2
+says "and that advice has to wait for the upgrade" 1 "*running ferry*Upgrade*" with_new set still1 --resizable
+says "an old ferryd defers them too" 0 "*next start*" "$new_ferry" set still2 --cpus 2 --runtime-dir "$work/run1"
+says "and doesn't store a maximum" 1 "*max_cpus*" "$new_ferry" set still2 --max-cpus 2 --runtime-dir "$work/run1"
 epochs() {
     for i in 1 2 3 4; do machine_field "still$i" epoch 1; done | xargs
 }
@@ -106,6 +118,8 @@ for i in 3 2 1; do
     check "host $i is back" await hosts_alive_at $((i % 3 + 1)) 4
     if [ "$i" = 3 ]; then
         check "it restores a machine of an old host" restores_among_old_hosts
+    elif [ "$i" = 2 ]; then
+        says "a single old host still keeps sizes fixed" 0 "*null" is_resizable almost 3
     fi
     check "with host $i upgraded, machines migrate" await more_than migrated $((migrated + 2))
     check "and new ones start" await more_than created $((created + 2))
@@ -126,6 +140,9 @@ check "so the machine that migrated keeps its failover" await machine_runs_with 
 check "on all of them" eval '! on 1 vm explain mover | grep "to share"'
 
 # ---- machines of the old version meet the new one ----
+says "new machines are resizable now" 0 "*true" is_resizable usual 1
+says "but an old process isn't" 0 "*next start*ferry set still3 --resizable*" on 1 set still3 --cpus 2
+check "that advice is accepted" quiet on 1 set still3 --resizable
 check "a machine still runs with the old version" runs_with late "$old/ferry"
 check "the new ferryd migrates it" quiet on 1 vm migrate late --wait
 says "with its snapshot" 0 "*first*" on 1 snapshot ls late
@@ -137,6 +154,10 @@ for i in 1 2 3; do
     check "and starts with the new one" quiet on 1 vm start "still$i" --wait
 done
 check "with its new size" test "$(machine_field still1 memory)" = 83886080
+says "a client host can't grow another host's machine" 0 "*next start*member host*" with_new set still3 --cpus 3
+says "but a member can" 0 "*3 CPUs: effective now*" on 1 set still3 --cpus 3
+check "the client host has a resizable machine" create near --host h4 --max-cpus 2
+says "which it can grow itself" 0 "*2 CPUs: effective now*" with_new set near --cpus 2
 check "no machine ran twice" check_traces
 passing || sort "$work/load_errors" | uniq -c | sort -n | tail -n 20 | sed 's/^/# /'
 finish

@@ -137,6 +137,24 @@ await check('its CPU time changes by a slider', async () => {
 // ---- its size, its disks, its graphs ----
 
 const fact = (name) => page.locator('.facts > div').filter({ has: page.getByText(name, { exact: true }) });
+await check('it gains a vCPU while it runs, but more memory has to wait', async () => {
+    await button('Resize').click();
+    await page.getByRole('dialog').getByLabel('vCPUs').fill('2');
+    await page.getByRole('dialog').getByLabel('Memory').fill('192M');
+    await confirm('Resize');
+    await page.getByText(/now has 2 vCPUs.*192 MiB.*next start.*virtio-mem/).waitFor();
+    await fact('vCPUs').getByText(/^2\b/).waitFor();
+});
+await check('the dialog reports a vCPU that the guest keeps', async () => {
+    const shorten = (route, request) => route.continue(request.method() === 'PATCH' ? { postData: { ...request.postDataJSON(), timeout_ns: 1e8 } } : {});
+    await page.route('**/v1/machines/*', shorten);
+    await button('Resize').click();
+    await page.getByRole('dialog').getByLabel('vCPUs').fill('1');
+    await page.getByRole('dialog').getByRole('button', { name: 'Resize', exact: true }).click();
+    await page.getByRole('dialog').getByText(/requested 1 vCPU.*has 2 vCPUs/).waitFor();
+    await page.unroute('**/v1/machines/*');
+    await page.keyboard.press('Escape');
+});
 await check('it becomes larger, with a restart', async () => {
     await button('Resize').click();
     await page.getByRole('dialog').getByLabel('Memory').fill('96M');
