@@ -5,6 +5,7 @@
 #include <string.h>
 #include <unistd.h>
 
+#include "base/clock.h"
 #include "devices/block/block_nbd.h"
 #include "devices/block/block_overlay.h"
 #include "devices/block/block_rings.h"
@@ -39,6 +40,14 @@ void machine_devices_append(struct machine *m, struct device *device)
         end = &(*end)->next;
     device->next = NULL;
     *end = device;
+}
+
+bool machine_storage_is_slow(const struct machine *m)
+{
+    for (const struct device *d = m->devices; d; d = d->next)
+        if (virtio_device_oldest_request(d) < clock_monotonic_ns() - NSEC_PER_SEC)
+            return true;
+    return false;
 }
 
 static void machine_devices_pin_thread(void *cpus)

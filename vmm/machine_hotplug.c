@@ -599,7 +599,7 @@ void machine_describe_disk_problems(struct machine *m, char *text, size_t size)
         const int error = virtio_blk_lasting_error(d, now, patience_ns);
         if (error)
             text_list_add(text, size, "; ", "%s is failing: %s", d->id, strerror(error));
-        else if (may_hang && virtio_blk_oldest_request(d) <= now - patience_ns)
+        else if (may_hang && virtio_device_oldest_request(d) <= now - patience_ns)
             text_list_add(text, size, "; ", "%s is hanging: its storage is not responding", d->id);
     }
 }

@@ -168,6 +168,9 @@ struct machine {
 void machine_emit(struct machine *machine, enum machine_event event);
 // Makes all vCPUs leave the guest, then stops all I/O. Nothing is in flight afterwards.
 void machine_halt(struct machine *machine);
+// Whether a request to a disk or shared folder has been in flight for over a second. A halt would
+// stall the guest until that request completes, so halts that can wait should check this first.
+bool machine_storage_is_slow(const struct machine *machine);
 // Unparks the vCPUs that parked for a request, after the request was handled. If another
 // request is pending, they stay parked, and that request is handled next.
 void machine_unpark_vcpus(struct machine *machine);
@@ -196,9 +199,6 @@ void machine_disk_retry(struct machine *machine, unsigned index);
 // While the machine is halted: 0 if no disk holds requests any longer. Otherwise the machine's
 // state can't be saved.
 int machine_disks_settle(struct machine *machine, struct error *err);
-// Whether a request has been in flight for over a second. A halt would block the main thread until
-// it completes, and with it lease renewals, so halts that can wait should check this first.
-bool machine_disks_are_slow(struct machine *machine);
 // Flushes and then unlocks the disks, even if flushing fails.
 void machine_disks_flush_and_unlock(struct machine *machine);
 

@@ -36,7 +36,7 @@ void machine_memory_serve(struct machine *m)
     machine_plugged_memory_serve(m);
     // A freeze would resume a machine that waits for space.
     if (!ram_loader_is_ready(m->ram_loader) || m->holds || m->frozen || m->space ||
-        machine_disks_are_slow(m))
+        machine_storage_is_slow(m))
         return;
     const uint64_t halted_ns = clock_monotonic_ns();
     bool was_running;

@@ -43,7 +43,7 @@ int machine_disks_acquire(struct machine *machine, struct error *err);
 // Makes a disk's completed writes durable, even while the guest runs. Never flush the disk's
 // descriptor instead: the guest would miss the error. Any thread, while the machine is held.
 int machine_disk_sync(struct machine *machine, unsigned index, struct error *err);
-// As virtio_blk_track_cache() and virtio_blk_oldest_request(). Any thread, while the machine is
+// As virtio_blk_track_cache() and virtio_device_oldest_request(). Any thread, while the machine is
 // held.
 void machine_disk_track_cache(struct machine *machine, unsigned index,
                               struct block_changes *changes, uint64_t bytes_per_second);

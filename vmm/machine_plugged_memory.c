@@ -96,8 +96,8 @@ static int plugged_memory_may_unplug(struct machine *m, struct error *err)
     const bool is_requested =
         guest_memory_plugged_size(&m->ram.memory) > virtio_mem_requested(m->memory_device);
     bool last;
-    if (machine_disks_are_slow(m))
-        return error_set(err, EBUSY, "a disk is slow to respond");
+    if (machine_storage_is_slow(m))
+        return error_set(err, EBUSY, "a disk or shared folder is slow to respond");
     if ((!is_requested || m->unplug_failed) &&
         !log_limit_allows(&m->unplug_limit, clock_monotonic_ns(), &last))
         return error_set(err, EBUSY, "the guest is sending too many requests");

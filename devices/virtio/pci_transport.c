@@ -678,6 +678,12 @@ bool virtio_device_has_ring_in(const struct device *device, uint64_t gpa, uint64
     return false;
 }
 
+uint64_t virtio_device_oldest_request(const struct device *device)
+{
+    struct virtio_device *d = virtio_device_is(device) ? transport_from_device(device) : NULL;
+    return d && d->ops->oldest_request ? d->ops->oldest_request(d) : UINT64_MAX;
+}
+
 uint8_t virtio_device_slot(const struct device *device)
 {
     return transport_from_device(device)->function.slot;

@@ -82,6 +82,8 @@ struct virtio_device_ops {
     // On the I/O thread, after a notification. Serves at most VIRTQUEUE_TURN chains. True: there
     // may be more, call it again.
     bool (*serve)(struct virtio_device *device, unsigned queue);
+    // Implements virtio_device_oldest_request(). NULL if `stop` never waits for storage.
+    uint64_t (*oldest_request)(struct virtio_device *device);
 
     // Resets the device's own data, while it is stopped. Transport and queues are reset elsewhere.
     // NULL = nothing to do.

@@ -37,6 +37,9 @@ bool virtio_device_is(const struct device *device);
 unsigned virtio_device_queue_count(const struct device *device);
 // Whether an enabled queue of a quiesced device has a ring in [gpa, gpa + length).
 bool virtio_device_has_ring_in(const struct device *device, uint64_t gpa, uint64_t length);
+// When the oldest request that's waiting for storage arrived, in ns of CLOCK_MONOTONIC, or
+// UINT64_MAX if there is none. Any thread, even while the I/O thread hangs.
+uint64_t virtio_device_oldest_request(const struct device *device);
 // Its PCI slot and the thread that serves its queues.
 uint8_t virtio_device_slot(const struct device *device);
 struct io_thread *virtio_device_thread(const struct device *device);

@@ -618,6 +618,18 @@ static void blk_destroy(struct virtio_device *d)
     blk_free(blk);
 }
 
+static uint64_t blk_oldest_request(struct virtio_device *d)
+{
+    const struct virtio_blk *blk = blk_from_virtio(d);
+    uint64_t oldest = UINT64_MAX;
+    for (unsigned i = 0; i < blk->fresh; i++) {
+        const uint64_t started = blk->requests[i].started;
+        if (started && started < oldest)
+            oldest = started;
+    }
+    return oldest;
+}
+
 static const struct virtio_device_ops virtio_blk_ops = {
     .kind = "virtio-blk",
     .virtio_id = 2,
@@ -625,6 +637,7 @@ static const struct virtio_device_ops virtio_blk_ops = {
     .stop = blk_stop,
     .cancel = blk_cancel,
     .serve = blk_serve,
+    .oldest_request = blk_oldest_request,
     .destroy = blk_destroy,
 };
 
@@ -781,18 +794,6 @@ void virtio_blk_track_cache(struct device *device, struct block_changes *changes
     struct track_call call = {
         &blk->cache, &blk->cached, changes, {.bytes_per_second = bytes_per_second}};
     virtio_device_call(&blk->virtio, blk_track, &call);
-}
-
-uint64_t virtio_blk_oldest_request(struct device *device)
-{
-    const struct virtio_blk *blk = blk_from_device(device);
-    uint64_t oldest = UINT64_MAX;
-    for (unsigned i = 0; i < blk->fresh; i++) {
-        const uint64_t started = blk->requests[i].started;
-        if (started && started < oldest)
-            oldest = started;
-    }
-    return oldest;
 }
 
 int virtio_blk_lasting_error(const struct device *device, uint64_t now_ns, uint64_t duration_ns)

@@ -35,9 +35,6 @@ void virtio_blk_track(struct device *device, struct block_changes *changes,
 // starts. Any thread.
 void virtio_blk_track_cache(struct device *device, struct block_changes *changes,
                             uint64_t bytes_per_second);
-// When the oldest request in flight was submitted, in ns of CLOCK_MONOTONIC; UINT64_MAX if there
-// is none. Any thread, even while the I/O thread hangs.
-uint64_t virtio_blk_oldest_request(struct device *device);
 // The same as virtio_blk_track() for the disk's map of changes, independently of the others.
 struct change_map;
 void virtio_blk_set_change_map(struct device *device, struct change_map *map,

@@ -41,7 +41,8 @@ struct virtio_fs {
     uint32_t user;
 
     struct request *requests;
-    uint64_t free_requests, free_large; // one bit for each
+    _Atomic uint64_t started[FS_SERVER_REQUESTS]; // when each arrived, in ns; 0 while it's free
+    uint64_t free_requests, free_large;           // one bit for each
     struct request *waiting, **waiting_end;
     bool starved;      // the guest's queues have more, but all requests are in use
     bool has_session;  // virtiofsd has seen an INIT without a DESTROY
@@ -67,6 +68,7 @@ static void virtio_fs_finish(struct virtio_fs *fs, struct request *r, uint32_t l
         virtqueue_push(&r->queue->ring, &r->chain, length);
         virtio_queue_count_bytes(r->queue, r->chain.out_bytes + (uint64_t)length);
     }
+    atomic_store_explicit(&fs->started[index_of(fs, r)], 0, memory_order_relaxed);
     fs->free_requests |= BIT(index_of(fs, r));
     if (r->large_buffer != NONE)
         fs->free_large |= BIT(r->large_buffer);
@@ -205,6 +207,8 @@ static void submit_waiting(struct virtio_fs *fs)
 // overtake them.
 static void virtio_fs_take_request(struct virtio_fs *fs, struct request *r)
 {
+    atomic_store_explicit(&fs->started[index_of(fs, r)], clock_monotonic_ns(),
+                          memory_order_relaxed);
     r->large_buffer = NONE;
     r->header = (struct fuse_in_header){0};
     size_t length = virtqueue_chain_read(&r->chain, 0, &r->header, sizeof(r->header));
@@ -279,6 +283,17 @@ static void on_answers(void *opaque)
     }
     submit_waiting(fs);
     virtio_fs_publish(fs);
+}
+
+static uint64_t fs_oldest_request(struct virtio_device *d)
+{
+    uint64_t oldest = UINT64_MAX;
+    for (unsigned i = 0; i < FS_SERVER_REQUESTS; i++) {
+        const uint64_t started = virtio_fs_from_virtio(d)->started[i];
+        if (started && started < oldest)
+            oldest = started;
+    }
+    return oldest;
 }
 
 // ---- start, stop and reset ----
@@ -369,6 +384,7 @@ static const struct virtio_device_ops virtio_fs_ops = {
     .start = fs_start,
     .stop = fs_stop,
     .serve = fs_serve,
+    .oldest_request = fs_oldest_request,
     .reset = fs_reset,
     .destroy = fs_destroy,
 };

@@ -447,7 +447,7 @@ static int error_after(uint32_t type, uint64_t sector, int failure)
     disk.failure = failure;
     run(&r, type, length);
     ck_assert_int_eq(virtio_blk_lasting_error(blk, clock_monotonic_ns(), hour_ns), 0);
-    ck_assert_uint_eq(virtio_blk_oldest_request(blk), UINT64_MAX);
+    ck_assert_uint_eq(virtio_device_oldest_request(blk), UINT64_MAX);
     return virtio_blk_lasting_error(blk, clock_monotonic_ns() + hour_ns, hour_ns);
 }
 

@@ -183,12 +183,14 @@ START_TEST(small_requests_overtake_large_ones)
     add_request(&small, REQUESTS);
     AWAIT(atomic_load(&server.submitted) >= FS_SERVER_LARGE_BUFFERS + 1);
     ck_assert_uint_eq(atomic_load(&server.submitted), FS_SERVER_LARGE_BUFFERS + 1);
+    ck_assert_uint_lt(virtio_device_oldest_request(share), UINT64_MAX);
     atomic_store(&server.answer, FAKE_RIGHT);
     for (unsigned i = 0; i < 41; i++)
         ck_assert_int_ge(driver_wait_used(&driver, REQUESTS, NULL), 0);
     for (unsigned i = 0; i < 40; i++)
         ck_assert(is_right(&large[i]));
     ck_assert(is_right(&small));
+    ck_assert_uint_eq(virtio_device_oldest_request(share), UINT64_MAX);
 }
 END_TEST
 

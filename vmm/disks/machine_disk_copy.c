@@ -35,7 +35,8 @@ void machine_disk_track_cache(struct machine *m, unsigned index, struct block_ch
 
 uint64_t machine_disk_oldest_request(struct machine *m, unsigned index)
 {
-    return virtio_blk_oldest_request(machine_devices_find_disk(m, m->config.disks[index].number));
+    return virtio_device_oldest_request(
+        machine_devices_find_disk(m, m->config.disks[index].number));
 }
 
 uint64_t machine_disk_find_data(struct machine *m, unsigned index, uint64_t *offset, uint64_t end)

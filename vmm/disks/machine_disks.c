@@ -164,14 +164,6 @@ void machine_disk_retry(struct machine *m, unsigned index)
     device->ops->quiesce(device);
 }
 
-bool machine_disks_are_slow(struct machine *m)
-{
-    for (unsigned i = 0; i < m->config.disk_count; i++)
-        if (machine_disk_oldest_request(m, i) < clock_monotonic_ns() - NSEC_PER_SEC)
-            return true;
-    return false;
-}
-
 int machine_disks_settle(struct machine *m, struct error *err)
 {
     for (unsigned i = 0; i < m->config.disk_count; i++) {

@@ -71,7 +71,7 @@ if [ "${1:-}" = hanging ]; then
     check "its disk hangs" await eval 'ferry ps | grep -q "is hanging"'
     check "it's asked to shrink" request 0
     check "the guest has to wait" await printed busy
-    says "without the machine being halted" 0 "*cannot unplug memory: a disk is slow*" ferry logs --vmm m
+    says "without the machine being halted" 0 "*cannot unplug memory: a disk * is slow*" ferry logs --vmm m
     kill -CONT $server
     shrinks() { request 0 && reports actual 0; }
     check "it shrinks once the disk responds" await shrinks
