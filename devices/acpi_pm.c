@@ -235,6 +235,14 @@ void acpi_pm_raise_gpe(struct acpi_pm *pm, unsigned event)
     pthread_mutex_unlock(&pm->lock);
 }
 
+bool acpi_pm_has_driver(struct acpi_pm *pm)
+{
+    pthread_mutex_lock(&pm->lock);
+    const bool has_driver = pm->gpe0_enable != 0;
+    pthread_mutex_unlock(&pm->lock);
+    return has_driver;
+}
+
 void acpi_pm_set_gpe(struct acpi_pm *pm, unsigned event, bool pending)
 {
     if (event >= ACPI_GPE0_EVENTS)

@@ -55,3 +55,6 @@ void acpi_pm_wake(struct acpi_pm *pm);
 void acpi_pm_set_gpe(struct acpi_pm *pm, unsigned event, bool pending);
 // Raises a one-time event. It stays until the guest clears its status. Any thread.
 void acpi_pm_raise_gpe(struct acpi_pm *pm, unsigned event);
+// Whether the guest has enabled any general-purpose event, which an operating system does but
+// firmware doesn't. Any thread.
+bool acpi_pm_has_driver(struct acpi_pm *pm);

@@ -4,7 +4,6 @@
 #include <sys/param.h>
 
 #include "devices/cpu_hotplug.h"
-#include "devices/firmware/fw_cfg.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/layout.h"
 #include "vmm/machine_clock.h"
@@ -54,10 +53,6 @@ static void machine_resize_note_vcpus(struct machine *m, unsigned count)
 {
     m->config.cpus = count;
     m->size_changed = true;
-    // Firmware that has yet to start the vCPUs will wait until exactly this many have responded.
-    const uint8_t cpus[2] = {(uint8_t)count};
-    if (m->firmware.settings)
-        fw_cfg_update(m->firmware.settings, FW_CFG_CPUS, cpus, sizeof(cpus));
 }
 
 // Keeps only the first `count` vCPUs. All of them must be parked.
@@ -73,6 +68,9 @@ static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
 // Grows to `count` vCPUs, or changes nothing. All of them must be parked.
 static int machine_resize_add_vcpus(struct machine *m, unsigned count, struct error *err)
 {
+    // Firmware starts the vCPUs with a broadcast, and hangs if an unexpected one responds.
+    if (m->config.firmware && !acpi_pm_has_driver(m->acpi_pm))
+        return error_set(err, EBUSY, "the guest's operating system hasn't enabled ACPI yet");
     const unsigned before = m->vcpus.count;
     int r = vcpus_grow(&m->vcpus, count, m->cpuid, err)
                 ?: machine_clock_synchronize(&m->vcpus, before, err);

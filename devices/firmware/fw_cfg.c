@@ -119,15 +119,6 @@ int fw_cfg_add_file(struct fw_cfg *f, const char *name, const void *bytes, size_
     return r;
 }
 
-void fw_cfg_update(struct fw_cfg *f, uint16_t key, const void *bytes, size_t length)
-{
-    pthread_mutex_lock(&f->lock);
-    for (unsigned i = 0; i < f->item_count; i++)
-        if (f->items[i].key == key && f->items[i].length == length)
-            memcpy(f->items[i].bytes, bytes, length);
-    pthread_mutex_unlock(&f->lock);
-}
-
 void fw_cfg_clear(struct fw_cfg *f)
 {
     pthread_mutex_lock(&f->lock);

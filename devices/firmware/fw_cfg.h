@@ -37,8 +37,6 @@ int fw_cfg_enable_dma(struct fw_cfg *fw_cfg, struct guest_memory *memory, const 
 bool fw_cfg_read_file(struct fw_cfg *fw_cfg, const char *name, void *bytes, size_t length);
 // Removes all items, so that the next ones can be added.
 void fw_cfg_clear(struct fw_cfg *fw_cfg);
-// Overwrites the item that has this key and length, if there is one.
-void fw_cfg_update(struct fw_cfg *fw_cfg, uint16_t key, const void *bytes, size_t length);
 // Add a copy of the bytes. Return 0, -ENOSPC or -ENOMEM.
 int fw_cfg_add(struct fw_cfg *fw_cfg, uint16_t key, const void *bytes, size_t length);
 int fw_cfg_add_file(struct fw_cfg *fw_cfg, const char *name, const void *bytes, size_t length);

@@ -112,11 +112,10 @@ int set_size_apply(const struct set_options *o, struct set_guest *guest,
         } else if (!error_is(err, "wrong-state")) {
             return -err->code;
         } else if (!retry_pause(&retry)) {
-            static const char busy[] = "the machine is busy with a snapshot, dump or migration";
             if (resize->cpus.target)
-                live_resize_defer(&resize->cpus, busy);
+                live_resize_defer(&resize->cpus, err->message);
             if (memory->target)
-                live_resize_defer(memory, busy);
+                live_resize_defer(memory, err->message);
         }
         *err = (struct error){0};
     }

@@ -36,7 +36,7 @@ sys.exit(subprocess.call(sys.argv[3:]))
 END
 }
 ferry resume web >/dev/null
-says "or one whose snapshot outlasts the timeout" 0 "*next start*busy with a snapshot*" \
+says "or one whose snapshot outlasts the timeout" 0 "*next start*because a migration or snapshot is in progress*" \
     during_snapshot ferry set web --cpus 3 --timeout 10ms
 says "after which it can be resized" 0 "*effective now*" ferry set web --cpus 3
 
