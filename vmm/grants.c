@@ -529,8 +529,7 @@ void grants_take_settings(const struct machine_config *record, struct machine_co
     config->tuning = record->tuning;
     config->cpu_time = record->cpu_time;
     // The machine's maximum may have been lowered since this host saved its configuration.
-    for (unsigned i = machine_size_possible_cpus(config); i < CPU_SETTINGS_VCPUS; i++)
-        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
+    machine_size_trim_cpu_time(config, machine_size_possible_cpus(config));
     for (unsigned i = 0; i < config->disk_count; i++) {
         struct disk_config *disk = &config->disks[i];
         const struct disk_config *recorded = machine_config_find_disk(record, disk->number);

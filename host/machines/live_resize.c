@@ -197,10 +197,11 @@ static int live_resize_await_memory(const struct live_resize *resize,
 {
     const struct size_change *memory = &resize->memory;
     json_auto_t *balloon = NULL;
-    // The balloon holds a fixed amount, which the guest would lose on top of the unplugged blocks.
     const bool unplugs = memory->target && memory->target < memory->previous;
-    const bool deflates =
-        unplugs || memory->wanted >= memory->previous || (memory->target && !resize->needs_balloon);
+    // Growth returns the balloon's memory even if the rest is deferred. For an unplug, the machine
+    // has already done so.
+    const bool deflates = !unplugs && !resize->needs_balloon &&
+                          (memory->target || memory->wanted >= memory->previous);
     if ((resize->has_balloon && deflates && live_resize_set_balloon(machine, UINT64_MAX, err)) ||
         live_resize_await(machine, "memory", memory, retry, actual, err))
         return -err->code;

@@ -19,7 +19,7 @@ struct size_change {
 };
 
 struct live_resize {
-    const char *name; // of the machine, for advice; set by the caller
+    const char *name; // the machine's name, for messages; set by the caller
     struct size_change cpus, memory;
     bool has_balloon;
     bool needs_balloon; // memory.wanted is below the boot size

@@ -18,6 +18,12 @@ unsigned machine_size_possible_cpus(const struct machine_config *config)
     return MAX(machine_size_max_cpus(config), config->boot_size.max_cpus);
 }
 
+void machine_size_trim_cpu_time(struct machine_config *config, unsigned count)
+{
+    for (unsigned i = count; i < CPU_SETTINGS_VCPUS; i++)
+        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
+}
+
 int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
                                 struct error *err)
 {
@@ -75,7 +81,6 @@ int machine_size_resume(struct machine_config *config, const struct machine_conf
     if (!machine_size_fits(saved, config))
         return error_set(err, EACCES, "the saved memory doesn't match the machine's size");
     // The guest may have been saved before the machine's maximum was raised.
-    for (unsigned i = machine_config_boot_size(saved).max_cpus; i < CPU_SETTINGS_VCPUS; i++)
-        config->cpu_time.vcpu[i] = (struct cpu_setting){0};
+    machine_size_trim_cpu_time(config, machine_config_boot_size(saved).max_cpus);
     return machine_config_take(config, saved, CONFIG_CPUS | CONFIG_MEMORY | CONFIG_BOOT_SIZE, err);
 }

@@ -17,9 +17,11 @@ static inline struct boot_size machine_config_boot_size(const struct machine_con
 
 // The most vCPUs that the machine can have after its next cold start, if the host allows that many.
 unsigned machine_size_max_cpus(const struct machine_config *config);
-// The most vCPUs that it can have now or after that start. Each of them can have its own CPU time
-// settings, which apply whenever the vCPU is present.
+// The larger of that number and the running machine's maximum. All of these vCPUs can have their
+// own CPU time settings, which apply whenever the vCPU is present.
 unsigned machine_size_possible_cpus(const struct machine_config *config);
+// Drops the CPU time settings of all but the first `count` vCPUs.
+void machine_size_trim_cpu_time(struct machine_config *config, unsigned count);
 // Returns -EINVAL if a maximum that the user has just `chosen` is below the size. Saved maximums
 // aren't checked, because a machine may outgrow them at its next start.
 int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
