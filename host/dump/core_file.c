@@ -11,9 +11,7 @@
 #include "base/cleanup.h"
 #include "base/files/file_range.h"
 #include "host/dump/vmcoreinfo.h"
-#include "vmm/cpu/nested.h"
-#include "vmm/cpu/vcpu_state.h"
-#include "vmm/machine_state.h"
+#include "vmm/config/machine_config.h"
 
 enum { PIECE = 1 << 20 }; // bytes that are copied at a time
 
@@ -29,68 +27,33 @@ static void core_file_add_note(struct byte_writer *notes, const char *name, uint
     byte_writer_bytes(notes, &padding, -notes->length % sizeof(padding));
 }
 
-static void core_file_add_vcpu(struct byte_writer *notes, const struct vcpu_state *vcpu, pid_t pid)
+static void core_file_add_vcpu(struct byte_writer *notes, const struct saved_registers *vcpu,
+                               pid_t pid)
 {
-    const struct kvm_regs *r = &vcpu->regs;
-    const struct kvm_sregs *s = &vcpu->sregs;
-    // clang-format off
-    const elf_gregset_t registers = { // in the order of struct user_regs_struct
-        r->r15, r->r14, r->r13, r->r12, r->rbp, r->rbx, r->r11, r->r10, r->r9, r->r8,
-        r->rax, r->rcx, r->rdx, r->rsi, r->rdi, UINT64_MAX,
-        r->rip, s->cs.selector, r->rflags, r->rsp, s->ss.selector, s->fs.base, s->gs.base,
-        s->ds.selector, s->es.selector, s->fs.selector, s->gs.selector};
-    // clang-format on
     struct elf_prstatus status;
     memset(&status, 0, sizeof(status));
     status.pr_pid = pid;
-    memcpy(status.pr_reg, registers, sizeof(registers));
+    memcpy(status.pr_reg, vcpu->general, sizeof(vcpu->general));
     core_file_add_note(notes, "CORE", NT_PRSTATUS, &status, sizeof(status));
-}
-
-// Like machine_state_read_vcpu(). If the vCPU was running an inner guest, which may belong to any
-// guest user, this substitutes the registers with which the machine's own kernel would continue.
-static int core_file_read_vcpu(const struct snapshot_contents *source, unsigned index,
-                               struct vcpu_state *vcpu, struct error *err)
-{
-    // Offsets of the host state in KVM's vmcs12, whose layout is stable, and of the save area in a
-    // VMCB (AMD APM vol. 2, appendix B).
-    static const struct outer_offsets {
-        unsigned rip, rsp, cr3, cr4, idt;
-    } vmx = {672, 664, 592, 600, 640}, svm = {0x578, 0x5d8, 0x550, 0x548, 0x488};
-    const int r = machine_state_read_vcpu(source->state, index, vcpu, err);
-    if (r <= 0 || !nested_is_in_guest(vcpu->nested))
-        return r;
-    const struct outer_offsets *at =
-        vcpu->nested->format == KVM_STATE_NESTED_FORMAT_SVM ? &svm : &vmx;
-    if (vcpu->nested->size < sizeof(*vcpu->nested) + MAX(at->rip, at->rsp) + sizeof(uint64_t))
-        return error_set(err, EPROTO, "the nested state of vCPU %u is truncated", index);
-    const uint8_t *saved = (const uint8_t *)(vcpu->nested + 1);
-    vcpu->regs = (struct kvm_regs){.rip = bytes_get_u64(saved + at->rip),
-                                   .rsp = bytes_get_u64(saved + at->rsp)};
-    vcpu->sregs = (struct kvm_sregs){.cr3 = bytes_get_u64(saved + at->cr3),
-                                     .cr4 = bytes_get_u64(saved + at->cr4),
-                                     .idt.base = bytes_get_u64(saved + at->idt)};
-    return r;
 }
 
 static int core_file_collect_notes(const struct snapshot_contents *source,
                                    struct byte_writer *notes, struct vmcoreinfo *info,
                                    struct error *err)
 {
-    struct vcpu_state vcpu = {0};
+    struct saved_registers vcpu = {0};
     bool is_linux = false;
     int r = 0;
     for (unsigned i = 0; i < MACHINE_CPUS_LIMIT && r >= 0 && !is_linux; i++) {
-        r = core_file_read_vcpu(source, i, &vcpu, err);
-        is_linux = r > 0 && vmcoreinfo_find(source->fd, &source->layout, &vcpu.sregs, info);
+        r = saved_registers_read(source->state, i, &vcpu, err);
+        is_linux = r > 0 && vmcoreinfo_find(source->fd, &source->layout, &vcpu, info);
     }
     for (unsigned i = 0; i < MACHINE_CPUS_LIMIT && r >= 0; i++) {
-        r = core_file_read_vcpu(source, i, &vcpu, err);
+        r = saved_registers_read(source->state, i, &vcpu, err);
         // gdb needs distinct thread IDs, but drgn would mistake them for those of Linux tasks.
         if (r > 0)
             core_file_add_vcpu(notes, &vcpu, is_linux ? 0 : (pid_t)i + 1);
     }
-    vcpu_state_free(&vcpu);
     if (is_linux)
         core_file_add_note(notes, "VMCOREINFO", 0, info->text, strlen(info->text));
     return r < 0 ? r : is_linux;

@@ -5,9 +5,8 @@
 // to the note instead of scanning for it (docs/internals/snapshots.md, "Memory dumps").
 #pragma once
 
-#include <linux/kvm.h>
-
 #include "migrate/snapshot/snapshot_format.h"
+#include "vmm/cpu/saved_registers.h"
 
 struct vmcoreinfo {
     char text[GUEST_PAGE_SIZE + 1]; // lines of KEY=VALUE
@@ -19,5 +18,5 @@ struct vmcoreinfo {
 
 // Searches the snapshot `fd` through one vCPU's page tables, with a bounded number of reads. Memory
 // and registers may be hostile. Returns whether it found the note, and otherwise zeroes *info.
-bool vmcoreinfo_find(int fd, const struct snapshot_layout *layout, const struct kvm_sregs *vcpu,
-                     struct vmcoreinfo *info);
+bool vmcoreinfo_find(int fd, const struct snapshot_layout *layout,
+                     const struct saved_registers *vcpu, struct vmcoreinfo *info);

@@ -49,7 +49,7 @@ int LLVMFuzzerTestOneInput(const uint8_t *data, size_t size)
             linux_memory_put(&memory, at % LINUX_FREE & ~7u,
                              target ? LINUX_DIRECT_MAP + value : value);
     }
-    if (vmcoreinfo_find(memory.fd, &memory.layout, &memory.vcpu, &info) &&
+    if (linux_memory_find_note(&memory, &info) &&
         (info.image_gpa > LINUX_FREE || info.image_size > LINUX_FREE - info.image_gpa ||
          !memchr(info.text, 0, sizeof(info.text))))
         abort();

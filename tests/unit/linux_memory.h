@@ -1,6 +1,8 @@
 // A miniature of Linux's memory, with page tables, a kernel image and its VMCOREINFO note.
 #pragma once
 
+#include <linux/kvm.h>
+
 #include "host/dump/vmcoreinfo.h"
 
 #define LINUX_DIRECT_MAP UINT64_C(0xffff9c0000000000)
@@ -33,3 +35,10 @@ void linux_memory_put(const struct linux_memory *memory, uint64_t gpa, uint64_t 
 // Writes a note at `gpa`, its plain text to the next page, and pointers to both at `variable`.
 void linux_memory_add_note(const struct linux_memory *memory, uint64_t variable, uint64_t gpa,
                            const char *text);
+
+static inline bool linux_memory_find_note(const struct linux_memory *m, struct vmcoreinfo *info)
+{
+    const struct saved_registers vcpu = {
+        .cr3 = m->vcpu.cr3, .cr4 = m->vcpu.cr4, .idt_base = m->vcpu.idt.base};
+    return vmcoreinfo_find(m->fd, &m->layout, &vcpu, info);
+}

@@ -29,7 +29,7 @@ static void end(void)
 static const char *chosen(void)
 {
     static struct vmcoreinfo info;
-    return vmcoreinfo_find(memory.fd, &memory.layout, &memory.vcpu, &info) ? info.text : "none";
+    return linux_memory_find_note(&memory, &info) ? info.text : "none";
 }
 
 START_TEST(five_level_paging)
