@@ -258,6 +258,19 @@ START_TEST(test_a_guest_never_exceeds_its_reservation)
 }
 END_TEST
 
+START_TEST(test_a_resumed_guest_only_keeps_settings_for_its_own_vcpus)
+{
+    const struct machine_config saved = {
+        .cpus = 1, .memory = BLOCK, .boot_size = {1, 2, BLOCK, BLOCK}};
+    struct machine_config config = {.cpus = 2, .max_cpus = 4, .memory = BLOCK};
+    config.cpu_time.vcpu[1].weight = config.cpu_time.vcpu[2].weight = 50;
+    ck_assert_int_eq(machine_size_resume(&config, &saved, &(struct error){0}), 0);
+    ck_assert_uint_eq(config.cpu_time.vcpu[1].weight, 50);
+    ck_assert_uint_eq(config.cpu_time.vcpu[2].weight, 0);
+    machine_config_free(&config);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("resize_step");
@@ -267,6 +280,7 @@ int main(void)
     tcase_add_test(tcase, test_a_rejected_size_waits_for_the_next_start);
     tcase_add_test(tcase, test_a_process_cannot_raise_its_reservation);
     tcase_add_test(tcase, test_a_migration_keeps_its_size);
+    tcase_add_test(tcase, test_a_resumed_guest_only_keeps_settings_for_its_own_vcpus);
     tcase_add_loop_test(tcase, test_a_guest_never_exceeds_its_reservation, 0, 10);
     suite_add_tcase(suite, tcase);
     return run_suite(suite);
