@@ -17,7 +17,7 @@ Table = namedtuple("Table", "title introduction rows")
 
 QEMU, MICROVM, TCP = Baseline("QEMU", "qemu*"), Baseline("QEMU microvm", "microvm*"), Baseline("bare TCP", "bare TCP")
 FIXED = Baseline("best --streams", "ferry --streams *")
-PASST, CGROUPS, ETCD = Baseline("passt", "passt*"), Baseline("cgroups", "cgroup*"), Baseline("etcd", "etcd")
+PASST, CGROUPS = Baseline("passt", "passt*"), Baseline("cgroups", "cgroup*")
 
 
 def rows(label, case, metric, better, *baselines):
@@ -40,8 +40,8 @@ TABLES = [
     Table("Disks and NICs", "Disk reads are random, 4 KiB in size, and bypass the host's page cache. The datagrams travel between "
           "two machines on a bridge.", [
               *rows("IOPS at queue depth 32", "blk-direct-read-32", "iops", "higher", QEMU, Baseline("bare disk", "bare disk")),
-              *rows("Datagram throughput", "net-bulk", "mb_per_s", "higher",
-                    Baseline("QEMU with vhost", "qemu vhost"), Baseline("QEMU without vhost", "qemu")),
+              *rows("Datagram throughput", "net-bulk-vhost", "mb_per_s", "higher", Baseline("QEMU with vhost", "qemu vhost")),
+              *rows("Datagram throughput", "net-bulk", "mb_per_s", "higher", Baseline("QEMU without vhost", "qemu")),
               *rows("Datagrams delivered", "net-bulk", "arrived_percent", "higher", Baseline("QEMU without vhost", "qemu"))]),
     Table("The default network", "A network namespace takes the guest's place, and transfers data over one TCP connection.", [
         *rows("Upload rate", "user-net", "upload", "higher", PASST, TCP),

@@ -36,8 +36,9 @@ def ferry(append, *options):
 def microvm(append):
     net = ["-netdev", f"tap,id=net,ifname={TAPS['microvm']},script=no,downscript=no,vhost=off",
            "-device", "virtio-net-pci,netdev=net,romfile="]
+    # A killed ferry's io_uring can hold its lock on the disk for a moment longer.
     return peers.qemu(peers.MICROVM_PCI, append, options=[
-        "-drive", f"file={state['disk']},format=raw,if=none,id=disk", "-device", "virtio-blk-pci,drive=disk",
+        "-drive", f"file={state['disk']},file.locking=off,format=raw,if=none,id=disk", "-device", "virtio-blk-pci,drive=disk",
         "-device", "virtio-serial-pci", "-chardev", "null,id=console", "-device", "virtconsole,chardev=console", *net])
 
 

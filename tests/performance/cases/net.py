@@ -10,7 +10,7 @@ import select
 import subprocess
 
 import peers
-from harness import Case, Guest, Metric, Unavailable
+from harness import FULL_KVM, Case, Guest, Metric, Unavailable
 
 SECONDS = 1  # the shortest run that the guest supports
 UDP_HEADERS, TCP_HEADERS = 42, 54  # in bytes, including Ethernet and IPv4
@@ -109,14 +109,16 @@ TRIP = [Metric("trips_per_second", "round trips/s", goal=(1.3, "qemu*"), at_leas
         Metric("cpu_us_per_trip", "µs")]
 
 
-def case(name, title, metrics, measure, *arguments):
+def case(name, title, metrics, measure, *arguments, **options):
     commands = {"ferry": ferry, "qemu": qemu, "qemu vhost": functools.partial(qemu, vhost="on")}
     subjects = {subject: functools.partial(measure, command_of, *arguments) for subject, command_of in commands.items()}
-    return Case(f"net-{name}", f"Network: {title}", metrics, subjects, rounds=5, begin=begin, end=end)
+    return Case(f"net-{name}", f"Network: {title}", metrics, subjects, rounds=5, begin=begin, end=end, **options)
 
 
 CASES = [
     case("bulk", "1,400-byte datagrams between two machines on a bridge", BULK, bulk, ""),
+    # Hosts with a partial KVM have no vhost-net, so they run this case in the lab.
+    case("bulk-vhost", "1,400-byte datagrams on a host that has vhost-net", BULK, bulk, "", guest=FULL_KVM),
     case("bulk-tso", "TCP segments of up to 64 KiB between two machines on a bridge", BULK, bulk, "gso=1"),
     case("rtt", "64-byte round trips between two machines", TRIP, round_trip, FAR, ""),
     case("rtt-host", "64-byte pings from a machine to its host", TRIP, round_trip, HOST, "proto=icmp"),
