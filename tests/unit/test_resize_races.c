@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/api/balance/survey.h"
 #include "cluster/api/methods/api_resize.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/named_files.h"
@@ -290,12 +291,30 @@ START_TEST(only_the_first_commit_takes_the_memory)
 }
 END_TEST
 
+// In a cluster that keeps spare capacity, an arrival also competes with growth on other hosts.
+START_TEST(an_admitted_arrival_notices_any_growth)
+{
+    struct api_call call = {.api = &api};
+    struct change change = {0};
+    create_cluster(&(struct race){rival_arrives, NULL, 2, 0});
+    put_machine(&change, RIVAL);
+    inbound_begin(&store, RIVAL, &(struct inbound_offer){"paris:", "id", 1, "b"}, &change);
+    const unsigned puts = change.put_count;
+    ck_assert_int_eq(survey_serialize(&call, &change), 0);
+    ck_assert_uint_eq(change.put_count, puts); // etcd rejects duplicate keys
+    before_commit = web_grows;
+    ck_assert_int_eq(commit(&change), CHANGE_REFUSED);
+    record_view_free(&store);
+}
+END_TEST
+
 int main(void)
 {
     Suite *suite = suite_create("races with a live resize");
     TCase *tests = tcase_create("races");
     tcase_add_loop_test(tests, only_the_first_commit_takes_the_memory, 0,
                         2 * sizeof(races) / sizeof(races[0]));
+    tcase_add_test(tests, an_admitted_arrival_notices_any_growth);
     suite_add_tcase(suite, tests);
     return run_suite(suite);
 }

@@ -146,13 +146,16 @@ static int survey_check_not_stopped(struct api_call *call)
 int survey_serialize(struct api_call *call, struct change *change)
 {
     struct record admission;
-    for (unsigned i = 0; i < change->put_count; i++)
-        if (change->puts[i].key.kind == RECORD_ADMISSION)
+    for (unsigned i = 0; i < change->compare_count; i++)
+        if (change->compares[i].key.kind == RECORD_ADMISSION)
             return 0;
     const int r = record_client_get(&call->records, RECORD_ADMISSION, "", &admission, &call->err);
     if (r)
         return r;
     change_compare(change, RECORD_ADMISSION, "", admission.value.mod);
+    for (unsigned i = 0; i < change->put_count; i++)
+        if (change->puts[i].key.kind == RECORD_ADMISSION)
+            return 0; // an inbound migration already rewrites it
     change_put(change, RECORD_ADMISSION, "");
     return 0;
 }

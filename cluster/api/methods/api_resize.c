@@ -47,20 +47,22 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     return 0;
 }
 
-// Defers the growth `size` unless the host has capacity for the planned vCPUs and for `memory`.
+// Defers `size` unless the host has capacity for the planned vCPUs and for `memory`.
 static int api_resize_check_capacity(struct api_call *call, const struct machine_entry *entry,
                                      struct size_change *size, uint64_t memory,
                                      struct change *change)
 {
+    if (call->api->client_host && strcmp(entry->owner.host, call->api->host) != 0) {
+        live_resize_defer(size, "a client host can't reserve another host's capacity. To grow the "
+                                "machine now, repeat the request on a member host");
+        return 0;
+    }
     struct machine_entry grown = *entry; // borrows the strings
     grown.machine.next = NULL;
     resize_set_target(&grown.machine, (uint32_t)call->resize->plan.cpus.target, memory);
     const int fits = api_restart_still_fits(call, &grown, entry->owner.host, change);
     if (!fits)
         live_resize_defer(size, "the machine's current host doesn't have enough spare capacity");
-    else if (call->api->client_host && strcmp(entry->owner.host, call->api->host) != 0)
-        live_resize_defer(size, "a client host can't reserve another host's capacity. To grow the "
-                                "machine now, repeat the request on a member host");
     return fits < 0 ? fits : 0;
 }
 
