@@ -68,9 +68,6 @@ static void machine_resize_remove_vcpus(struct machine *m, unsigned count)
 // Grows to `count` vCPUs, or changes nothing. All of them must be parked.
 static int machine_resize_add_vcpus(struct machine *m, unsigned count, struct error *err)
 {
-    // Firmware starts the vCPUs with a broadcast, and hangs if an unexpected one responds.
-    if (m->config.firmware && !acpi_pm_has_driver(m->acpi_pm))
-        return error_set(err, EBUSY, "the guest's operating system hasn't enabled ACPI yet");
     const unsigned before = m->vcpus.count;
     int r = vcpus_grow(&m->vcpus, count, m->cpuid, err)
                 ?: machine_clock_synchronize(&m->vcpus, before, err);
@@ -85,8 +82,16 @@ static int machine_resize_add_vcpus(struct machine *m, unsigned count, struct er
     return 0;
 }
 
+// Firmware starts the vCPUs with a broadcast, and hangs if an unexpected one responds.
+static bool machine_resize_guest_accepts_vcpus(const struct machine *m)
+{
+    return !m->config.firmware || acpi_pm_has_driver(m->acpi_pm);
+}
+
 static int machine_resize_request_cpus(struct machine *m, unsigned count, struct error *err)
 {
+    if (count > m->vcpus.count && !machine_resize_guest_accepts_vcpus(m))
+        return error_set(err, EBUSY, "the guest hasn't loaded its ACPI driver");
     const bool unparks = machine_resize_park(m);
     const unsigned present = MAX(count, cpu_hotplug_get(m->cpu_hotplug).present);
     int r = count > m->vcpus.count ? machine_resize_add_vcpus(m, count, err) : 0;
@@ -165,6 +170,7 @@ json_t *machine_size_status(struct machine *m)
     const struct boot_size boot = machine_config_boot_size(&m->config);
     json_t *cpus = machine_size_to_json(boot.cpus, boot.max_cpus,
                                         machine_resize_cpu_counts(m).requested, m->vcpus.count);
+    json_object_set_new(cpus, "driver", json_boolean(machine_resize_guest_accepts_vcpus(m)));
     const struct plugged_memory_status status = machine_plugged_memory_status(m);
     json_t *memory =
         machine_size_to_json(boot.memory, boot.max_memory, status.requested, status.actual);

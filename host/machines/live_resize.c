@@ -49,13 +49,18 @@ static void live_resize_defer_fixed(struct size_change *change, const char *name
 }
 
 static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
-                                  const struct boot_size *boot)
+                                  const struct boot_size *boot, const json_t *status)
 {
     if (!boot->cpus && cpus->wanted != cpus->previous)
         live_resize_defer_fixed(cpus, name, "");
     else if (boot->cpus && cpus->wanted > boot->max_cpus)
         error_set(&cpus->deferred, ERANGE, "the machine was started with --max-cpus %u",
                   boot->max_cpus);
+    else if (cpus->wanted > cpus->previous &&
+             !json_field_flag(json_object_get(status, "cpus"), "driver"))
+        error_set(
+            &cpus->deferred, ENODEV,
+            "the guest hasn't loaded its ACPI driver. If it's still booting, try again later");
     else if (boot->cpus)
         cpus->target = cpus->wanted;
 }
@@ -108,7 +113,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     resize->cpus.previous = live_resize_actual(status, "cpus") ?: now->cpus;
     resize->memory.previous = live_resize_actual(status, "memory") ?: now->memory;
     if (resize->cpus.wanted)
-        live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size);
+        live_resize_plan_cpus(&resize->cpus, resize->name, &now->boot_size, status);
     if (resize->memory.wanted)
         live_resize_plan_memory(resize, now, status, balloon);
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {

@@ -30,15 +30,7 @@ if [ -n "$disk" ]; then
     check "the firmware boots with all of them" await shows a m 'ready online=0-2 '
 fi
 check "and removed" becomes removed 1
-if [ -n "$disk" ]; then
-    at a ferry pause m && at a ferry reset m
-    says "vCPUs aren't added while the firmware runs" 0 "*wrong-state*" resize 2
-    at a ferry resume m
-    says "so ferry set waits for the kernel" 0 "*now*" at a ferry set m --cpus 2 --timeout 15m --format json
-    check "which finds the new vCPU" await eval '[ "$(at a ferry logs m | grep -c "ready online")" = 3 ]'
-    check "and uses it" has late 2
-    finish
-fi
+[ -z "$disk" ] || finish
 require "the machine migrates" move m a b
 host=b
 check "a vCPU is added on the destination" becomes migrated 2

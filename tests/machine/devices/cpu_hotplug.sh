@@ -12,10 +12,10 @@ at_exit 'passing || { ferry logs $name; ferry logs --vmm $name; } 2>&1 | tail -n
 
 resize() { ask $name "{\"id\": 1, \"method\": \"resize\", \"params\": {${1:+\"cpus\": $1}}}"; }
 request() { resize "$1" | jq -e ".result.cpus.requested == $1"; }
-status() { resize | jq -e ".result.cpus | $1"; }
+status() { resize | jq -e ".result.cpus | del(.driver) | $1"; }
 stats() { ferry stats $name --format json | jq -e "$1"; }
 last_line() { tail -n 1 "$FERRY_RUNTIME_DIR/$name/console.log" | grep -q "$1"; }
-has() { await last_line "online=$1 \|result=fail" && last_line clocks=agree && await status ".actual == $1"; }
+has() { await last_line "online=$1 clocks=agree\|result=fail" && last_line clocks=agree && await status ".actual == $1"; }
 becomes() { request "$1" && has "$1"; }
 press() { printf %s "$1" | socat -u - "UNIX-CONNECT:$FERRY_RUNTIME_DIR/$name/console.sock"; }
 obeys() { press "$1" && await last_line "key=$1 done"; }
