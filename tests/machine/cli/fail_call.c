@@ -52,7 +52,7 @@ static void prepare(void)
 {
     dl_iterate_phdr(find_program, NULL);
     log_fd = (int)syscall(SYS_openat, AT_FDCWD, getenv("FERRY_DEBUG_FAIL_LOG"),
-                          O_WRONLY | O_CREAT | O_TRUNC | O_CLOEXEC, 0600);
+                          O_WRONLY | O_CREAT | O_APPEND | O_CLOEXEC, 0600);
 }
 
 // Whether this call is the one; errno is set then.

@@ -34,6 +34,7 @@ no_problems() {
 
 site=0
 while :; do
+    : >"$work/site"
     start "$PWD/build/tests/machine/cli/fail_call.so" FERRY_DEBUG_FAIL_SITE=$site FERRY_DEBUG_FAIL_LOG="$work/site"
     status=$?
     [ -s "$work/site" ] || break
