@@ -77,9 +77,9 @@ DEBIAN_RAM = 1 << 30
 
 
 def debian_lab(folder):
-    """The image doesn't fit into the lab's memory, so it is on a disk."""
+    """The image doesn't fit into the lab's memory, so it's on a disk. Including its boot files saves a whole boot."""
     disk = os.path.join(folder, "store")
-    script("tests/linux/debian_store", disk)
+    script("tests/linux/debian_store", disk, "bookworm", "direct", "tests/linux/image_fewer_services")
     return ["--memory", "5G", "--qemu=-drive", f"--qemu=file={disk},format=raw,if=virtio,snapshot=on"]
 
 
@@ -109,7 +109,9 @@ def wait_for_ssh(port):
     begin, was_listening = time.monotonic(), False
     while time.monotonic() < begin + LIMIT:
         try:
-            with socket.create_connection(("127.0.0.1", port), 0.2 + (time.monotonic() - begin) / 8) as connection:
+            with socket.socket() as connection:  # create_connection() needs a codec that the lab's Python doesn't have
+                connection.settimeout(0.2 + (time.monotonic() - begin) / 8)
+                connection.connect(("127.0.0.1", port))
                 was_listening = True
                 connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
                 connection.sendall(b"SSH-2.0-bench\r\n")
