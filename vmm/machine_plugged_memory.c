@@ -43,7 +43,7 @@ static void plugged_memory_fit(struct machine *m, uint64_t gpa)
     plugged_memory_reduce(m, (MAX(UINT64_C(1) << bits, gpa) - gpa) / MEMORY_BLOCK_SIZE,
                           "the CPU model's phys-bits can't address more");
     plugged_memory_reduce(m, MIN(m->kvm.abilities.slots - FIRST_BLOCK_SLOT, MEMORY_BLOCKS_LIMIT),
-                          "there are no more memslots");
+                          "KVM has too few memory slots");
 }
 
 int machine_plugged_memory_place(struct machine *m, struct error *err)
@@ -96,8 +96,10 @@ static int plugged_memory_may_unplug(struct machine *m, struct error *err)
     const bool is_requested =
         guest_memory_plugged_size(&m->ram.memory) > virtio_mem_requested(m->memory_device);
     bool last;
-    if (machine_storage_is_slow(m))
+    if (machine_storage_is_slow(m)) {
+        m->memory_needs_retry = true;
         return error_set(err, EBUSY, "a disk or shared folder is slow to respond");
+    }
     if ((!is_requested || m->unplug_failed) &&
         !log_limit_allows(&m->unplug_limit, clock_monotonic_ns(), &last))
         return error_set(err, EBUSY, "the guest is sending too many requests");
@@ -154,7 +156,7 @@ void machine_plugged_memory_serve(struct machine *m)
 
 void machine_plugged_memory_retry(struct machine *m)
 {
-    if (!m->memory_needs_retry || plugged_memory_is_busy(m))
+    if (!m->memory_needs_retry || plugged_memory_is_busy(m) || machine_storage_is_slow(m))
         return;
     m->memory_needs_retry = false;
     virtio_mem_request(m->memory_device, virtio_mem_requested(m->memory_device));

@@ -91,7 +91,7 @@ static bool machine_resize_guest_accepts_vcpus(const struct machine *m)
 static int machine_resize_request_cpus(struct machine *m, unsigned count, struct error *err)
 {
     if (count > m->vcpus.count && !machine_resize_guest_accepts_vcpus(m))
-        return error_set(err, EBUSY, "the guest hasn't loaded its ACPI driver");
+        return error_set(err, ENOTSUP, "the guest hasn't loaded its ACPI driver");
     const bool unparks = machine_resize_park(m);
     const unsigned present = MAX(count, cpu_hotplug_get(m->cpu_hotplug).present);
     int r = count > m->vcpus.count ? machine_resize_add_vcpus(m, count, err) : 0;

@@ -116,8 +116,8 @@ static int core_file_write_segments(const struct snapshot_contents *source, bool
         r = core_file_copy_region(source, is_temporary, region, size, out);
         size += ram->p_filesz;
     }
-    if (info->text[0]) { // a second view of the same bytes, through which drgn finds the page
-                         // tables
+    // drgn finds the page tables through a second view of the kernel image's bytes.
+    if (info->text[0]) {
         Elf64_Phdr *image = &segments[1];
         *image = segments[first_ram + info->image_region];
         image->p_offset += info->image_gpa - image->p_paddr;

@@ -29,7 +29,8 @@ int dump_snapshot_take(struct control_client *machine, int fd, int caller, json_
         descriptor_close(&ours);
     r = control_client_await(machine, result, err);
     if (r && !control_client_has_feature(machine, "snapshot-dump"))
-        error_append(err, "This machine was started by an older version of ferry, so it can only "
-                          "be dumped when it could also be snapshotted");
+        error_append(err,
+                     "This machine was started by ferry 0.4.0, so it can only be dumped if its "
+                     "disks are working and it has no shared folders");
     return r;
 }

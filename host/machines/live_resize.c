@@ -39,23 +39,23 @@ void live_resize_defer(struct size_change *change, const char *why)
     change->target = 0;
 }
 
-static void live_resize_defer_fixed(struct size_change *change, const char *name,
-                                    const char *condition)
+static void live_resize_defer_fixed(struct size_change *change, const char *name)
 {
     error_set(&change->deferred, ENOTSUP,
               "the machine was started with a fixed size. To enable live resizing from its next "
-              "start, use `ferry set %s --resizable`%s",
-              name, condition);
+              "start, use `ferry set %s --resizable`",
+              name);
 }
 
 static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
                                   const struct boot_size *boot, const json_t *status)
 {
     if (!boot->cpus && cpus->wanted != cpus->previous)
-        live_resize_defer_fixed(cpus, name, "");
+        live_resize_defer_fixed(cpus, name);
     else if (boot->cpus && cpus->wanted > boot->max_cpus)
-        error_set(&cpus->deferred, ERANGE, "the machine was started with --max-cpus %u",
-                  boot->max_cpus);
+        error_set(&cpus->deferred, ERANGE,
+                  "the machine was started with a maximum of %u CPU%s (see --max-cpus)",
+                  boot->max_cpus, boot->max_cpus == 1 ? "" : "s");
     else if (cpus->wanted > cpus->previous &&
              !json_field_flag(json_object_get(status, "cpus"), "driver"))
         error_set(
@@ -73,11 +73,13 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
     const uint64_t base = has_region ? now->boot_size.memory : now->memory;
     const uint64_t target = base + roundup(MAX(memory->wanted, base) - base, MEMORY_BLOCK_SIZE);
     char size[32];
-    if (target > base && !has_region)
-        live_resize_defer_fixed(memory, resize->name, " (without --prealloc or --hugepages)");
-    else if (has_region && target > now->boot_size.max_memory)
-        error_set(&memory->deferred, ERANGE, "the machine was started with a maximum of %s",
-                  units_format_size(now->boot_size.max_memory, size, sizeof(size)));
+    if (target > base && !now->boot_size.cpus)
+        live_resize_defer_fixed(memory, resize->name);
+    else if (target > base && target > now->boot_size.max_memory)
+        error_set(&memory->deferred, ERANGE,
+                  "the machine was started with a maximum of %s (see --max-memory%s)",
+                  units_format_size(now->boot_size.max_memory, size, sizeof(size)),
+                  has_region ? "" : ", which has no effect with --prealloc or --hugepages");
     else if (target > now->memory && !json_field_flag(json_object_get(status, "memory"), "driver"))
         error_set(&memory->deferred, ENODEV, "the guest hasn't loaded a virtio-mem driver");
     else if (has_region)

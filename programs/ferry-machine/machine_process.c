@@ -26,6 +26,7 @@
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine_guest.h"
 #include "vmm/machine_migration.h"
+#include "vmm/machine_resize.h"
 
 enum { LOG_LIMIT = 4 * 1024 * 1024, LOG_CHECK_MS = 5000, LOCK_RETRY_MS = 100 };
 enum { CLIENT_CHECK_MS = 20, CLIENT_CHECKS = 1500 };
@@ -373,8 +374,10 @@ static void on_log_timer(uv_timer_t *timer)
 {
     struct process *p = timer->data;
     struct stat st;
-    if (!p->ending) // sharing this timer saves an idle machine another wake-up
+    if (!p->ending) { // sharing this timer saves an idle machine another wake-up
         control_check_disks(p->control);
+        machine_resize_serve(p->machine);
+    }
     if (fstat(p->log_fd, &st) == 0 && st.st_size > LOG_LIMIT && ftruncate(p->log_fd, 0) == 0)
         log_warning("the log exceeded %d bytes; older entries were discarded", LOG_LIMIT);
 }

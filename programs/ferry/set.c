@@ -456,7 +456,7 @@ static int set_apply(struct change *change, struct error *err)
                                         : 0;
     if (resized)
         error_prefix(&size_error, "cannot resize '%s'%s", change->name,
-                     change->is_unnamed ? "" : " until its next start");
+                     change->is_unnamed ? "" : " now (the new size was saved for its next start)");
     else
         resized = set_size_report(o, &guest, outcome, set_effect_of(change, NULL), change->report,
                                   &size_error);

@@ -61,6 +61,8 @@ require "another machine can grow both ways" create both memory --resizable --ho
 quiet on 1 set both --any-host
 await guest_has both blocks=0
 says "a memory shortage doesn't hold back its vCPUs" 0 "*capacity*2 CPUs: effective now*" on 1 set both --cpus 2 --memory 416M
+quiet on 1 set both --host h3
+says "a placement rule isn't mistaken for a shortage" 0 "*next start*placement requirements*" on 1 set both --cpus 3
 remove both
 says "growth that fits is applied" 0 "*288 MiB: effective now*" on 1 set db --memory 288M
 check "and reserved" eval 'reserves db 1 288 && await guest_has db blocks=2'
@@ -94,8 +96,11 @@ require "a tenant's machine has an agent" create app cpus --tenant acme --file "
 says "so the tenant isn't told that it's missing" 0 "app: 2 CPUs: effective now?note: 'app' is not protected*" \
     as ada set app --cpus 2
 socket=$work/run$(host_of acme/app)/$(machine_field acme/app uuid)/control.sock
+says "a snapshot defers a change" 0 "*next start*snapshot*" \
+    tests/lib/during_snapshot.py "$socket" "$ferry" set acme/app --cpus 1 --timeout 10ms --runtime-dir "$work/run1"
+check "until it finishes" await reserves acme/app 1 32
 require "the machine becomes unreachable" mv "$socket" "$socket.away"
-says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 1
+says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 2
 mv "$socket.away" "$socket"
 
 # ---- defaults ----

@@ -30,7 +30,11 @@ if [ -n "$disk" ]; then
     check "the firmware boots with all of them" await shows a m 'ready online=0-2 '
 fi
 check "and removed" becomes removed 1
-[ -z "$disk" ] || finish
+if [ -n "$disk" ]; then
+    at a ferry pause m && at a ferry reset m
+    says "after a reset, vCPUs can't be added until the kernel runs again" 0 "*not-supported*ACPI driver*" resize 2
+    finish
+fi
 require "the machine migrates" move m a b
 host=b
 check "a vCPU is added on the destination" becomes migrated 2

@@ -251,7 +251,7 @@ static const struct machine_entry *api_power_find_tried(struct api_call *call,
     const bool needs_more = entry->machine.next || strcmp(plan->trial.host, plan->host) != 0;
     if (!plan->is_outdated && plan->trial.host[0])
         plan->is_outdated = api_restart_still_fits(call, &restarted, plan->trial.host,
-                                                   needs_more ? change : NULL) <= 0;
+                                                   needs_more ? change : NULL, NULL) <= 0;
     if (!plan->is_outdated)
         return entry;
     error_refuse(&call->err, "changed", EAGAIN, "'%s' was modified by another request. Try again",

@@ -1,7 +1,9 @@
 #include "cluster/api/methods/api_resize.h"
 
 #include <string.h>
+#include <sys/param.h>
 
+#include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/agent/resize_step.h"
@@ -47,6 +49,22 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     return 0;
 }
 
+static const char *api_resize_explain(enum placement_reason obstacle)
+{
+    switch (obstacle) {
+    case PLACEMENT_CPUS:
+    case PLACEMENT_MEMORY:
+    case PLACEMENT_COMPANIONS:
+        return "the machine's current host doesn't have enough spare capacity";
+    case PLACEMENT_DRAINING:
+        return "the machine's current host is being drained";
+    case PLACEMENT_UNHEALTHY:
+        return "the machine's current host is unhealthy";
+    default:
+        return "the machine's current host no longer meets its placement requirements";
+    }
+}
+
 // Defers `size` unless the host has capacity for the planned vCPUs and for `memory`.
 static int api_resize_check_capacity(struct api_call *call, const struct machine_entry *entry,
                                      struct size_change *size, uint64_t memory,
@@ -60,9 +78,10 @@ static int api_resize_check_capacity(struct api_call *call, const struct machine
     struct machine_entry grown = *entry; // borrows the strings
     grown.machine.next = NULL;
     resize_set_target(&grown.machine, (uint32_t)call->resize->plan.cpus.target, memory);
-    const int fits = api_restart_still_fits(call, &grown, entry->owner.host, change);
+    enum placement_reason obstacle;
+    const int fits = api_restart_still_fits(call, &grown, entry->owner.host, change, &obstacle);
     if (!fits)
-        live_resize_defer(size, "the machine's current host doesn't have enough spare capacity");
+        live_resize_defer(size, api_resize_explain(obstacle));
     return fits < 0 ? fits : 0;
 }
 
@@ -98,13 +117,20 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
 }
 
 // Whether the agent has yet to handle a change. `target` is what the record now asks for, and
-// `status` is the process's report.
-static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status)
+// `status` is the process's report. The last attempt defers the change, so that the guest isn't
+// blamed.
+static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status,
+                                 bool is_last)
 {
     if (change->target && change->target != target)
         live_resize_defer(change,
                           "the host couldn't provide this size, or another request changed it");
-    return change->target && change->target != json_field_number(status, "requested");
+    if (!change->target || change->target == json_field_number(status, "requested"))
+        return false;
+    if (is_last)
+        live_resize_defer(change, "the machine is busy, probably with a snapshot, backup or dump. "
+                                  "The cluster will resize it as soon as that finishes");
+    return !is_last;
 }
 
 // Whether the guest has finished shrinking, but the record still reserves the old size.
@@ -114,12 +140,13 @@ static bool api_resize_is_unreleased(uint64_t shrink, const json_t *status)
 }
 
 // Waits until the record and the process agree. An agent that takes longer catches up later.
-static void api_resize_await_agent(struct api_call *call)
+static void api_resize_await_agent(struct api_call *call, uint64_t timeout_ms)
 {
     struct live_resize *plan = &call->resize->plan;
-    struct retry retry = retry_begin(AGENT_MS, POLL_MS);
-    bool is_behind = plan->cpus.target || plan->memory.target;
-    while (is_behind && !api_is_stopping(call->api) && retry_pause(&retry)) {
+    struct retry retry = retry_begin(timeout_ms, POLL_MS);
+    bool is_behind = plan->cpus.target || plan->memory.target, is_last = false;
+    while (is_behind && !is_last && !api_is_stopping(call->api)) {
+        is_last = !retry_pause(&retry);
         json_auto_t *status = NULL;
         const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
         if (!entry || control_client_call(call->resize->machine, "resize", NULL, NULL, 0, AGENT_MS,
@@ -128,10 +155,11 @@ static void api_resize_await_agent(struct api_call *call)
         const struct machine_record *record = &entry->machine;
         const json_t *cpus = json_object_get(status, "cpus");
         const json_t *memory = json_object_get(status, "memory");
-        is_behind = api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), cpus) ||
-                    api_resize_is_unsent(&plan->memory, resize_target_memory(record), memory) ||
-                    api_resize_is_unreleased(record->shrink_cpus, cpus) ||
-                    api_resize_is_unreleased(record->shrink_memory, memory);
+        is_behind =
+            api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), cpus, is_last) ||
+            api_resize_is_unsent(&plan->memory, resize_target_memory(record), memory, is_last) ||
+            api_resize_is_unreleased(record->shrink_cpus, cpus) ||
+            api_resize_is_unreleased(record->shrink_memory, memory);
     }
     call->err = (struct error){0};
 }
@@ -139,11 +167,15 @@ static void api_resize_await_agent(struct api_call *call)
 int api_resize_await(struct api_call *call)
 {
     json_t *outcome = NULL;
-    api_resize_await_agent(call);
-    if (live_resize_finish(&call->resize->plan, call->resize->machine,
-                           api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &outcome, &call->err))
-        return error_prefix(&call->err, "saved the new size, but failed to confirm it");
+    const uint64_t timeout_ns = api_number(call, "timeout_ns", DEVICE_REMOVE_NS);
+    const uint64_t start_ns = clock_monotonic_ns();
+    api_resize_await_agent(call, MAX(timeout_ns / NSEC_PER_MSEC, AGENT_MS));
+    const uint64_t left_ns = timeout_ns - MIN(timeout_ns, clock_monotonic_ns() - start_ns);
+    if (live_resize_finish(&call->resize->plan, call->resize->machine, left_ns, &outcome,
+                           &call->err))
+        return error_prefix(&call->err,
+                            "the new size was saved, but the machine didn't confirm it");
     json_object_set_new(call->result, "resize", outcome);
-    api_resize_await_agent(call); // so that the caller can use the released capacity right away
+    api_resize_await_agent(call, AGENT_MS); // so that the caller can use the released capacity
     return 0;
 }

@@ -21,13 +21,6 @@
 #include "vmm/config/machine_spec.h"
 #include "vmm/runtime_dir.h"
 
-static bool restart_host_fits(struct placement *placement, const char *uuid, const char *host)
-{
-    struct placement_verdict verdict;
-    return placement_explain_host(placement, uuid, host, &verdict) == 0 &&
-           verdict.reason == PLACEMENT_FITS;
-}
-
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record, const char *preferred)
 {
@@ -40,7 +33,10 @@ struct restart_place api_restart_place(struct api_call *call, const struct machi
     struct placement *placement = api_placement(call, &stopped);
     if (!placement)
         return place;
-    if (restart_host_fits(placement, entry->uuid, preferred)) {
+    struct placement_verdict verdict;
+    const bool is_known = placement_explain_host(placement, entry->uuid, preferred, &verdict) == 0;
+    place.obstacle = is_known ? verdict.reason : PLACEMENT_UNHEALTHY;
+    if (place.obstacle == PLACEMENT_FITS) {
         snprintf(place.host, sizeof(place.host), "%s", preferred);
         return place;
     }
@@ -73,14 +69,18 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
 }
 
 int api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
-                           const char *host, struct change *change)
+                           const char *host, struct change *change, enum placement_reason *obstacle)
 {
     struct record_view own;
     if (change && survey_serialize(call, change))
         return -call->err.code;
     int r = api_all_begin(call, &own);
-    if (!r)
-        r = strcmp(api_restart_place(call, entry, &entry->machine, host).host, host) == 0;
+    if (!r) {
+        const struct restart_place place = api_restart_place(call, entry, &entry->machine, host);
+        r = strcmp(place.host, host) == 0;
+        if (obstacle)
+            *obstacle = place.obstacle;
+    }
     api_all_end(call, &own);
     return r;
 }

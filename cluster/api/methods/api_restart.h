@@ -2,12 +2,14 @@
 #pragma once
 
 #include "cluster/api/methods.h"
+#include "cluster/placement/placement.h"
 #include "host/machines/machine_trial.h"
 
 struct restart_place {
-    bool fits;                     // also true if the placement can't be computed
-    char host[NAME_LIMIT + 1];     // the host that the placement would choose, or ""
-    char reason[RECORD_TEXT_SIZE]; // why no host fits
+    bool fits;                      // also true if the placement can't be computed
+    char host[NAME_LIMIT + 1];      // the host that the placement would choose, or ""
+    char reason[RECORD_TEXT_SIZE];  // why no host fits
+    enum placement_reason obstacle; // why the preferred host doesn't fit
 };
 
 // Finds out where the machine would start as `record` describes it, if it ended now: on the host
@@ -17,8 +19,10 @@ struct restart_place api_restart_place(struct api_call *call, const struct machi
                                        const struct machine_record *record, const char *preferred);
 // Returns 1 if the machine could still start on `host`, 0 if not, or -errno. Reads all records
 // itself. Unless `change` is NULL, the store rejects it if any capacity is taken in the meantime.
+// Unless `obstacle` is NULL, it receives the reason for a result of 0.
 int api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
-                           const char *host, struct change *change);
+                           const char *host, struct change *change,
+                           enum placement_reason *obstacle);
 
 struct restart_trial {
     bool is_restore;  // a snapshot replaces the disks, so they may be missing

@@ -2,7 +2,7 @@
 // runs. Everything else takes effect with its next start, because its host and the target of a
 // migration must use what it was started with. Hotplugged devices are an exception: the next
 // start's configuration has that change first, then the current configuration follows.
-// With `live`, so is the machine's size (api_resize.h).
+// With `live`, the machine's size is another exception (api_resize.h).
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>

@@ -109,7 +109,8 @@ static int vm_set_save_once(struct vm_change *change, struct error *err)
     if (sizes && change->running) {
         if (change->running->guest_program && cluster_access_is_tenant(&o->common))
             guest.agent = SET_AGENT_ASSUMED;
-        if (sizes & CONFIG_MEMORY && after.memory >= change->running->memory)
+        if (sizes & CONFIG_MEMORY && after.memory > change->running->memory &&
+            strcmp(output_text_of(change->machine, "state"), "paused") != 0)
             set_size_prepare_guest(o, &guest);
         json_object_set_new(params, "live", json_true());
         json_field_set_number(params, "timeout_ns",

@@ -9,6 +9,7 @@
 #include "programs/libvirt/domains/definition.h"
 #include "programs/libvirt/domains/metadata.h"
 #include "programs/libvirt/procedures.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/config/machine_slots.h"
 
 enum { BOTH = DOMAIN_LIVE | DOMAIN_CONFIG, MAXIMUM = 4, FORCE = 4, RESIZE_IN_BYTES = 1 };
@@ -352,6 +353,8 @@ static int change_cpus(struct libvirt_call *call, struct domain *domain)
     if (call->flags & MAXIMUM) {
         changes.cpus = MIN(saved->cpus, count);
         changes.max_cpus = count;
+    } else if (count < saved->cpus && machine_size_max_cpus(saved) == saved->cpus) {
+        changes.max_cpus = saved->cpus; // otherwise the maximum would drop with the count
     }
     return definition_change(call, domain, &changes, CONFIG_CPUS | CONFIG_MAX_CPUS);
 }

@@ -19,9 +19,6 @@ passing || ferry logs new | head -n 20 | sed 's/^/# /'
 check "a resizable machine starts" ferry run --name grown --detach --force --firmware bios --memory 64M --max-cpus 4 \
     --disk "$work/new2.img,size=1M" --disk "$installer,ro"
 boots() { [ "$(ferry logs grown | grep -c 'ferry-installed: starting')" -ge "$1" ]; }
-check "it's reset while paused" eval 'await boots 1 && ferry pause grown && ferry reset grown'
-says "vCPUs can't be added before the BIOS runs" 0 "*wrong-state*" ask grown '{"id": 1, "method": "resize", "params": {"cpus": 4}}'
-ferry resume grown >/dev/null
-check "and it still boots" await boots 2
+check "and boots" await boots 1
 says "a guest without ACPI grows at its next start" 0 "*next start*ACPI driver*still booting*" ferry set grown --cpus 2
 finish

@@ -16,28 +16,14 @@ check "nothing is pending" info web '.cpus == 3 and .pending == []'
 check "the size is saved, but not the boot size" saved web '.cpus == 3 and .boot_size == null'
 says "it shrinks" 0 "web: 2 CPUs: effective now" ferry set web --cpus 2
 check "before the command exits" info web '.cpus == 2'
-says "exceeding the maximum is deferred" 0 "web: 5 CPUs: effective at the next start?note: *--max-cpus 4" ferry set web --cpus 5
+says "exceeding the maximum is deferred" 0 "web: 5 CPUs: effective at the next start?note: *maximum of 4 CPUs*--max-cpus*" ferry set web --cpus 5
 says "and shown as pending" 0 "*CPUs: *2*Maximum: *4 CPUs*change cpus: 5" ferry info web
 says "a new maximum can't be below the size" 1 "*--max-cpus must be*" ferry set web --max-cpus 3
 ferry pause web >/dev/null
 says "resizing a paused machine is deferred" 0 "*next start*paused" ferry set web --cpus 1
-
-# Runs a command while a snapshot of "web" waits for permission to pause it.
-during_snapshot() {
-    LD_PRELOAD='' python3 -S - "$FERRY_RUNTIME_DIR/web/control.sock" "$work/state" "$@" <<'END'
-import json, socket, subprocess, sys
-control, state, (gate, theirs) = socket.socket(socket.AF_UNIX), open(sys.argv[2], "w+b"), socket.socketpair()
-control.connect(sys.argv[1])
-request = {"id": 1, "method": "snapshot", "params": {"file": {"fd": 0}, "gate": {"fd": 1}}, "fds": 2}
-socket.send_fds(control, [json.dumps(request).encode() + b"\n"], [state.fileno(), theirs.fileno()])
-theirs.close()
-assert gate.recv(1)
-sys.exit(subprocess.call(sys.argv[3:]))
-END
-}
 ferry resume web >/dev/null
 says "or one whose snapshot outlasts the timeout" 0 "*next start*because a migration or snapshot is in progress*" \
-    during_snapshot ferry set web --cpus 3 --timeout 10ms
+    tests/lib/during_snapshot.py "$FERRY_RUNTIME_DIR/web/control.sock" ferry set web --cpus 3 --timeout 10ms
 says "after which it can be resized" 0 "*effective now*" ferry set web --cpus 3
 
 require "a guest ignores requests" run deaf idle --cpus 2 --resizable --disk "$work/disk,size=1M"
@@ -48,15 +34,15 @@ says "ferry info shows both sizes" 0 "*Requested: 1 CPU,*Actual: *2 CPUs*" ferry
 check "the request can be withdrawn" eval 'ferry set deaf --cpus 2 && info deaf ".size.cpus.requested == 2"'
 
 unnamed=$(ferry run -d --kernel "$GUEST" --append test=cpus --memory 32M --max-cpus 2 2>/dev/null)
-says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*--max-cpus 2" ferry set "$unnamed" --cpus 3
+says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*maximum of 2 CPUs*" ferry set "$unnamed" --cpus 3
 says "but it can grow" 0 "*2 CPUs: effective now (not saved)*" ferry set "$unnamed" --cpus 2
 
 # ---- memory ----
 says "memory needs a driver" 0 "deaf: memory 160 MiB: effective at the next start*virtio-mem driver" ferry set deaf --memory 160M
 require "a guest has one" eval 'run db memory --max-memory 2G && await info db .size.memory.driver'
-says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: the guest has 288 MiB until*" ferry set db --memory 200M
+says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *288 MiB until*" ferry set db --memory 200M
 check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
-says "exceeding the maximum is deferred" 0 "*next start*maximum of 1.9 GiB" ferry set db --memory 3G
+says "exceeding the maximum is deferred" 0 "*next start*maximum of 1.9 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
 require "a machine has preallocated memory" run pinned cpus --resizable --prealloc

@@ -73,8 +73,7 @@ if [ "${1:-}" = hanging ]; then
     check "the guest has to wait" await printed busy
     says "without the machine being halted" 0 "*cannot unplug memory: a disk * is slow*" ferry logs --vmm m
     kill -CONT $server
-    shrinks() { request 0 && reports actual 0; }
-    check "it shrinks once the disk responds" await shrinks
+    check "it shrinks once the disk responds, without another request" await reports actual 0
     finish
 fi
 

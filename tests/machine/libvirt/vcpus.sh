@@ -11,7 +11,7 @@ await has_printed web online=1
 check "it grows" eval 'virsh setvcpus web 3 --live && await has_printed web online=3'
 says "without changing its definition" 0 "4 4 1 3 " counts
 says "the XML has both counts" 0 "*current='3'>4</vcpu>*" virsh dumpxml web
-says "the maximum applies" 1 "*--max-cpus 4*" virsh setvcpus web 5 --live --config
+says "the maximum applies" 1 "*maximum of 4 CPUs*" virsh setvcpus web 5 --live --config
 check "its memory is saved and restored" eval 'virsh managedsave web && virsh start web'
 says "with the same counts" 0 "4 4 1 3 " counts
 check "it shrinks permanently, with a new maximum" eval 'virsh setvcpus web 2 --live --config && virsh setvcpus web 8 --maximum --config'
@@ -22,4 +22,6 @@ require "an ordinary domain starts" virsh "define $(domain_xml plain idle '' '<v
 says "its size is fixed" 1 "*fixed size*" virsh setvcpus plain 1 --live
 check "redefining a domain keeps the default maximum" eval 'ferry set plain --resizable && redefines plain &&
     ferry inspect --next plain | jq -e ".resizable and .max_cpus == null"'
+check "a domain without spare vCPUs is reduced" virsh "define $(domain_xml full idle '' '<vcpu>4</vcpu>'); setvcpus full 2 --config"
+says "and keeps its maximum" 0 "*current='2'>4</vcpu>*" virsh dumpxml full
 finish
