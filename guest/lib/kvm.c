@@ -9,6 +9,7 @@
 enum {
     FEATURE_CLOCK2 = 1 << 3,
     FEATURE_STEAL_TIME = 1 << 5,
+    FEATURE_PV_EOI = 1 << 6,
 };
 #define LEAF_KVM       0x40000000u
 #define LEAF_FEATURES  0x40000001u
@@ -16,6 +17,7 @@ enum {
 #define MSR_WALL_CLOCK 0x4b564d00
 #define MSR_CLOCK      0x4b564d01
 #define MSR_STEAL_TIME 0x4b564d03
+#define MSR_PV_EOI     0x4b564d04
 
 struct pvclock {
     uint32_t version, padding0;
@@ -130,4 +132,10 @@ uint64_t kvm_steal_ns(void)
         __asm__ volatile("" : : : "memory");
     } while (version != steal->version);
     return ns;
+}
+
+void kvm_eoi_start(uint64_t address)
+{
+    if (kvm_has(FEATURE_PV_EOI))
+        wrmsr(MSR_PV_EOI, address | 1);
 }

@@ -22,3 +22,6 @@ uint64_t kvm_clock_epoch_ns(void);
 // offer it. kvm_steal_ns() returns the steal time since then, in ns.
 bool kvm_steal_start(void);
 uint64_t kvm_steal_ns(void);
+
+// Points this vCPU's paravirtual EOI flag at a physical address, if KVM offers that feature.
+void kvm_eoi_start(uint64_t address);

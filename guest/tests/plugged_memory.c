@@ -9,6 +9,7 @@
 #include "guest/drivers/virtio.h"
 #include "guest/drivers/virtio_common.h"
 #include "guest/lib/console.h"
+#include "guest/lib/kvm.h"
 #include "guest/lib/machine_end.h"
 #include "guest/lib/options.h"
 #include "guest/lib/pages.h"
@@ -17,7 +18,6 @@
 #include "guest/tests/test.h"
 
 enum { PLUG, UNPLUG, UNPLUG_ALL };
-enum { MSR_PV_EOI = 0x4b564d04 };
 enum { ACK, NACK, BUSY };
 enum { BLOCKS_MAX = 8, SAMPLES = 16, SAMPLE_PAGES = 64, PAGE = 4096 };
 
@@ -168,7 +168,7 @@ bool test_memory(void)
         if (blocks && option_number("read", 0))
             memory_read_disk_once();
         if (blocks && option_number("eoi", 0))
-            wrmsr(MSR_PV_EOI, memory_address(0) | 1);
+            kvm_eoi_start(memory_address(0));
         for (unsigned i = 0; i < blocks; i++)
             if (!memory_verify(i))
                 return false;
