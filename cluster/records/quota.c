@@ -282,21 +282,17 @@ static bool quota_is_nested(const char *config_text)
                            cpu_model_is_nested(spec.config.cpu_model));
 }
 
+bool quota_has_nesting(const struct machine_record *machine)
+{
+    return quota_is_nested(machine->config_text) || quota_is_nested(machine->next);
+}
+
 // This is the only check of a tenant's permission: saved state can't use nesting unless the record
-// does (vmm/grants.h). After a revocation, a machine can still be edited and stopped.
-static int quota_check_nesting(const struct machine_entry *entry,
-                               const struct machine_record *after, const json_t *limits,
+// does (vmm/grants.h), and the permission can't be revoked while any record does.
+static int quota_check_nesting(const struct machine_record *after, const json_t *limits,
                                struct error *err)
 {
-    static const struct machine_record none;
-    if (json_object_get(limits, "nested"))
-        return 0;
-    const struct machine_record *before = entry ? &entry->machine : &none;
-    const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
-    const bool now = quota_is_nested(after->config_text) && !quota_is_nested(before->config_text);
-    const bool later = quota_is_nested(after->next ?: after->config_text) &&
-                       (starts || !quota_is_nested(before->next ?: before->config_text));
-    if (!now && !later)
+    if (json_object_get(limits, "nested") || !quota_has_nesting(after))
         return 0;
     return error_refuse(err, "quota", EPERM,
                         "tenant '%s' isn't allowed to use nested virtualization. Ask an "
@@ -317,7 +313,7 @@ int quota_reserve(const struct record_view *view, const char *uuid,
                          name, name);
     json_auto_t *limits = quota_limits(view, name);
     const struct machine_entry *before = record_view_machine(view, uuid);
-    int r = quota_check_nesting(before, after, limits, err);
+    int r = quota_check_nesting(after, limits, err);
     if (!r && json_object_size(limits))
         r = quota_check(view, uuid, before, after, limits, err);
     if (!r)
@@ -337,17 +333,14 @@ int quota_check_restart(const struct record_view *view, const struct machine_ent
                         struct error *err)
 {
     json_auto_t *limits = quota_limits(view, entry->machine.tenant);
-    if (!entry->machine.tenant[0])
+    if (!entry->machine.tenant[0] || !json_object_size(limits))
         return 0;
     struct machine_entry stopped = *entry;
     struct machine_record started = entry->machine;
     stopped.machine.desired = DESIRED_STOPPED;
     started.desired = DESIRED_RUNNING;
     machine_record_advance(&started);
-    const int r = quota_check_nesting(&stopped, &started, limits, err);
-    return r || !json_object_size(limits)
-               ? r
-               : quota_check(view, entry->uuid, &stopped, &started, limits, err);
+    return quota_check(view, entry->uuid, &stopped, &started, limits, err);
 }
 
 uint64_t quota_free_disk(const struct record_view *view, const char *tenant)

@@ -46,11 +46,12 @@ int quota_check_limits(const json_t *limits, struct error *err);
 // memory.
 json_t *quota_use(const struct record_view *view, const char *tenant, const json_t *limits,
                   const char *except);
+// Whether the machine has nested virtualization now, or will have it after its next start.
+bool quota_has_nesting(const struct machine_record *machine);
 // Adds the quota check to a change that sets the record of machine `uuid` to `after`. Fails with
 // -EDQUOT if the tenant's machines would use more than they may. The view must have all machines of
 // the tenant, and be the one that the change was made from. Changes that only use less needn't call
-// this. Fails with -EPERM if the change enables nested virtualization, or starts a machine that has
-// it, without the tenant's permission.
+// this. Fails with -EPERM if `after` has nested virtualization without the tenant's permission.
 int quota_reserve(const struct record_view *view, const char *uuid,
                   const struct machine_record *after, struct change *change, struct error *err);
 // Fails with -EDQUOT if the machine, once stopped, couldn't start again, as after a limit was

@@ -22,6 +22,7 @@
 #include "programs/ferry/ps.h"
 #include "programs/ferry/text/output.h"
 #include "vmm/config/machine_spec.h"
+#include "vmm/cpu/cpu_model.h"
 
 enum { TEXT_SIZE = 8192, NUMBER_SIZE = 32 };
 
@@ -277,6 +278,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
         printf("%-10s guest limited to %s\n",
                "Balloon:", units_format_size(target, text, sizeof(text)));
     info_print_size(json_object_get(machine, "size"));
+    info_print_line("Nested:", json_field_flag(machine, "nested") ? "yes" : "");
     info_print_line("Shares:", info_format_shares(now, text));
     putchar('\n');
     struct table *table = table_create(columns, true);
@@ -298,6 +300,8 @@ static void info_show(const struct common_options *common, json_t *machine, cons
     json_object_set_new(machine, "pending",
                         next ? info_list_pending(devices, now, next) : json_array());
     json_object_set_new(machine, "devices", devices);
+    json_object_set(machine, "size", json_object_get(live, "size"));
+    json_object_set_new(machine, "nested", json_boolean(cpu_model_is_nested(now->cpu_model)));
     json_object_set_new(machine, "cpus", json_integer(now->cpus));
     json_object_set_new(machine, "memory", json_integer((json_int_t)now->memory));
     json_object_set_new(machine, "cpu_time", cpu_settings_to_json(&now->cpu_time));

@@ -81,14 +81,13 @@ echo secret >"$work/password"
 tests/lib/restic_repository.py "$work/backups" secret
 require "a tenant's machine has nesting" eval 'nesting allow && quiet as ada set box --nested'
 require "and a backup" quiet on 1 backup acme/box --to "$work/backups" --password-file "$work/password"
-nesting none
-check "without permission, it can't be cloned" refuses "nested allow" as ada clone box --name inner
-check "or restored with its settings" refuses "nested allow" on 1 backup restore acme/box --name restored --accept-settings
-check "neither leaves anything behind" eval 'has_no_templates && ! ls "$work/pool" | grep "inner\|restored"'
+require "it loses nesting, and the tenant its permission" eval 'quiet as ada set box --remove nested && nesting none'
+check "so the backup can't be restored with its settings" refuses "nested allow" on 1 backup restore acme/box --name restored --accept-settings
+check "which leaves nothing behind" eval 'has_no_templates && ! ls "$work/pool" | grep restored'
 says "a plain restore mentions the option" 0 "*--nested*" on 1 backup restore acme/box --name plain
 lacks_nesting() { [ "$(machine_field "$1" 'description.cpu | contains("nested")')" = false ]; }
 check "but doesn't enable it" lacks_nesting acme/plain
-locally() { quiet "$ferry" "$@" --runtime-dir "$work/local"; }
+locally() { LD_PRELOAD=$stand_in quiet "$ferry" "$@" --runtime-dir "$work/local"; }
 require "an archive asks for nesting" eval 'locally create "$work/raw" --name outer --nested --firmware bios &&
     locally snapshot outer now && locally snapshot export outer now "$work/outer.ova"'
 require "and is imported" quiet "$ferry" image import "$work/outer.ova" --name outer --quiet

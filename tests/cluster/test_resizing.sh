@@ -22,6 +22,7 @@ quiet on 1 set acme/web --any-host
 await guest_has acme/web online=1
 says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
 check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
+says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
 says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
 quiet as ada cluster api vm.set name=web "revision=$(machine_field acme/web revision)" \
     'next={"boot_size":{"cpus":9,"max_cpus":9,"memory":"1G","max_memory":"1G"}}'

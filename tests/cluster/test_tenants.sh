@@ -52,9 +52,11 @@ check "and for changing a machine" forbidden on 1 set acme/web --nested
 check "only 'allow' grants it" refuses "allow" on 1 cluster tenant set acme --nested no
 check "an administrator grants it" quiet on 1 cluster tenant set acme --nested allow
 check "then the change is accepted" quiet on 1 set acme/web --nested
-check "the permission is revoked" quiet on 1 cluster tenant set acme --nested none
-check "then the machine can't start" forbidden on 1 start acme/web
-check "but nesting can be removed" quiet on 1 set acme/web --remove nested
+says "ferry info shows it" 0 "*Nested: *yes*" on 1 info acme/web
+check "the permission can't be revoked while a machine has it" refuses "acme/web" on 1 cluster tenant set acme --nested none
+check "nesting is removed" quiet on 1 set acme/web --remove nested
+check "and the permission is revoked" quiet on 1 cluster tenant set acme --nested none
+check "which applies again" forbidden on 1 set acme/web --nested
 check "a name without a tenant is that of a machine without one" test "$(machine_field web tenant)" = ""
 check "a tenant with machines stays" refuses "still has machines" on 1 cluster tenant remove acme
 quiet on 1 vm delete acme/web zeta/web --wait

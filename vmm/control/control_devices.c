@@ -16,6 +16,7 @@
 #include "devices/net/net_backend.h"
 #include "vmm/disks/machine_changes.h"
 #include "vmm/machine_hotplug.h"
+#include "vmm/machine_resize.h"
 
 enum { CONNECTING_LIMIT = 8 }; // each uses a thread
 
@@ -373,8 +374,10 @@ static void device_ping(void *opaque, struct control_request *request, json_t *p
 
 static void device_list(void *opaque, struct control_request *request, json_t *params)
 {
-    control_request_reply(request,
-                          json_pack("{s:o}", "devices", machine_list_devices(machine_of(opaque))));
+    struct machine *machine = machine_of(opaque);
+    json_t *size = machine_config(machine)->boot_size.cpus ? machine_size_status(machine) : NULL;
+    control_request_reply(
+        request, json_pack("{s:o, s:o*}", "devices", machine_list_devices(machine), "size", size));
 }
 
 static const struct control_method methods[] = {

@@ -2,6 +2,7 @@
 #include <stdlib.h>
 #include <string.h>
 
+#include "base/text/text_list.h"
 #include "cluster/api/api.h"
 #include "cluster/api/backups/backups.h"
 #include "cluster/api/methods.h"
@@ -89,6 +90,25 @@ static void api_tenants_merge(json_t *limits, const json_t *changes)
     }
 }
 
+// Enabling nesting for a machine rewrites the tenant's record, so that can't happen in the
+// meantime.
+static int api_tenants_check_no_nesting(struct api_call *call, const char *tenant)
+{
+    char names[sizeof(call->err.message) / 2] = "";
+    for (size_t i = 0; i < call->view.machine_count; i++) {
+        const struct machine_record *machine = &call->view.machines[i].machine;
+        if (machine->mod && strcmp(machine->tenant, tenant) == 0 && quota_has_nesting(machine))
+            text_list_add(names, sizeof(names), ", ", "%s/%s", tenant, machine->name);
+    }
+    if (!*names)
+        return 0;
+    return error_set(&call->err, EBUSY,
+                     "cannot revoke nested virtualization from tenant '%s', because these machines "
+                     "still have it: %s. Stop each of them, and then run: ferry set MACHINE "
+                     "--remove nested",
+                     tenant, names);
+}
+
 int api_cluster_tenant_set(struct api_call *call, struct change *change)
 {
     const char *name = api_text(call, "tenant");
@@ -100,6 +120,9 @@ int api_cluster_tenant_set(struct api_call *call, struct change *change)
         return -call->err.code;
     const struct tenant_entry *entry = record_view_tenant(&call->view, name);
     json_auto_t *limits = entry ? limits_of(entry) : json_object();
+    if (json_is_null(json_object_get(changes, "nested")) &&
+        api_tenants_check_no_nesting(call, name))
+        return -call->err.code;
     api_tenants_merge(limits, changes);
     free(call->text);
     call->text = json_dumps(limits, JSON_COMPACT | JSON_SORT_KEYS);
