@@ -165,6 +165,7 @@ static int vmm_machine_reset(struct machine *m, const char *why, struct error *e
 {
     m->button.left_ns = 0;
     m->guest_has_stopped = false;
+    m->panic = 0;
     free(m->crash_report);
     m->crash_report = NULL;
     bool was_running = m->state == MACHINE_RUNNING, last;

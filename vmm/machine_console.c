@@ -116,6 +116,7 @@ void machine_console_reset(struct machine *m)
 {
     m->console.is_typing = false;
     atomic_store(&m->console.last_writer, CONSOLE_SERIAL);
+    console_hub_mark_boot(m->hub);
 }
 
 void machine_console_save(struct machine *m, struct byte_writer *writer)

@@ -6,6 +6,7 @@
 
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "devices/pvpanic.h"
 #include "devices/virtio/virtio.h"
 #include "devices/virtio/virtio_blk.h"
 #include "devices/virtio/virtio_net.h"
@@ -153,6 +154,8 @@ json_t *machine_stats(struct machine *m)
     json_object_set_new(stats, "process", process_stats(m));
     if (m->space)
         json_object_set_new(stats, "waits_for", json_string(machine_space_reason(m)));
+    if (m->panic & PVPANIC_PANICKED)
+        json_object_set_new(stats, "guest_panicked", json_true());
     char problem[600];
     machine_describe_disk_problems(m, problem, sizeof(problem));
     if (*problem)

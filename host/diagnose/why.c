@@ -43,6 +43,12 @@ static bool why_check_state(struct why *why)
 {
     const char *state = json_field_text(why->stats, "state");
     char action[100] = "";
+    if (json_field_flag(why->stats, "guest_panicked")) {
+        snprintf(action, sizeof(action), "ferry dump %s vmcore", why->name);
+        why_add(why, "state", 1, action,
+                "The guest kernel panicked. Dump its memory before you reset the machine.");
+        return true;
+    }
     if (strcmp(state, "running") == 0)
         return false;
     if (strcmp(state, "paused") == 0 && !json_object_get(why->stats, "deleted_disks"))

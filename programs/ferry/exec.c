@@ -305,8 +305,13 @@ static int exec_run_command(const struct subcommand *command, struct exec_option
         return exec_by_agent(command, o, arguments);
     if (strcmp(json_field_text(summary, "state"), "paused") != 0)
         return exec_by_program(command, o, arguments);
-    error_set(err, EBUSY, "'%s' is paused. To resume it, run: ferry resume %s", arguments[0],
-              arguments[0]);
+    if (json_field_flag(summary, "guest_panicked"))
+        error_set(err, EBUSY,
+                  "'%s' is paused because its kernel panicked. To see why, run: ferry logs %s",
+                  arguments[0], arguments[0]);
+    else
+        error_set(err, EBUSY, "'%s' is paused. To resume it, run: ferry resume %s", arguments[0],
+                  arguments[0]);
     return command_session_fail(command, NULL, err);
 }
 

@@ -65,6 +65,7 @@ struct console_hub {
     struct client *clients;
     unsigned client_count;
 
+    size_t boot_position; // `head` at the last reset
     off_t log_size, earlier_size;
     bool log_failed; // a write error was logged
     uint8_t log_block[64 * 1024];
@@ -116,6 +117,17 @@ failed:
     if (!hub->log_failed)
         log_warning("cannot write console.log (%s); the log will be incomplete", strerror(errno));
     hub->log_failed = true;
+}
+
+void console_hub_mark_boot(struct console_hub *hub)
+{
+    hub->boot_position = atomic_load(&hub->head);
+}
+
+uint64_t console_hub_boot_offset(const struct console_hub *hub)
+{
+    const int64_t logged_since = (int64_t)(atomic_load(&hub->tail) - hub->boot_position);
+    return (uint64_t)MAX(hub->log_size - logged_since, 0);
 }
 
 // ---- console.earlier ----

@@ -53,6 +53,10 @@ struct console_foreground {
 // console.sock. Either can be -1 for none. On success the hub owns both.
 int console_hub_create(struct console_hub **hub, uv_loop_t *loop, int log_fd, int listen_fd,
                        struct error *err);
+// Notes that all further output belongs to a new boot. The guest must be halted.
+void console_hub_mark_boot(struct console_hub *hub);
+// Returns the offset in console.log at which the current boot's output starts.
+uint64_t console_hub_boot_offset(const struct console_hub *hub);
 // A machine brings its last output along when it migrates or is restored: up to
 // CONSOLE_EARLIER_LIMIT bytes, which are in a file of their own, console.earlier. The hub owns
 // `fd`, which is open for reading and writing.

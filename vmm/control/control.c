@@ -146,6 +146,11 @@ static json_t *machine_summary(const struct control *control)
         json_object_set_new(summary, "waits_for", json_string(waits_for));
     if (control->disk_problem[0])
         json_object_set_new(summary, "disk_problem", json_string(control->disk_problem));
+    const struct console_hub *console = machine_console(control->machine);
+    if (console && console_hub_boot_offset(console))
+        json_field_set_number(summary, "console_boot_offset", console_hub_boot_offset(console));
+    if (machine_panic(control->machine) & PVPANIC_PANICKED)
+        json_object_set_new(summary, "guest_panicked", json_true());
     if (summary && machine_guest_has_stopped(control->machine))
         json_object_set_new(summary, "guest_has_ended", json_true());
     if (summary && machine_is_in_doubt(control->machine))

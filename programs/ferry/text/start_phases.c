@@ -166,6 +166,16 @@ void start_phases_print_crash(int console)
     print_last_lines(&v.phases, START_LINES);
 }
 
+// Returns where the current boot starts in the console log, so that a login prompt or panic from
+// before a reboot isn't mistaken for its outcome.
+static off_t start_phases_find_boot(const struct runtime_dir *dir, const char *name)
+{
+    json_auto_t *summary = NULL;
+    if (dir)
+        machine_client_call(dir, name, "query", &summary, &(struct error){0});
+    return (off_t)json_field_number(summary, "console_boot_offset");
+}
+
 // How long a connection waits for its greeting. A connection that is made before the guest has a
 // network waits for seconds until it is repeated. A slow guest needs a long time for a
 // greeting, and each connection that is given up makes it slower. So the limit grows with the time
@@ -340,6 +350,7 @@ int start_phases_show(const struct runtime_dir *dir, const char *name, enum star
     uint64_t age = age_of(&v, "control.sock");
     v.machine_begin = age < v.begin ? v.begin - age : v.begin;
     v.console = start_phases_open_console(dir, name);
+    v.at = start_phases_find_boot(dir, name);
     int r = start_phases_follow(&v, err);
     if (!r || r == -ECONNREFUSED)
         status_line_erase(&v.line);
@@ -356,6 +367,7 @@ int start_phases_await(const struct runtime_dir *dir, const char *name, enum sta
                      .name = name,
                      .phases.phase = first,
                      .console = console,
+                     .at = start_phases_find_boot(dir, name),
                      .begin = clock_monotonic_ns(),
                      .heard = clock_monotonic_ns(),
                      .terminal = isatty(STDERR_FILENO)};

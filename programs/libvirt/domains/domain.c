@@ -593,9 +593,11 @@ const struct domain_end *domain_find_end(const struct libvirt_call *call, const 
 
 uint32_t domain_state_reason(const struct libvirt_call *call, const struct domain *domain)
 {
-    enum { BOOTED = 1, BY_USER = 1, IO_ERROR = 5, SAVED = 5 };
+    enum { BOOTED = 1, BY_USER = 1, IO_ERROR = 5, SAVED = 5, CRASHED = 10 };
     if (domain->state == DOMAIN_RUNNING)
         return BOOTED;
+    if (domain->state == DOMAIN_PAUSED && json_field_flag(domain->summary, "guest_panicked"))
+        return CRASHED;
     if (domain->state == DOMAIN_PAUSED)
         return json_object_get(domain->summary, "waits_for") ? IO_ERROR : BY_USER;
     if (!domain->running && saved_memory_find(call->runtime_dir, domain->machine))
