@@ -43,6 +43,10 @@ int units_parse_size(const char *text, uint64_t *bytes)
     const char *rest = read_digits(text, &value);
     if (!rest)
         return -errno;
+    uint64_t fraction = 0, scale = 1;
+    if (*rest == '.' && isdigit((unsigned char)rest[1]))
+        for (rest++; isdigit((unsigned char)*rest) && scale < 1000000; rest++, scale *= 10)
+            fraction = fraction * 10 + (uint64_t)(*rest - '0');
     unsigned shift = 0;
     const char *letter = *rest ? strchr(letters, toupper((unsigned char)*rest)) : NULL;
     if (letter) {
@@ -53,11 +57,13 @@ int units_parse_size(const char *text, uint64_t *bytes)
     }
     if (*rest == 'B')
         rest++;
-    if (*rest)
+    if (*rest || (scale > 1 && !shift))
         return -EINVAL;
     if (shift && value >> (64 - shift))
         return -ERANGE;
     *bytes = value << shift;
+    if (fraction)
+        *bytes += (fraction * 1024 / scale) << (shift - 10);
     return 0;
 }
 

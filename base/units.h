@@ -7,6 +7,7 @@
 // Parses "512M", "4G" or "65536": an integer with K, M, G or T (powers of 1024) and an optional
 // "iB" or "B". "1.5G" is refused. Returns 0, -EINVAL if it is no size, or -ERANGE if it exceeds
 // 2^64 - 1.
+// A fraction, as in "1.5G", is rounded down to a whole number of the next smaller unit.
 int units_parse_size(const char *text, uint64_t *bytes);
 // The same for a machine's memory. A small number without a unit is in MiB, as QEMU and Proxmox
 // have it. From 1048576 on, it is in bytes.

@@ -26,6 +26,7 @@
 #define PHRASE_DISK_TOO_SMALL     "--disk-size is smaller than the image"
 #define PHRASE_UEFI_MEMORY        "UEFI firmware needs at least 128 MiB of memory"
 #define PHRASE_MISSING_POOL       "missing a pool"
+#define PHRASE_PANICKED           "the guest kernel panicked"
 #define PHRASE_NO_HOST            "no host is eligible"
 #define PHRASE_GIVEN_UP           "it failed and won't restart automatically"
 #define PHRASE_SUPERSEDED         "a later request replaced this one"

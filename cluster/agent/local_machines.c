@@ -296,6 +296,8 @@ static void take_query(const json_t *query, struct local_report *report)
         return; // the process is exiting, or doesn't belong to the cluster
     snprintf(report->state, sizeof(report->state), "%s", state);
     const char *problem = json_field_text(query, "waits_for");
+    if (strcmp(state, "paused") == 0 && json_field_flag(query, "guest_panicked"))
+        problem = PHRASE_PANICKED;
     message_format(report->reason, sizeof(report->reason), "%s",
                    *problem ? problem : json_field_text(query, "disk_problem"));
     printable_make(report->reason, strlen(report->reason), false);

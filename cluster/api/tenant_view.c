@@ -47,6 +47,7 @@ const char *tenant_view_text(const char *text, const char *status)
         PHRASE_GUEST_POWERED_OFF, PHRASE_GUEST_REBOOTED, PHRASE_GUEST_EXITED, PHRASE_SHUT_DOWN,
         PHRASE_POWERED_OFF,       PHRASE_DELETED,        PHRASE_PLACING,      PHRASE_STARTING,
         PHRASE_STOPPING,          PHRASE_RESTARTING,     PHRASE_DELETING,     PHRASE_PROTECTED,
+        PHRASE_PANICKED,
     };
     static const char states[] =
         "crash|failed: crash|killed|pending|starting|running|stopping|stopped|restoring|deleting";

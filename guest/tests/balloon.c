@@ -4,6 +4,7 @@
 // - report=1 reports the whole range as free once, and waits until the host asks for memory.
 // - churn=1 puts pages into the balloon and takes them back all the time, with half of the range in
 //   the balloon. It checks each page before and after, and exits when the host asks for memory.
+// - available=1 reports the rest of the range as available memory instead of free memory.
 // - scatter=1 gives every second page first.
 // - stale=1 also accepts that a page comes back with its old contents.
 #include "guest/drivers/virtio.h"
@@ -28,6 +29,7 @@ enum {
     CONFIG_ACTUAL = 4,
     CHUNK = 256, // page numbers per request
     STATISTIC_FREE = 4,
+    STATISTIC_AVAILABLE = 6,
 };
 
 static struct virtio_device device;
@@ -50,7 +52,7 @@ static void ask(struct virtqueue *queue, struct virtqueue_buffer buffer)
 
 static void statistics_offer(uint64_t free_bytes)
 {
-    statistic.tag = STATISTIC_FREE;
+    statistic.tag = option_number("available", 0) ? STATISTIC_AVAILABLE : STATISTIC_FREE;
     statistic.value = free_bytes;
     struct virtqueue_buffer buffer = {&statistic, sizeof(statistic), false};
     virtqueue_add(&statistics, &buffer, 1, &statistic);

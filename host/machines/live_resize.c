@@ -65,6 +65,24 @@ static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
         cpus->target = cpus->wanted;
 }
 
+// Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
+static void live_resize_spare_guest(struct size_change *memory, uint64_t goal,
+                                    const json_t *balloon)
+{
+    const json_t *statistics = json_object_get(balloon, "statistics");
+    const uint64_t available = json_field_number(statistics, "available_bytes");
+    const uint64_t inflated =
+        json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
+    char size[32];
+    if (!json_object_get(statistics, "available_bytes") ||
+        goal + inflated + available >= memory->previous)
+        return;
+    memory->target = 0;
+    error_set(&memory->deferred, ENOSPC,
+              "the guest only has %s available, so it would run out of memory",
+              units_format_size(available, size, sizeof(size)));
+}
+
 static void live_resize_plan_memory(struct live_resize *resize, const struct guest_hardware *now,
                                     const json_t *status, const json_t *balloon)
 {
@@ -89,6 +107,7 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
         error_set(&memory->deferred, ENODEV,
                   "the guest has no balloon driver, so it can't shrink below its boot size of %s",
                   units_format_size(base, size, sizeof(size)));
+    live_resize_spare_guest(memory, resize->needs_balloon ? memory->wanted : target, balloon);
 }
 
 static void live_resize_defer_paused(struct size_change *change)

@@ -355,7 +355,8 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
 {
     auto_spec struct machine_spec now = {0}, next = {0};
     json_auto_t *machine = ps_describe_in_cluster(common, name, DAEMON_CALL_MS, err);
-    json_auto_t *live = NULL, *addresses = NULL, *params = json_pack("{s:s}", "name", name);
+    json_auto_t *live = NULL, *addresses = NULL, *balloon = NULL,
+                *params = json_pack("{s:s}", "name", name);
     struct error why = {0};
     if (!machine)
         return -err->code;
@@ -377,6 +378,9 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
                       why.message);
     if (live && daemon_call(common, "vm.addresses", json_incref(params), &addresses, &why) == 0)
         json_object_update(machine, addresses);
+    if (live && now.config.balloon &&
+        daemon_call(common, "vm.balloon", json_incref(params), &balloon, &why) == 0)
+        json_object_set(machine, "balloon", balloon);
     vm_report_protection(common, name, machine);
     info_show(common, machine, live, &now.config, &next.config);
     return 0;

@@ -151,8 +151,10 @@ static void set_size_report_one(const struct set_options *o, struct set_guest *g
                       is_deferred ? " because " : "", output_text_of(change, "deferred"));
     if (!is_reached && !has_next_start)
         return;
-    json_t *entry = set_report_add(report, is_reached ? effect : SET_AT_NEXT_START, NULL, "%s%s",
-                                   resource->is_memory ? "memory " : "", size);
+    if (!is_reached)
+        effect = is_deferred ? SET_AT_NEXT_START : SET_IN_PROGRESS;
+    json_t *entry =
+        set_report_add(report, effect, NULL, "%s%s", resource->is_memory ? "memory " : "", size);
     json_field_set_number(entry, "requested", wanted);
     if (change)
         json_field_set_number(entry, "actual", actual);
@@ -174,7 +176,7 @@ int set_size_report(const struct set_options *o, struct set_guest *guest, json_t
     if (!*shortfall.message)
         return 0;
     return error_set(err, ETIMEDOUT,
-                     "cannot fully resize '%s': %s. The guest may still catch up; to check, run: "
-                     "ferry info %s",
-                     guest->name, shortfall.message, guest->name);
+                     "cannot fully resize '%s': %s. To give the guest more time, repeat the "
+                     "command with a longer --timeout",
+                     guest->name, shortfall.message);
 }

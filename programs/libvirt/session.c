@@ -106,9 +106,10 @@ static int session_admit(struct libvirt_call *call, const struct libvirt_header 
             call, LIBVIRT_NOT_SUPPORTED,
             "ferry doesn't support libvirt protocol extensions such as the QEMU monitor");
     call->procedure = libvirt_procedure_find(number);
-    if (!call->procedure && libvirt_procedure_name_missing(number))
-        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED, "ferry doesn't implement vir%s",
-                            libvirt_procedure_name_missing(number));
+    const char *missing = call->procedure ? NULL : libvirt_procedure_name_missing(number);
+    if (missing)
+        return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED, "ferry doesn't implement vir%s%s", missing,
+                            strstr(missing, "CoreDump") ? ". Use `ferry dump` instead" : "");
     if (!call->procedure)
         return libvirt_fail(call, LIBVIRT_NOT_SUPPORTED,
                             "ferry doesn't implement libvirt procedure %u", number);

@@ -23,12 +23,14 @@ await guest_has acme/web online=1
 says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
 check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
 says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
+says "a size that no host can start is rejected" 1 "*nothing was changed*no host could run it*" as ada set web --memory 1G
 says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
 quiet as ada cluster api vm.set name=web "revision=$(machine_field acme/web revision)" \
     'next={"boot_size":{"cpus":9,"max_cpus":9,"memory":"1G","max_memory":"1G"}}'
 says "a tenant's boot size isn't stored" 0 null machine_field acme/web next
 require "the guest stops releasing vCPUs" await press acme/web k
 says "so shrinking falls short" 1 "*requested 1 CPU*has 3 CPUs*" as ada set web --cpus 1 --timeout 100ms
+says "as ferry info shows" 0 "*Requested: 1 CPU,*Actual: *3 CPUs*" as ada info web
 check "and frees none of the quota" refuses "vCPU quota" on 1 clone acme/web --disks-only
 check "the machine migrates with its reservation" eval 'quiet on 1 migrate acme/web h3 && reserves acme/web 3 32'
 ferryd_kill 3
@@ -91,6 +93,12 @@ require "a guest has a balloon" create soft "balloon size=64M" --file "$work/bal
 shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
 check "which shrinks it below its boot size" await shrinks_now
 check "but releases nothing" reserves soft 1 128
+says "ferry info shows the balloon" 0 "*Balloon:*96 MiB*" on 1 info soft
+
+require "a guest panics" quiet on 1 vm create broken --kernel "$guest" --append "test=crash mode=panic" --memory 32M --on-panic pause
+reports_panic() { on 1 cluster status | grep -q "broken.*panicked"; }
+check "which the status reports" await reports_panic
+remove broken
 
 echo '{"guest_program": true}' >"$work/agent.json"
 require "a tenant's machine has an agent" create app cpus --tenant acme --file "$work/agent.json" --max-cpus 2

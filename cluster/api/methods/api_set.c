@@ -128,9 +128,10 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
     if (!r) {
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
-            r = error_set(&call->err, EBUSY,
-                          "the machine wouldn't be able to restart with these settings (%s)",
-                          place.reason);
+            r = api_refuse(call, EBUSY,
+                           "nothing was changed, because the machine wouldn't be able to restart "
+                           "with these settings (%s)",
+                           call->caller->tenant[0] ? "no host could run it" : place.reason);
     }
     api_all_end(call, &own);
     return r;

@@ -14,6 +14,7 @@
 #include "programs/ferry/cluster/cluster_access.h"
 #include "programs/ferry/cluster/placement_options.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/options/config_options.h"
 #include "programs/ferry/text/image_progress.h"
 #include "programs/ferry/text/other_names.h"
 #include "programs/ferry/text/output.h"
@@ -177,6 +178,7 @@ static const struct option_spec create_options[] = {
     FLAG_OPTION("dry-run", struct create_options, dry_run,
                 "Print the request as JSON without sending it", .excludes = "wait"),
     OPTIONS_MACHINE_SPECIAL(struct create_options, machine.config),
+    OPTION_ON_PANIC(struct create_options, machine.config),
     FLAG_OPTION("wait", struct vm_options, wait, "Wait until the machine is running",
                 .letter = 'w'),
     TIMEOUT_OPTION("timeout", "TIME", struct vm_options, timeout, "Time to wait (default: 60s)",

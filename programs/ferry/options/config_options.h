@@ -5,6 +5,11 @@
 #include "host/provision/new_machine.h"
 #include "programs/ferry/options/cpu_options.h"
 
+#define OPTION_ON_PANIC(type, config)                                                              \
+    CHOICE_OPTION("on-panic", "crash|reset|pause|ignore", machine_on_panic_names, type,            \
+                  config.on_panic,                                                                 \
+                  "Action on a guest kernel panic; requires a pvpanic driver (default: crash)")
+
 // `type` is the struct with the command's values. `config`, `options` and `cpu_time` are its
 // members of the types struct machine_config, struct new_machine_options and json_t *. add_disk()
 // and add_net() receive `config` and the value of --disk or --net.
@@ -35,6 +40,4 @@
                       config.on_reboot, "Action when the guest reboots (default: restart)"),       \
         CHOICE_OPTION("on-triple-fault", "crash|reset", machine_on_triple_fault_names, type,       \
                       config.on_triple_fault, "Action on a triple fault (default: crash)"),        \
-        CHOICE_OPTION(                                                                             \
-            "on-panic", "crash|reset|pause|ignore", machine_on_panic_names, type, config.on_panic, \
-            "Action on a guest kernel panic; requires a pvpanic driver (default: crash)")
+        OPTION_ON_PANIC(type, config)

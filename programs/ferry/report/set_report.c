@@ -12,14 +12,17 @@
 json_t *set_report_add(json_t *report, enum set_effect effect, const char *id, const char *format,
                        ...)
 {
+    static const char *const when[] = {[SET_AT_NEXT_START] = "next-start",
+                                       [SET_IN_PROGRESS] = "in-progress",
+                                       [SET_NOW] = "now",
+                                       [SET_NOW_UNSAVED] = "now"};
     char what[PATH_MAX];
     va_list values;
     va_start(values, format);
     vsnprintf(what, sizeof(what), format, values);
     va_end(values);
     json_t *entry = json_pack("{s:s++, s:s, s:b, s:s*}", "change", id ?: "", id ? " " : "", what,
-                              "when", effect == SET_AT_NEXT_START ? "next-start" : "now", "saved",
-                              effect != SET_NOW_UNSAVED, "id", id);
+                              "when", when[effect], "saved", effect != SET_NOW_UNSAVED, "id", id);
     return json_array_append_new(report, entry) == 0 ? entry : NULL;
 }
 
@@ -68,9 +71,11 @@ void set_report_plugged_disk(json_t *report, enum set_effect effect, const struc
 static void set_report_print_entry(const json_t *entry, const char *name)
 {
     const char *id = output_text_of(entry, "id");
-    const bool is_now = strcmp(output_text_of(entry, "when"), "now") == 0;
-    printf("%s: %s: effective %s%s\n", name, output_text_of(entry, "change"),
-           is_now ? "now" : "at the next start",
+    const char *when = output_text_of(entry, "when");
+    const char *effect = strcmp(when, "now") == 0           ? "effective now"
+                         : strcmp(when, "in-progress") == 0 ? "saved, but still in progress"
+                                                            : "effective at the next start";
+    printf("%s: %s: %s%s\n", name, output_text_of(entry, "change"), effect,
            json_is_true(json_object_get(entry, "saved")) ? "" : " (not saved)");
     if (json_object_get(entry, "created_file"))
         printf("%s: created %s for %s\n", name, output_text_of(entry, "created_file"), id);

@@ -6,7 +6,7 @@
 #include "programs/ferry/options.h"
 #include "vmm/config/device_edit.h"
 
-enum set_effect { SET_AT_NEXT_START, SET_NOW, SET_NOW_UNSAVED };
+enum set_effect { SET_AT_NEXT_START, SET_IN_PROGRESS, SET_NOW, SET_NOW_UNSAVED };
 
 // The error for a change, %s, that an unnamed machine can't apply live.
 #define SET_NEEDS_RESTART                                                                          \

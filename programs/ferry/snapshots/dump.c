@@ -165,12 +165,16 @@ static int dump_act(const struct subcommand *command, void *values, struct error
     char size[32];
     if (o->snapshot && !snapshot_name_is_valid(o->snapshot))
         return options_usage_error(command, "invalid snapshot name '%s'", o->snapshot);
+    struct stat st;
+    if (strcmp(file, "-") == 0 || (stat(file, &st) == 0 && !S_ISREG(st.st_mode)))
+        return options_usage_error(
+            command, "cannot write a dump to '%s': FILE must name a new regular file", file);
     if (machine_access_find(command, &o->common, machine, o->snapshot ? NEED_NOTHING : NEED_CHANGE,
                             err) ||
         host_path_resolve_output(file, o->common.runtime_dir, o->common.in_cluster ? "" : machine,
                                  dump.path, err) ||
         disk_export_as("", dump_write, &dump, dump.path, err))
-        return error_prefix(err, "cannot dump '%s'", machine);
+        return error_prefix(err, "cannot dump '%s' to '%s'", machine, file);
     if (!dump.has_vmcoreinfo)
         fprintf(stderr,
                 "warning: no VMCOREINFO note found, so crash and drgn may not be able to read this "

@@ -63,6 +63,7 @@ const struct other_name removed_commands[] = {
 
 const struct option_hint other_machine_options[] = {
     {"--cloud-init", "use --user-data FILE"},
+    {"--cores", "use --cpus N"},
     {"--entrypoint", "pass the command after the image, as in `ferry run IMAGE COMMAND`"},
     {"--hostname", "use --name NAME"},
     {"--init", "omit it, because the guest runs its own init"},
@@ -70,6 +71,7 @@ const struct option_hint other_machine_options[] = {
     {"--network", "use --net NETWORK to join a network, or -p instead of host networking"},
     {"--privileged", "omit it, because root already has full privileges inside the guest"},
     {"--ram", "use --memory SIZE"}, // would otherwise abbreviate --ram-margin
+    {"--vcpus", "use --cpus N"},
     {"--volume", "use --share DIR:/PATH"},
     {"-v", "use --share DIR:/PATH"},
     {0},

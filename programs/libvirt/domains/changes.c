@@ -304,7 +304,7 @@ static int change_memory(struct libvirt_call *call, struct domain *domain)
         r = call->flags & MAXIMUM
                 ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
                                "cannot change the maximum memory of a running domain. Use --config "
-                               "and restart the domain")
+                               "and restart the domain, or add memory with `ferry set --memory`")
                 : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", size), NULL);
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r

@@ -26,6 +26,7 @@ check "the guest keeps running" works web
 check "the core has both vCPUs" has_vcpus live 2
 check "it's private" test "$(stat -c %a "$out/live")" = 600
 check "and sparse" test "$(du -k "$out/live" | cut -f 1)" -lt 16384
+says "standard output isn't mistaken for a file name" 2 "*new regular file*" ferry dump web -
 says "a file is never replaced" 1 "*cannot dump 'web'*already exists*" ferry dump web "$work/disk"
 ln -s "$work/elsewhere" "$out/link"
 says "nor is a link followed" 1 "*already exists*" ferry dump web "$out/link"

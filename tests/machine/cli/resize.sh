@@ -27,7 +27,7 @@ says "or one whose snapshot outlasts the timeout" 0 "*next start*because a migra
 says "after which it can be resized" 0 "*effective now*" ferry set web --cpus 3
 
 require "a guest ignores requests" run deaf idle --cpus 2 --resizable --disk "$work/disk,size=1M"
-says "falling short is an error that doesn't stop other changes" 1 "*disk0 size 2 MiB*requested 1 CPU, but the guest has 2 CPUs*" \
+says "falling short is an error that doesn't stop other changes" 1 "*1 CPU: saved, but still in progress*disk0 size 2 MiB*requested 1 CPU, but the guest has 2 CPUs*" \
     ferry set deaf --cpus 1 --disk-size 2M --timeout 10ms
 check "the change is saved anyway" saved deaf '.cpus == 1'
 says "ferry info shows both sizes" 0 "*Requested: 1 CPU,*Actual: *2 CPUs*" ferry info deaf
@@ -45,6 +45,12 @@ check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
 says "exceeding the maximum is deferred" 0 "*next start*maximum of 1.9 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
+require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --balloon --memory 64M
+await info busy .balloon.statistics.available_bytes
+says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
+check "not even in part" info busy '.balloon.target_bytes == 64 * 1048576'
+says "but it can give up less" 0 "*effective now" ferry set busy --memory 52M
+says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 require "a machine has preallocated memory" run pinned cpus --resizable --prealloc
 says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
     ferry set pinned --cpus 2 --memory 160M

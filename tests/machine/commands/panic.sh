@@ -43,7 +43,7 @@ panic rebooting "Fatal exception"
 ferry reset rebooting >/dev/null
 says "a reboot after a panic is explained" 0 "*kernel panic: Fatal exception?status 123" result_of rebooting
 exec 3>&-
-says "the new boot isn't blamed for that panic" 1 "*timed out*" ferry wait --ready rebooting --timeout 2s
+says "the new boot isn't blamed for that panic" 124 "*timed out*" ferry wait --ready rebooting --timeout 2s
 kill -CONT $relay
 
 start_command hanging

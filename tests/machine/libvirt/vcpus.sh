@@ -24,4 +24,5 @@ check "redefining a domain keeps the default maximum" eval 'ferry set plain --re
     ferry inspect --next plain | jq -e ".resizable and .max_cpus == null"'
 check "a domain without spare vCPUs is reduced" virsh "define $(domain_xml full idle '' '<vcpu>4</vcpu>'); setvcpus full 2 --config"
 says "and keeps its maximum" 0 "*current='2'>4</vcpu>*" virsh dumpxml full
+says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
