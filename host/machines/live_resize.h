@@ -30,6 +30,14 @@ struct live_resize {
 // started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
 
+// Returns the memory size to save for the next start, given the one that the user specified. If the
+// plan rounds it up, so does this, because a machine that restarted with less memory than it was
+// running with couldn't restore its own snapshots.
+static inline uint64_t live_resize_saved_memory(const struct live_resize *resize, uint64_t memory)
+{
+    return resize->memory.target && !resize->needs_balloon ? resize->memory.target : memory;
+}
+
 // Requests a plan's targets (0: unchanged) without waiting for the guest. `timeout_ms` applies to
 // each control call. Returns -ENOMEM, with nothing changed, if this host can't spare the memory.
 int live_resize_request(struct control_client *machine, uint64_t cpus, uint64_t memory,

@@ -644,6 +644,7 @@ static int set_edit_with_devices(struct machine_config *config, void *opaque, st
 {
     struct change *change = opaque;
     int r = set_edit(config, change, err);
+    config->memory = live_resize_saved_memory(&change->resize, config->memory);
     if (!r && change->client)
         r = set_change_devices(change, err);
     if (!r && change->client && change->set->cpu_time)

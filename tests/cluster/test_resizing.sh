@@ -67,7 +67,8 @@ says "a memory shortage doesn't hold back its vCPUs" 0 "*capacity*2 CPUs: effect
 quiet on 1 set both --host h3
 says "a placement rule isn't mistaken for a shortage" 0 "*next start*placement requirements*" on 1 set both --cpus 3
 remove both
-says "growth that fits is applied" 0 "*288 MiB: effective now*" on 1 set db --memory 288M
+says "growth that fits is applied" 0 "*200 MiB: effective now*288 MiB*" on 1 set db --memory 200M
+says "and saved in whole blocks" 0 null machine_field db next
 check "and reserved" eval 'reserves db 1 288 && await guest_has db blocks=2'
 remove other
 check "a clone resumes with the plugged memory" eval 'quiet on 1 clone db --name twin && await guest_has twin blocks=2'

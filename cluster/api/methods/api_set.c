@@ -195,12 +195,14 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     struct machine_record *texts = call->changed;
     api_set_free_texts(texts);
     struct machine_record after = *before;
-    struct machine_spec resized = *now; // shares its contents
+    struct machine_spec resized = *now, saved = *next; // share their contents
     if (call->resize) {
         if (api_resize_reserve(call, entry, &after, change))
             return -call->err.code;
         resized.config.cpus = after.cpus;
         resized.config.memory = after.memory;
+        saved.config.memory = live_resize_saved_memory(&call->resize->plan, next->config.memory);
+        next = &saved;
     }
     texts->config_text = machine_spec_to_text(&resized);
     texts->next = machine_spec_to_text(next);

@@ -82,9 +82,8 @@ static void set_report_print_entry(const json_t *entry, const char *name)
     if (json_object_get(entry, "guest_path"))
         printf("%s: the guest sees %s as %s\n", name, id, output_text_of(entry, "guest_path"));
     if (json_object_get(entry, "rounded_to"))
-        printf("%s: memory was rounded up to %s until the next start, because it's added in "
-               "128 MiB blocks\n",
-               name, output_text_of(entry, "rounded_to"));
+        printf("%s: memory was rounded up to %s, because it's added in 128 MiB blocks\n", name,
+               output_text_of(entry, "rounded_to"));
     fflush(stdout);
     if (json_object_get(entry, "reason"))
         fprintf(stderr, "note: not applied live because %s\n", output_text_of(entry, "reason"));

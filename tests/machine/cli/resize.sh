@@ -40,8 +40,9 @@ says "but it can grow" 0 "*2 CPUs: effective now (not saved)*" ferry set "$unnam
 # ---- memory ----
 says "memory needs a driver" 0 "deaf: memory 160 MiB: effective at the next start*virtio-mem driver" ferry set deaf --memory 160M
 require "a guest has one" eval 'run db memory --max-memory 2G && await info db .size.memory.driver'
-says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *288 MiB until*" ferry set db --memory 200M
+says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *rounded up to 288 MiB*" ferry set db --memory 200M
 check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
+check "the rounded size is saved" info db '.pending == []'
 says "exceeding the maximum is deferred" 0 "*next start*maximum of 1.9 GiB*" ferry set db --memory 3G
 says "going below the boot size needs a balloon" 0 "*next start*no balloon driver*32 MiB" ferry set db --memory 24M
 check "but the added memory is unplugged" info db '.memory == 32 * 1048576'
