@@ -52,9 +52,7 @@ void *ram_map_region(uint64_t size, struct error *err)
         return NULL;
     }
     if (!ram_replace(start, size)) {
-        char text[32];
-        error_set(err, errno, "cannot allocate %s of guest RAM. Try a smaller --memory",
-                  units_format_size(size, text, sizeof(text)));
+        error_set(err, errno, "cannot allocate the guest's RAM. Try a smaller --memory");
         munmap(start, size);
         return NULL;
     }

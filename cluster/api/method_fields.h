@@ -38,7 +38,8 @@ enum { OPTIONAL = true };
     "stuck incarnation since_ms cpus memory restart deadline ha restarts keeps_deleted_disk "      \
     "queue_position? pending_cleanup "
 #define TENANT_EVENTS                                                                              \
-    "events more event time revision uuid name tenant desired migrate_to stage host epoch "        \
+    "events more event time revision uuid name tenant desired cpus memory migrate_to stage host "  \
+    "epoch "                                                                                       \
     "migration target state reason? hosts verdict "
 #define TENANT_NETWORK "name tenant subnet nat encrypted uplink vlan mtu hosts? refusals? awaited? "
 #define TENANT_NIC     "name uuid id network mac ip router open host "
@@ -465,6 +466,8 @@ static const struct api_field event_fields[] = {
     {"name", API_STRING, "the machine's name, or \"\""},
     {"tenant", API_STRING, "the machine's tenant, if it has one", OPTIONAL},
     {"desired", API_STRING, "", OPTIONAL},
+    {"cpus", API_INTEGER, "", OPTIONAL},
+    {"memory", API_INTEGER, "", OPTIONAL},
     {"migrate_to", API_STRING, "", OPTIONAL},
     {"stage", API_STRING, "", OPTIONAL},
     {"host", API_STRING, "", OPTIONAL},

@@ -54,7 +54,8 @@ static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
         live_resize_defer_fixed(cpus, name);
     else if (boot->cpus && cpus->wanted > boot->max_cpus)
         error_set(&cpus->deferred, ERANGE,
-                  "the machine was started with a maximum of %u CPU%s (see --max-cpus)",
+                  "the machine was started with a maximum of %u CPU%s. To raise it from the next "
+                  "start, use --max-cpus",
                   boot->max_cpus, boot->max_cpus == 1 ? "" : "s");
     else if (cpus->wanted > cpus->previous &&
              !json_field_flag(json_object_get(status, "cpus"), "driver"))
@@ -95,11 +96,14 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
         live_resize_defer_fixed(memory, resize->name);
     else if (target > base && target > now->boot_size.max_memory)
         error_set(&memory->deferred, ERANGE,
-                  "the machine was started with a maximum of %s (see --max-memory%s)",
+                  "the machine was started with a maximum of %s. To raise it from the next start, "
+                  "use --max-memory%s",
                   units_format_size(now->boot_size.max_memory, size, sizeof(size)),
-                  has_region ? "" : ", which has no effect with --prealloc or --hugepages");
+                  has_region ? "" : " (without --prealloc or --hugepages)");
     else if (target > now->memory && !json_field_flag(json_object_get(status, "memory"), "driver"))
-        error_set(&memory->deferred, ENODEV, "the guest hasn't loaded a virtio-mem driver");
+        error_set(
+            &memory->deferred, ENODEV,
+            "the guest hasn't loaded a virtio-mem driver. If it's still booting, try again later");
     else if (has_region)
         memory->target = target;
     resize->needs_balloon = memory->wanted < base;

@@ -15,7 +15,9 @@ struct size_change {
     // The size to request, or 0 if there's nothing to plug or unplug. Memory is rounded up to the
     // boot size plus whole blocks, and the balloon covers anything below the boot size.
     uint64_t target;
-    struct error deferred; // if its code is set, why `wanted` has to wait for the next start
+    // If its code is set, why `wanted` has to wait for the next start. EAGAIN means that the
+    // machine is paused or unreachable.
+    struct error deferred;
 };
 
 struct live_resize {

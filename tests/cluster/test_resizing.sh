@@ -22,6 +22,7 @@ quiet on 1 set acme/web --any-host
 await guest_has acme/web online=1
 says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
 check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
+says "and recorded as an event" 0 "*with 1 CPU and 32 MiB*with 3 CPUs and 32 MiB*" on 1 events --since 1h --once
 says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
 says "a size that no host can start is rejected" 1 "*nothing was changed*no host could run it*" as ada set web --memory 1G
 says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
@@ -32,6 +33,8 @@ require "the guest stops releasing vCPUs" await press acme/web k
 says "so shrinking falls short" 1 "*requested 1 CPU*has 3 CPUs*" as ada set web --cpus 1 --timeout 100ms
 says "as ferry info shows" 0 "*Requested: 1 CPU,*Actual: *3 CPUs*" as ada info web
 check "and frees none of the quota" refuses "vCPU quota" on 1 clone acme/web --disks-only
+check "which a stopped clone doesn't need" quiet on 1 clone acme/web --disks-only --no-start --name spare
+quiet on 1 vm delete acme/spare --wait
 check "the machine migrates with its reservation" eval 'quiet on 1 migrate acme/web h3 && reserves acme/web 3 32'
 ferryd_kill 3
 ferryd_start 3

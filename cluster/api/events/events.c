@@ -64,7 +64,8 @@ static json_t *describe_owner(const struct owner_record *owner)
 static json_t *describe_desired(const struct machine_record *machine)
 {
     const bool is_balanced = machine->migrate_to[0] && machine->migrate_reason[0];
-    return json_pack("{s:s, s:s, s:s, s:s*}", "event", "desired", "desired",
+    return json_pack("{s:s, s:I, s:I, s:s, s:s, s:s*}", "event", "desired", "cpus",
+                     (json_int_t)machine->cpus, "memory", (json_int_t)machine->memory, "desired",
                      desired_state_name(machine->desired), "migrate_to", machine->migrate_to,
                      "reason", is_balanced ? machine->migrate_reason : NULL);
 }

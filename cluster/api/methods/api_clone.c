@@ -298,14 +298,15 @@ static int api_clone_check_quota(struct cloning *cloning)
     struct machine_record clone = cloning->original;
     const uint64_t count = clone.tenant[0] ? api_number(call, "count", 1) : 0;
     int r = count ? api_read_machines_of(call, clone.tenant) : 0;
-    clone.desired = DESIRED_RUNNING;
+    clone.desired =
+        json_is_false(json_object_get(call->params, "start")) ? DESIRED_STOPPED : DESIRED_RUNNING;
     for (unsigned i = 1; i <= count && !r; i++) {
         struct change change;
         char key[UUID_TEXT_SIZE];
         snprintf(key, sizeof(key), "clone-%u", i);
         change_clear(&change);
         if (i == count && api_reserve(call, key, &clone, &change))
-            return error_prefix(&call->err, "cannot create %u clones", i);
+            return error_prefix(&call->err, "cannot create %u clone%s", i, i == 1 ? "" : "s");
         change_put(&change, RECORD_MACHINE, key)->machine = clone;
         if (record_view_apply(&call->view, &change, call->view.revision))
             r = error_set(&call->err, ENOMEM, "out of memory");

@@ -41,7 +41,7 @@ int api_resize_plan(struct api_call *call, struct api_resize *resize)
     if (reach_control(call, &resize->machine) ||
         live_resize_plan(plan, resize->machine, &call->err)) {
         *plan = wanted;
-        live_resize_defer(&plan->cpus, "the machine is unreachable");
+        error_set(&plan->cpus.deferred, EAGAIN, "the machine is unreachable");
         plan->memory.deferred = plan->cpus.deferred;
     }
     call->resize = resize;
@@ -89,7 +89,9 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
                        struct machine_record *after, struct change *change)
 {
     struct live_resize *plan = &call->resize->plan;
-    if (!plan->cpus.target && !plan->memory.target)
+    // A machine also appears paused or unreachable while it switches hosts.
+    if (!plan->cpus.target && !plan->memory.target && plan->cpus.deferred.code != EAGAIN &&
+        plan->memory.deferred.code != EAGAIN)
         return 0;
     if (migration_is_under_way(&entry->owner))
         return api_refuse(call, EBUSY,
@@ -173,8 +175,10 @@ int api_resize_await(struct api_call *call)
     const uint64_t left_ns = timeout_ns - MIN(timeout_ns, clock_monotonic_ns() - start_ns);
     if (live_resize_finish(&call->resize->plan, call->resize->machine, left_ns, &outcome,
                            &call->err))
-        return error_prefix(&call->err,
-                            "the new size was saved, but the machine didn't confirm it");
+        return api_refuse(call, EIO,
+                          "the new size was saved, but the machine didn't confirm it, probably "
+                          "because it migrated or restarted. To check, run: ferry info %s",
+                          call->resize->name);
     json_object_set_new(call->result, "resize", outcome);
     api_resize_await_agent(call, AGENT_MS); // so that the caller can use the released capacity
     return 0;

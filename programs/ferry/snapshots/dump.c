@@ -95,7 +95,12 @@ static int dump_copy_running(const struct dump *dump, int fd, struct error *err)
     json_auto_t *memory = NULL;
     int r = machine_link_open(&link, dump->common, dump->machine, err);
     if (r)
-        return r == -ESRCH ? error_append(err, "To dump one of its snapshots, pass --snapshot") : r;
+        return r == -ESRCH
+                   ? error_append(err,
+                                  "To dump one of its snapshots, pass --snapshot. To be able to "
+                                  "dump its next kernel panic, run: ferry set %s --on-panic pause",
+                                  dump->machine)
+                   : r;
     machine_link_call(&link, "migrate.memory", NULL, &memory, &(struct error){0});
     dump_watch_begin(&watch, fd, IMAGE_STEP_COPY_MEMORY, dump->machine,
                      json_field_number(memory, "used_bytes"));

@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/units.h"
 #include "programs/ferry/text/output.h"
 
 struct phrase {
@@ -97,18 +98,27 @@ static bool write_state(const char *name, const json_t *event, const char *desir
     return true;
 }
 
-static bool write_desired(const char *name, const json_t *event, const char *before, char *out)
+static bool write_desired(const char *name, const json_t *event, const json_t *before, char *out)
 {
     const char *desired = output_text_of(event, "desired"),
                *target = output_text_of(event, "migrate_to");
     const char *reason = output_text_of(event, "reason");
+    const uint64_t cpus = output_number_of(event, "cpus"),
+                   memory = output_number_of(event, "memory");
+    char size[32];
     if (target[0])
         snprintf(out, EVENT_TEXT_SIZE, "%s is scheduled to migrate to %s%s%s", name, target,
                  reason[0] ? " because " : "", reason);
+    else if (cpus && strcmp(desired, "running") == 0) // 0.4.0's events have no size
+        snprintf(out, EVENT_TEXT_SIZE, "%s is scheduled to run with %u CPU%s and %s", name,
+                 (unsigned)cpus, cpus == 1 ? "" : "s",
+                 units_format_size(memory, size, sizeof(size)));
     else
         snprintf(out, EVENT_TEXT_SIZE, "%s is scheduled to %s", name,
                  strcmp(desired, "running") == 0 ? "run" : "stop");
-    return target[0] || strcmp(desired, before) != 0;
+    return target[0] || strcmp(desired, output_text_of(before, "desired")) != 0 ||
+           (strcmp(desired, "running") == 0 && (cpus != output_number_of(before, "cpus") ||
+                                                memory != output_number_of(before, "memory")));
 }
 
 // The other steps of a start or a migration say nothing new.
@@ -156,8 +166,8 @@ static bool write_end(const char *name, const json_t *event, uint64_t deleted, c
 bool event_text_write(struct event_text *text, const json_t *event, char out[EVENT_TEXT_SIZE])
 {
     const char *kind = output_text_of(event, "event"), *uuid = output_text_of(event, "uuid"),
-               *name = output_text_of(text->names, uuid),
-               *before = output_text_of(text->desired, uuid);
+               *name = output_text_of(text->names, uuid);
+    const json_t *before = json_object_get(text->desired, uuid);
     bool is_new;
     name = name[0] ? name : uuid;
     if (strcmp(kind, "verdict") == 0)
@@ -165,14 +175,14 @@ bool event_text_write(struct event_text *text, const json_t *event, char out[EVE
     if (!uuid[0])
         return write_host(event, out);
     if (strcmp(kind, "state") == 0)
-        return write_state(name, event, before, out);
+        return write_state(name, event, output_text_of(before, "desired"), out);
     if (strcmp(kind, "owner") == 0)
         return write_migration(name, event, out);
     if (strcmp(kind, "cleanup") == 0)
         return write_cleanup(name, event, out);
     if (strcmp(kind, "desired") == 0) {
         is_new = write_desired(name, event, before, out);
-        json_object_set(text->desired, uuid, json_object_get(event, "desired"));
+        json_object_set_new(text->desired, uuid, json_deep_copy(event));
         return is_new;
     }
     is_new = write_end(name, event, output_number_of(text->deleted, uuid), out);

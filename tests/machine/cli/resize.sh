@@ -38,7 +38,7 @@ says "an unnamed machine can't defer" 1 "*3 CPUs*requires a restart*maximum of 2
 says "but it can grow" 0 "*2 CPUs: effective now (not saved)*" ferry set "$unnamed" --cpus 2
 
 # ---- memory ----
-says "memory needs a driver" 0 "deaf: memory 160 MiB: effective at the next start*virtio-mem driver" ferry set deaf --memory 160M
+says "memory needs a driver" 0 "deaf: memory 160 MiB: effective at the next start*virtio-mem driver*" ferry set deaf --memory 160M
 require "a guest has one" eval 'run db memory --max-memory 2G && await info db .size.memory.driver'
 says "it grows in whole blocks" 0 "db: memory 200 MiB: effective now?db: *rounded up to 288 MiB*" ferry set db --memory 200M
 check "before the command exits" info db '.size.memory.actual == 288 * 1048576'
