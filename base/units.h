@@ -4,10 +4,9 @@
 #include <stddef.h>
 #include <stdint.h>
 
-// Parses "512M", "4G" or "65536": an integer with K, M, G or T (powers of 1024) and an optional
-// "iB" or "B". "1.5G" is refused. Returns 0, -EINVAL if it is no size, or -ERANGE if it exceeds
-// 2^64 - 1.
-// A fraction, as in "1.5G", is rounded down to a whole number of the next smaller unit.
+// Parses "512M", "1.5G" or "65536": a number with K, M, G or T (powers of 1024) and an optional
+// "iB" or "B". A fraction requires a unit, and is rounded down to a whole number of the next
+// smaller one. Returns 0, -EINVAL if the text isn't a size, or -ERANGE if it exceeds 2^64 - 1.
 int units_parse_size(const char *text, uint64_t *bytes);
 // The same for a machine's memory. A small number without a unit is in MiB, as QEMU and Proxmox
 // have it. From 1048576 on, it is in bytes.

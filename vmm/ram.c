@@ -6,8 +6,6 @@
 #include <sys/mman.h>
 #include <sys/param.h>
 
-#include "base/units.h"
-
 // Asks for huge pages. Errors are ignored, because the guest is only slower without them.
 static void advise(void *start, uint64_t size)
 {

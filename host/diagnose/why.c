@@ -47,11 +47,10 @@ static bool why_check_state(struct why *why)
         snprintf(action, sizeof(action), "ferry dump %s vmcore", why->name);
         why_add(why, "state", 1, action,
                 "The guest kernel panicked. Dump its memory before you reset the machine.");
-        return true;
     }
     if (strcmp(state, "running") == 0)
         return false;
-    if (strcmp(state, "paused") == 0 && !json_object_get(why->stats, "deleted_disks"))
+    if (strcmp(state, "paused") == 0 && !*action && !json_object_get(why->stats, "deleted_disks"))
         snprintf(action, sizeof(action), "ferry resume %s", why->name);
     else if (strcmp(state, "lease-lost") == 0)
         snprintf(action, sizeof(action), "ferry cluster status");

@@ -54,8 +54,7 @@ static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
         live_resize_defer_fixed(cpus, name);
     else if (boot->cpus && cpus->wanted > boot->max_cpus)
         error_set(&cpus->deferred, ERANGE,
-                  "the machine was started with a maximum of %u CPU%s. To raise it from the next "
-                  "start, use --max-cpus",
+                  "the machine was started with a maximum of %u CPU%s, which --max-cpus can raise",
                   boot->max_cpus, boot->max_cpus == 1 ? "" : "s");
     else if (cpus->wanted > cpus->previous &&
              !json_field_flag(json_object_get(status, "cpus"), "driver"))
@@ -67,16 +66,20 @@ static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
 }
 
 // Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
-static void live_resize_spare_guest(struct size_change *memory, uint64_t goal,
-                                    const json_t *balloon)
+static void live_resize_check_available(struct size_change *memory, const json_t *status,
+                                        const json_t *balloon)
 {
     const json_t *statistics = json_object_get(balloon, "statistics");
     const uint64_t available = json_field_number(statistics, "available_bytes");
     const uint64_t inflated =
         json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
     char size[32];
-    if (!json_object_get(statistics, "available_bytes") ||
-        goal + inflated + available >= memory->previous)
+    // Repeating or relaxing an unfinished request can't make things worse.
+    const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
+    const uint64_t pending =
+        MIN(requested ?: UINT64_MAX, json_field_number(balloon, "target_bytes"));
+    if (!json_object_get(statistics, "available_bytes") || memory->wanted >= pending ||
+        memory->wanted + inflated + available >= memory->previous)
         return;
     memory->target = 0;
     error_set(&memory->deferred, ENOSPC,
@@ -96,10 +99,9 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
         live_resize_defer_fixed(memory, resize->name);
     else if (target > base && target > now->boot_size.max_memory)
         error_set(&memory->deferred, ERANGE,
-                  "the machine was started with a maximum of %s. To raise it from the next start, "
-                  "use --max-memory%s",
+                  "the machine was started with a maximum of %s, which --max-memory can raise%s",
                   units_format_size(now->boot_size.max_memory, size, sizeof(size)),
-                  has_region ? "" : " (without --prealloc or --hugepages)");
+                  has_region ? "" : " unless the machine uses --prealloc or --hugepages");
     else if (target > now->memory && !json_field_flag(json_object_get(status, "memory"), "driver"))
         error_set(
             &memory->deferred, ENODEV,
@@ -107,11 +109,13 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
     else if (has_region)
         memory->target = target;
     resize->needs_balloon = memory->wanted < base;
+    if (memory->target && !resize->needs_balloon)
+        memory->wanted = memory->target;
     if (resize->needs_balloon && !json_field_flag(balloon, "driver"))
         error_set(&memory->deferred, ENODEV,
                   "the guest has no balloon driver, so it can't shrink below its boot size of %s",
                   units_format_size(base, size, sizeof(size)));
-    live_resize_spare_guest(memory, resize->needs_balloon ? memory->wanted : target, balloon);
+    live_resize_check_available(memory, status, balloon);
 }
 
 static void live_resize_defer_paused(struct size_change *change)

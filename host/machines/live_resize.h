@@ -10,7 +10,9 @@
 
 // A change to the number of vCPUs, or to the memory size in bytes.
 struct size_change {
-    uint64_t wanted;   // set by the caller; 0 means unchanged
+    // Set by the caller; 0 means unchanged. The plan may round memory up. Save the rounded size,
+    // because a machine that restarts with less memory can't restore its own snapshots.
+    uint64_t wanted;
     uint64_t previous; // the actual size before the change
     // The size to request, or 0 if there's nothing to plug or unplug. Memory is rounded up to the
     // boot size plus whole blocks, and the balloon covers anything below the boot size.
@@ -31,14 +33,6 @@ struct live_resize {
 // the wanted sizes first. This also works for fixed-size machines, including those that 0.4.0
 // started.
 int live_resize_plan(struct live_resize *resize, struct control_client *machine, struct error *err);
-
-// Returns the memory size to save for the next start, given the one that the user specified. If the
-// plan rounds it up, so does this, because a machine that restarted with less memory than it was
-// running with couldn't restore its own snapshots.
-static inline uint64_t live_resize_saved_memory(const struct live_resize *resize, uint64_t memory)
-{
-    return resize->memory.target && !resize->needs_balloon ? resize->memory.target : memory;
-}
 
 // Requests a plan's targets (0: unchanged) without waiting for the guest. `timeout_ms` applies to
 // each control call. Returns -ENOMEM, with nothing changed, if this host can't spare the memory.

@@ -300,7 +300,6 @@ static void info_show(const struct common_options *common, json_t *machine, cons
     json_object_set_new(machine, "pending",
                         next ? info_list_pending(devices, now, next) : json_array());
     json_object_set_new(machine, "devices", devices);
-    json_object_set(machine, "size", json_object_get(live, "size"));
     json_object_set_new(machine, "nested", json_boolean(cpu_model_is_nested(now->cpu_model)));
     json_object_set_new(machine, "cpus", json_integer(now->cpus));
     json_object_set_new(machine, "memory", json_integer((json_int_t)now->memory));
@@ -355,8 +354,7 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
 {
     auto_spec struct machine_spec now = {0}, next = {0};
     json_auto_t *machine = ps_describe_in_cluster(common, name, DAEMON_CALL_MS, err);
-    json_auto_t *live = NULL, *addresses = NULL, *balloon = NULL,
-                *params = json_pack("{s:s}", "name", name);
+    json_auto_t *live = NULL, *addresses = NULL, *params = json_pack("{s:s}", "name", name);
     struct error why = {0};
     if (!machine)
         return -err->code;
@@ -378,9 +376,8 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
                       why.message);
     if (live && daemon_call(common, "vm.addresses", json_incref(params), &addresses, &why) == 0)
         json_object_update(machine, addresses);
-    if (live && now.config.balloon &&
-        daemon_call(common, "vm.balloon", json_incref(params), &balloon, &why) == 0)
-        json_object_set(machine, "balloon", balloon);
+    json_object_set(machine, "size", json_object_get(live, "size"));
+    json_object_set(machine, "balloon", json_object_get(live, "balloon"));
     vm_report_protection(common, name, machine);
     info_show(common, machine, live, &now.config, &next.config);
     return 0;

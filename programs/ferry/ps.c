@@ -440,10 +440,10 @@ static const char *explain_state(const json_t *machine, char *out, size_t size)
     if (strcmp(output_text_of(machine, "state"), "paused") == 0 &&
         output_text_of(machine, "waits_for")[0])
         return "out of disk space";
-    if (json_field_flag(machine, "guest_panicked"))
-        return "guest panicked";
     if (!lost && json_object_get(machine, "disk_problem"))
         return output_text_of(machine, "disk_problem");
+    if (!lost && json_field_flag(machine, "guest_panicked"))
+        return "guest panicked";
     if (!lost)
         return output_reason_of(machine, out);
     snprintf(out, size, "%.24s lost", output_text(lost));

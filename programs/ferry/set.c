@@ -455,8 +455,8 @@ static int set_apply(struct change *change, struct error *err)
                                                          &outcome, &size_error)
                                         : 0;
     if (resized)
-        error_prefix(&size_error, "cannot resize '%s'%s", change->name,
-                     change->is_unnamed ? "" : " now (the new size was saved for its next start)");
+        error_prefix(&size_error, "cannot resize '%s' live%s", change->name,
+                     change->is_unnamed ? "" : " (the new size was saved)");
     else
         resized = set_size_report(o, &guest, outcome, set_effect_of(change, NULL), change->report,
                                   &size_error);
@@ -644,7 +644,7 @@ static int set_edit_with_devices(struct machine_config *config, void *opaque, st
 {
     struct change *change = opaque;
     int r = set_edit(config, change, err);
-    config->memory = live_resize_saved_memory(&change->resize, config->memory);
+    config->memory = change->resize.memory.wanted ?: config->memory;
     if (!r && change->client)
         r = set_change_devices(change, err);
     if (!r && change->client && change->set->cpu_time)

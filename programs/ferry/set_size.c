@@ -159,8 +159,10 @@ static void set_size_report_one(const struct set_options *o, struct set_guest *g
     if (change)
         json_field_set_number(entry, "actual", actual);
     json_object_set(entry, "reason", json_object_get(change, "deferred"));
-    if (is_reached && actual != wanted)
-        json_object_set_new(entry, "rounded_to", json_string(actual_size));
+    const uint64_t saved = json_field_number(change, "wanted");
+    if (saved > wanted)
+        json_object_set_new(entry, "rounded_to",
+                            json_string(set_size_format(resource->is_memory, saved, size)));
     if (missing < 0 && actual > previous)
         json_object_set_new(entry, "guest_command", json_string(resource->online_command));
 }
@@ -176,7 +178,7 @@ int set_size_report(const struct set_options *o, struct set_guest *guest, json_t
     if (!*shortfall.message)
         return 0;
     return error_set(err, ETIMEDOUT,
-                     "cannot fully resize '%s': %s. To give the guest more time, repeat the "
-                     "command with a longer --timeout",
-                     guest->name, shortfall.message);
+                     "cannot fully resize '%s': %s. The request is still in effect. To withdraw "
+                     "it, set the previous size again. To check its progress, run: ferry info %s",
+                     guest->name, shortfall.message, guest->name);
 }

@@ -24,7 +24,7 @@ says "the tenant adds vCPUs" 0 "*3 CPUs: effective now*" as ada set web --cpus 3
 check "which are reserved, and which the guest uses" eval 'reserves acme/web 3 32 && await guest_has acme/web online=3'
 says "and recorded as an event" 0 "*with 1 CPU and 32 MiB*with 3 CPUs and 32 MiB*" on 1 events --since 1h --once
 says "the tenant can see the maximum" 0 "*Maximum: *4 CPUs*" as ada info web
-says "a size that no host can start is rejected" 1 "*nothing was changed*no host could run it*" as ada set web --memory 1G
+says "a size that no host can start is rejected" 1 "*no host could run it*Nothing was changed*" as ada set web --memory 1G
 says "the quota limits growth" 1 "*exceed its vCPU quota*" as ada set web --cpus 4
 quiet as ada cluster api vm.set name=web "revision=$(machine_field acme/web revision)" \
     'next={"boot_size":{"cpus":9,"max_cpus":9,"memory":"1G","max_memory":"1G"}}'
@@ -109,11 +109,8 @@ require "a tenant's machine has an agent" create app cpus --tenant acme --file "
 says "so the tenant isn't told that it's missing" 0 "app: 2 CPUs: effective now?note: 'app' is not protected*" \
     as ada set app --cpus 2
 socket=$work/run$(host_of acme/app)/$(machine_field acme/app uuid)/control.sock
-says "a snapshot defers a change" 0 "*next start*snapshot*" \
-    tests/lib/during_snapshot.py "$socket" "$ferry" set acme/app --cpus 1 --timeout 10ms --runtime-dir "$work/run1"
-check "until it finishes" await reserves acme/app 1 32
 require "the machine becomes unreachable" mv "$socket" "$socket.away"
-says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 2
+says "which defers a change" 0 "*next start*unreachable*" as ada set app --cpus 1
 mv "$socket.away" "$socket"
 
 # ---- defaults ----

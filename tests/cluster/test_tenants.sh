@@ -82,7 +82,7 @@ check "it gets another card" quiet on 1 vm set apart/reach --net user
 check "which obeys, too" reaches 1
 on 1 cluster client-certificate tess --tenant apart --out "$work/tess" >/dev/null
 too_large() {
-    refuses "no host meets the machine's requirements (ask .* for details)$" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
+    refuses "(no host could run it)" hub env FERRY_CLUSTER="$work/tess" "$ferry" vm set reach --memory 900G
 }
 check "a tenant doesn't learn what hosts lack for its machine" too_large
 check "its change of a built-in device may store the cards' slots" \

@@ -200,13 +200,8 @@ START_TEST(nesting_needs_permission)
     machine.config_text = nested;
     ck_assert_int_eq(quota_reserve(&view, "new", &machine, &change, &err), -EPERM);
 
-    // A machine that kept running after a revocation can be edited, but not restarted.
-    machine.next = NULL;
-    add("a", machine, OWNER_STARTED);
-    ck_assert_int_eq(quota_reserve(&view, "a", &machine, &change, &err), 0);
-    ck_assert_int_eq(quota_check_restart(&view, record_view_machine(&view, "a"), &err), -EPERM);
     set_limits("{\"nested\":\"allow\"}");
-    ck_assert_int_eq(quota_check_restart(&view, record_view_machine(&view, "a"), &err), 0);
+    ck_assert_int_eq(quota_reserve(&view, "new", &machine, &change, &err), 0);
 }
 END_TEST
 

@@ -15,6 +15,7 @@
 #include "devices/block/block_nbd.h"
 #include "devices/net/net_backend.h"
 #include "vmm/disks/machine_changes.h"
+#include "vmm/machine_balloon.h"
 #include "vmm/machine_hotplug.h"
 #include "vmm/machine_resize.h"
 
@@ -376,8 +377,10 @@ static void device_list(void *opaque, struct control_request *request, json_t *p
 {
     struct machine *machine = machine_of(opaque);
     json_t *size = machine_config(machine)->boot_size.cpus ? machine_size_status(machine) : NULL;
-    control_request_reply(
-        request, json_pack("{s:o, s:o*}", "devices", machine_list_devices(machine), "size", size));
+    json_t *balloon = machine_has_balloon(machine) ? machine_balloon_status(machine) : NULL;
+    control_request_reply(request,
+                          json_pack("{s:o, s:o*, s:o*}", "devices", machine_list_devices(machine),
+                                    "size", size, "balloon", balloon));
 }
 
 static const struct control_method methods[] = {

@@ -1,10 +1,9 @@
 #include "cluster/api/methods/api_resize.h"
 
 #include <string.h>
-#include <sys/param.h>
 
-#include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/log.h"
 #include "base/retry.h"
 #include "cluster/agent/resize_step.h"
 #include "cluster/api/methods/api_restart.h"
@@ -119,20 +118,13 @@ int api_resize_reserve(struct api_call *call, const struct machine_entry *entry,
 }
 
 // Whether the agent has yet to handle a change. `target` is what the record now asks for, and
-// `status` is the process's report. The last attempt defers the change, so that the guest isn't
-// blamed.
-static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status,
-                                 bool is_last)
+// `status` is the process's report.
+static bool api_resize_is_unsent(struct size_change *change, uint64_t target, const json_t *status)
 {
     if (change->target && change->target != target)
         live_resize_defer(change,
                           "the host couldn't provide this size, or another request changed it");
-    if (!change->target || change->target == json_field_number(status, "requested"))
-        return false;
-    if (is_last)
-        live_resize_defer(change, "the machine is busy, probably with a snapshot, backup or dump. "
-                                  "The cluster will resize it as soon as that finishes");
-    return !is_last;
+    return change->target && change->target != json_field_number(status, "requested");
 }
 
 // Whether the guest has finished shrinking, but the record still reserves the old size.
@@ -142,13 +134,12 @@ static bool api_resize_is_unreleased(uint64_t shrink, const json_t *status)
 }
 
 // Waits until the record and the process agree. An agent that takes longer catches up later.
-static void api_resize_await_agent(struct api_call *call, uint64_t timeout_ms)
+static void api_resize_await_agent(struct api_call *call)
 {
     struct live_resize *plan = &call->resize->plan;
-    struct retry retry = retry_begin(timeout_ms, POLL_MS);
-    bool is_behind = plan->cpus.target || plan->memory.target, is_last = false;
-    while (is_behind && !is_last && !api_is_stopping(call->api)) {
-        is_last = !retry_pause(&retry);
+    struct retry retry = retry_begin(AGENT_MS, POLL_MS);
+    bool is_behind = plan->cpus.target || plan->memory.target;
+    while (is_behind && !api_is_stopping(call->api) && retry_pause(&retry)) {
         json_auto_t *status = NULL;
         const struct machine_entry *entry = api_read_machine(call) ? NULL : api_find_machine(call);
         if (!entry || control_client_call(call->resize->machine, "resize", NULL, NULL, 0, AGENT_MS,
@@ -157,11 +148,10 @@ static void api_resize_await_agent(struct api_call *call, uint64_t timeout_ms)
         const struct machine_record *record = &entry->machine;
         const json_t *cpus = json_object_get(status, "cpus");
         const json_t *memory = json_object_get(status, "memory");
-        is_behind =
-            api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), cpus, is_last) ||
-            api_resize_is_unsent(&plan->memory, resize_target_memory(record), memory, is_last) ||
-            api_resize_is_unreleased(record->shrink_cpus, cpus) ||
-            api_resize_is_unreleased(record->shrink_memory, memory);
+        is_behind = api_resize_is_unsent(&plan->cpus, resize_target_cpus(record), cpus) ||
+                    api_resize_is_unsent(&plan->memory, resize_target_memory(record), memory) ||
+                    api_resize_is_unreleased(record->shrink_cpus, cpus) ||
+                    api_resize_is_unreleased(record->shrink_memory, memory);
     }
     call->err = (struct error){0};
 }
@@ -169,17 +159,17 @@ static void api_resize_await_agent(struct api_call *call, uint64_t timeout_ms)
 int api_resize_await(struct api_call *call)
 {
     json_t *outcome = NULL;
-    const uint64_t timeout_ns = api_number(call, "timeout_ns", DEVICE_REMOVE_NS);
-    const uint64_t start_ns = clock_monotonic_ns();
-    api_resize_await_agent(call, MAX(timeout_ns / NSEC_PER_MSEC, AGENT_MS));
-    const uint64_t left_ns = timeout_ns - MIN(timeout_ns, clock_monotonic_ns() - start_ns);
-    if (live_resize_finish(&call->resize->plan, call->resize->machine, left_ns, &outcome,
-                           &call->err))
+    api_resize_await_agent(call);
+    if (live_resize_finish(&call->resize->plan, call->resize->machine,
+                           api_number(call, "timeout_ns", DEVICE_REMOVE_NS), &outcome,
+                           &call->err)) {
+        log_info("cannot confirm the new size of '%s': %s", call->resize->name, call->err.message);
         return api_refuse(call, EIO,
                           "the new size was saved, but the machine didn't confirm it, probably "
                           "because it migrated or restarted. To check, run: ferry info %s",
                           call->resize->name);
+    }
     json_object_set_new(call->result, "resize", outcome);
-    api_resize_await_agent(call, AGENT_MS); // so that the caller can use the released capacity
+    api_resize_await_agent(call); // so that the caller can use the released capacity right away
     return 0;
 }

@@ -129,8 +129,8 @@ static int api_set_check_start(struct api_call *call, const struct machine_entry
         const struct restart_place place = api_restart_place(call, entry, after, entry->owner.host);
         if (!place.fits && api_restart_place(call, entry, &entry->machine, entry->owner.host).fits)
             r = api_refuse(call, EBUSY,
-                           "nothing was changed, because the machine wouldn't be able to restart "
-                           "with these settings (%s)",
+                           "cannot apply these settings, because the machine wouldn't be able to "
+                           "restart with them (%s). Nothing was changed",
                            call->caller->tenant[0] ? "no host could run it" : place.reason);
     }
     api_all_end(call, &own);
@@ -201,7 +201,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
             return -call->err.code;
         resized.config.cpus = after.cpus;
         resized.config.memory = after.memory;
-        saved.config.memory = live_resize_saved_memory(&call->resize->plan, next->config.memory);
+        saved.config.memory = call->resize->plan.memory.wanted ?: next->config.memory;
         next = &saved;
     }
     texts->config_text = machine_spec_to_text(&resized);

@@ -90,8 +90,8 @@ static void api_tenants_merge(json_t *limits, const json_t *changes)
     }
 }
 
-// Enabling nesting for a machine rewrites the tenant's record, so that can't happen in the
-// meantime.
+// Enabling nesting for a machine rewrites the tenant's record, so a concurrent change makes this
+// transaction retry.
 static int api_tenants_check_no_nesting(struct api_call *call, const char *tenant)
 {
     char names[sizeof(call->err.message) / 2] = "";
@@ -103,8 +103,8 @@ static int api_tenants_check_no_nesting(struct api_call *call, const char *tenan
     if (!*names)
         return 0;
     return error_set(&call->err, EBUSY,
-                     "cannot revoke nested virtualization from tenant '%s', because these machines "
-                     "still have it: %s. Stop each of them, and then run: ferry set MACHINE "
+                     "cannot revoke nested virtualization for tenant '%s' while these machines use "
+                     "it: %s. Stop each of them, and then run: ferry set MACHINE "
                      "--remove nested",
                      tenant, names);
 }

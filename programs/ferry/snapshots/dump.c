@@ -97,8 +97,8 @@ static int dump_copy_running(const struct dump *dump, int fd, struct error *err)
     if (r)
         return r == -ESRCH
                    ? error_append(err,
-                                  "To dump one of its snapshots, pass --snapshot. To be able to "
-                                  "dump its next kernel panic, run: ferry set %s --on-panic pause",
+                                  "To dump one of its snapshots, pass --snapshot. To capture the "
+                                  "next kernel panic, run: ferry set %s --on-panic pause",
                                   dump->machine)
                    : r;
     machine_link_call(&link, "migrate.memory", NULL, &memory, &(struct error){0});
@@ -173,7 +173,7 @@ static int dump_act(const struct subcommand *command, void *values, struct error
     struct stat st;
     if (strcmp(file, "-") == 0 || (stat(file, &st) == 0 && !S_ISREG(st.st_mode)))
         return options_usage_error(
-            command, "cannot write a dump to '%s': FILE must name a new regular file", file);
+            command, "cannot write a dump to '%s': FILE must be a new regular file", file);
     if (machine_access_find(command, &o->common, machine, o->snapshot ? NEED_NOTHING : NEED_CHANGE,
                             err) ||
         host_path_resolve_output(file, o->common.runtime_dir, o->common.in_cluster ? "" : machine,

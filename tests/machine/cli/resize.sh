@@ -21,9 +21,23 @@ says "and shown as pending" 0 "*CPUs: *2*Maximum: *4 CPUs*change cpus: 5" ferry 
 says "a new maximum can't be below the size" 1 "*--max-cpus must be*" ferry set web --max-cpus 3
 ferry pause web >/dev/null
 says "resizing a paused machine is deferred" 0 "*next start*paused" ferry set web --cpus 1
+
+# Runs a command while a snapshot of "web" waits for permission to pause it.
+during_snapshot() {
+    LD_PRELOAD='' python3 -S - "$FERRY_RUNTIME_DIR/web/control.sock" "$work/state" "$@" <<'END'
+import json, socket, subprocess, sys
+control, state, (gate, theirs) = socket.socket(socket.AF_UNIX), open(sys.argv[2], "w+b"), socket.socketpair()
+control.connect(sys.argv[1])
+request = {"id": 1, "method": "snapshot", "params": {"file": {"fd": 0}, "gate": {"fd": 1}}, "fds": 2}
+socket.send_fds(control, [json.dumps(request).encode() + b"\n"], [state.fileno(), theirs.fileno()])
+theirs.close()
+assert gate.recv(1)
+sys.exit(subprocess.call(sys.argv[3:]))
+END
+}
 ferry resume web >/dev/null
 says "or one whose snapshot outlasts the timeout" 0 "*next start*because a migration or snapshot is in progress*" \
-    tests/lib/during_snapshot.py "$FERRY_RUNTIME_DIR/web/control.sock" ferry set web --cpus 3 --timeout 10ms
+    during_snapshot ferry set web --cpus 3 --timeout 10ms
 says "after which it can be resized" 0 "*effective now*" ferry set web --cpus 3
 
 require "a guest ignores requests" run deaf idle --cpus 2 --resizable --disk "$work/disk,size=1M"
@@ -50,7 +64,10 @@ require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --
 await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
 check "not even in part" info busy '.balloon.target_bytes == 64 * 1048576'
-says "but it can give up less" 0 "*effective now" ferry set busy --memory 52M
+ferry balloon busy 32M >/dev/null
+says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
+check "or withdrawn" ferry set busy --memory 64M
+says "it can give up less" 0 "*effective now" ferry set busy --memory 52M
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
 require "a machine has preallocated memory" run pinned cpus --resizable --prealloc
 says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
