@@ -92,8 +92,12 @@ static int balloon_run(const struct subcommand *command, void *values, struct er
     struct balloon_options *o = values;
     const char *size = o->common.arguments[1];
     o->has_size = size != NULL;
-    return size && units_parse_memory(size, &o->size) != 0
-               ? options_usage_error(command, "invalid size '%s'", size)
+    // In Proxmox, 0 disables the balloon, but here it would ask for all of the guest's memory.
+    return size && (units_parse_memory(size, &o->size) != 0 || !o->size)
+               ? options_usage_error(
+                     command,
+                     "invalid size '%s': expected the amount of memory that the guest may keep",
+                     size)
                : command_run_on_machines(command, &o->common);
 }
 

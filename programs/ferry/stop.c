@@ -136,6 +136,14 @@ static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *ru
 
 // ---- one machine ----
 
+static bool stop_is_paused_by_panic(const struct runtime_dir *dir, const char *name)
+{
+    json_auto_t *summary = NULL;
+    machine_client_call(dir, name, "query", &summary, &(struct error){0});
+    return strcmp(output_text_of(summary, "state"), "paused") == 0 &&
+           json_object_get(summary, "guest_panicked");
+}
+
 static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                         uint64_t timeout_ns, const char **how, struct error *err)
 {
@@ -143,11 +151,15 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
     if (deleted)
         return stop_with_deleted_disks(dir, runtime_dir, name, timeout_ns, how, err);
     int r = machine_client_press(dir, name, press_reason, err);
+    *how = "stopped";
+    if (r == -EREMOTEIO && stop_is_paused_by_panic(dir, name)) { // it will never shut down
+        *err = (struct error){0};
+        return stop_save_and_kill(dir, runtime_dir, name, err);
+    }
     // A paused guest has unwritten data, too. A machine that a migration holds refuses to resume.
     if (r == -EREMOTEIO && !stop_waits_for_space(dir, name) &&
         machine_client_call(dir, name, "resume", NULL, &(struct error){0}) == 0)
         r = machine_client_press(dir, name, press_reason, err);
-    *how = "stopped";
     if (r && (r != -EREMOTEIO || !stop_waits_for_space(dir, name)))
         return r;
     *err = (struct error){0};

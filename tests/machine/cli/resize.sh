@@ -64,11 +64,10 @@ require "a guest has 16 MiB to spare" run busy "balloon size=16M available=1" --
 await info busy .balloon.statistics.available_bytes
 says "so it isn't asked for more" 0 "*next start*only has 16 MiB available*" ferry set busy --memory 40M
 check "not even in part" info busy '.balloon.target_bytes == 64 * 1048576'
-ferry balloon busy 32M >/dev/null
-says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
-check "or withdrawn" ferry set busy --memory 64M
 says "it can give up less" 0 "*effective now" ferry set busy --memory 52M
 says "and then the rest" 0 "*effective now" ferry set busy --memory 48M
+ferry balloon busy 32M >/dev/null
+says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
 require "a machine has preallocated memory" run pinned cpus --resizable --prealloc
 says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
     ferry set pinned --cpus 2 --memory 160M

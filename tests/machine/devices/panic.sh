@@ -21,9 +21,14 @@ check "and the log doesn't fill with it" sh -c 'n=$(grep -c "guest kernel panick
     "$FERRY_RUNTIME_DIR/storm/log"
 check "paused, it can be looked at" panic held panic --on-panic pause --detach
 check "it is paused" await state held paused
+says "ferry ps shows why" 0 "*held*paused (guest panicked)*" ferry ps
+check "ferry why suggests a dump" eval 'ferry why held | grep -q "ferry dump held"'
 check "resumed, it goes on" ferry resume held
 ferry wait held >/dev/null 2>&1
 check "to its end" console_has held "mode=panic known=3 survived"
+panic dead "panic count=1000" --on-panic pause --detach >/dev/null
+await state dead paused
+says "stopping it doesn't wait for a shutdown" 0 "dead: stopped" ferry stop dead
 check "reset, it starts again" panic again panic --on-panic reset --detach
 twice() { [ "$(ferry logs again | grep -c "mode=panic now")" -ge 2 ]; }
 check "more than once" await twice
