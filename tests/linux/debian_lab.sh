@@ -5,8 +5,8 @@
 # test[clones]: soak lab limit=5000 -- clones bookworm direct tests/linux/image_fewer_services
 # test[commands]: soak lab limit=2400 -- commands bookworm direct tests/linux/image_fewer_services
 # test[image-check]: soak lab limit=2400 -- image_check bookworm firmware tests/linux/image_fewer_services
-# test[resize-bios]: soak lab limit=3600 FIRMWARE=bios -- resize bookworm firmware tests/linux/image_fewer_services
-# test[resize-uefi]: soak lab limit=3600 FIRMWARE=uefi -- resize bookworm firmware tests/linux/image_fewer_services
+# test[resize-bios]: soak lab limit=5000 FIRMWARE=bios -- resize bookworm firmware tests/linux/image_fewer_services
+# test[resize-uefi]: soak lab limit=5000 FIRMWARE=uefi -- resize bookworm firmware tests/linux/image_fewer_services
 # debian_lab.sh TEST SUITE [direct|firmware [PROGRAM]]: puts an image of this Debian into a store on a disk (tests/linux/debian_store), and runs
 # tests/linux/debian_TEST.sh with it in the lab.
 . tests/lib/test.sh

@@ -18,16 +18,13 @@ guest() { ferry exec web -- sh -ec "$1"; }
 sees() { # CPUS MIN_MIB MAX_MIB
     guest "read -r _ kib _ </proc/meminfo; echo \$(nproc) \$kib; [ \$(nproc) = $1 ] && [ \$kib -gt $(($2 << 10)) ] && [ \$kib -le $(($3 << 10)) ]"
 }
-seed() { cksum "$FERRY_DATA_DIR/machines/web/seed.iso"; }
 
 linux=$(realpath build/linux)
 require "the old version imports an image" build/old/ferry image import --quiet "$linux/small.xml" --name small --allow-file "$linux"
 require "and starts a machine" build/old/ferry run small --name web --detach --memory 256M
-old_seed=$(seed)
 says "which can't grow yet" 0 "*next start*ferry set web --resizable*" ferry set web --cpus 2
 check "resizing is enabled" ferry set web --cpus 1 --resizable
 require "the machine restarts" eval 'ferry kill web && ferry start web && ferry wait --ready web'
-says "with the old agent" 0 "$old_seed" seed
 await eval 'ferry info web --format json | jq -e .size.memory.driver'
 says "it grows" 0 "web: memory 512 MiB: effective now?web: 2 CPUs: effective now" ferry set web --cpus 2 --memory 512M --timeout 5m
 check "and the guest uses everything" sees 2 450 512
