@@ -70,12 +70,18 @@ uint64_t stop_timeout(const struct vm_options *o)
     return o->timeout == VM_TIMEOUT_UNSET ? 30 * NSEC_PER_SEC : o->timeout;
 }
 
-bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
+// Whether the machine is paused, and its summary has the member `reason`.
+static bool stop_is_paused_for(const struct runtime_dir *dir, const char *name, const char *reason)
 {
     json_auto_t *summary = NULL;
     machine_client_call(dir, name, "query", &summary, &(struct error){0});
     return strcmp(output_text_of(summary, "state"), "paused") == 0 &&
-           json_object_get(summary, "waits_for");
+           json_object_get(summary, reason);
+}
+
+bool stop_waits_for_space(const struct runtime_dir *dir, const char *name)
+{
+    return stop_is_paused_for(dir, name, "waits_for");
 }
 
 // ---- deleted disks ----
@@ -136,14 +142,6 @@ static int stop_with_deleted_disks(const struct runtime_dir *dir, const char *ru
 
 // ---- one machine ----
 
-static bool stop_is_paused_by_panic(const struct runtime_dir *dir, const char *name)
-{
-    json_auto_t *summary = NULL;
-    machine_client_call(dir, name, "query", &summary, &(struct error){0});
-    return strcmp(output_text_of(summary, "state"), "paused") == 0 &&
-           json_object_get(summary, "guest_panicked");
-}
-
 static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, const char *name,
                         uint64_t timeout_ns, const char **how, struct error *err)
 {
@@ -152,7 +150,8 @@ static int stop_process(const struct runtime_dir *dir, const char *runtime_dir, 
         return stop_with_deleted_disks(dir, runtime_dir, name, timeout_ns, how, err);
     int r = machine_client_press(dir, name, press_reason, err);
     *how = "stopped";
-    if (r == -EREMOTEIO && stop_is_paused_by_panic(dir, name)) { // it will never shut down
+    // A panicked guest will never shut down.
+    if (r == -EREMOTEIO && stop_is_paused_for(dir, name, "guest_panicked")) {
         *err = (struct error){0};
         return stop_save_and_kill(dir, runtime_dir, name, err);
     }
