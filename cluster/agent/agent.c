@@ -158,13 +158,24 @@ enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// The machine's process has exited, so the changes pending for its next start take effect, and a
-// requested restore may start. `stop` also changes the desired state.
+// Whether the pending changes take effect along with the new owner record. For a machine that
+// should keep running, they wait until it's assigned to a host that has capacity for them.
+static bool agent_applies_changes(const struct machine_record *machine,
+                                  const struct owner_record *owner)
+{
+    if (!machine->next || machine_record_keeps_config(machine, owner->ran))
+        return false;
+    return owner->stage == OWNER_NONE ? machine->desired == DESIRED_STOPPED : !owner->keeps_config;
+}
+
+// Updates the record of a machine that has no process, so that pending changes can take effect and
+// a requested restore can start. `stop` also changes the desired state.
 static void change_machine(struct step *s, struct owner_record *owner, bool stop)
 {
     const struct machine_record *old = &s->entry->machine;
     owner->new_disks = s->owner->new_disks;
-    if (!old->mod || (!old->next && !stop && !old->restore[0] && !old->end.is_requested))
+    if (!old->mod ||
+        (!agent_applies_changes(old, owner) && !stop && !old->restore[0] && !old->end.is_requested))
         return;
     change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
     struct machine_record *machine =
@@ -177,9 +188,10 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
         machine_record_begin_restore(machine, old->end.snapshot, owner->epoch);
     if (machine->end.is_requested)
         machine->end = (struct end_request){0};
+    if (!agent_applies_changes(machine, owner))
+        return;
     owner->new_disks = machine_record_new_disks(machine, s->owner->new_disks);
-    if (!machine_record_keeps_config(machine, s->owner->ran))
-        machine_record_advance(machine);
+    machine_record_advance(machine);
 }
 
 static enum guest_end agent_describe_end(const struct step *s)

@@ -23,6 +23,7 @@
 
 // What the worker makes before the machine's next start.
 struct preparation_task {
+    const char *config_text;  // the configuration that the start will use; borrowed
     struct machine_spec spec; // without its image if the disks exist
     json_t *volumes, *markers;
     uint32_t new_disks;
@@ -43,11 +44,13 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    const bool takes_next = machine->next && machine->restore_mode != RESTORE_AND_CONTINUE;
-    machine_spec_parse(&task->spec, takes_next ? machine->next : machine->config_text,
-                       &task->fault);
-    uint32_t disks = owner->ran ? machine_record_new_disks(machine, owner->new_disks) : UINT32_MAX;
-    task->new_disks = own_disks_may_be_created(owner) ? disks : 0;
+    const bool takes_next =
+        machine->next && machine->restore_mode != RESTORE_AND_CONTINUE && !owner->keeps_config;
+    task->config_text = takes_next ? machine->next : machine->config_text;
+    machine_spec_parse(&task->spec, task->config_text, &task->fault);
+    const uint32_t added =
+        takes_next ? machine_record_new_disks(machine, owner->new_disks) : owner->new_disks;
+    task->new_disks = !own_disks_may_be_created(owner) ? 0 : owner->ran ? added : UINT32_MAX;
     task->volumes = facts_list_volumes(machines->facts, &task->spec.config, task->new_disks);
     task->restore = cluster_restore_is_named(machine->restore) ? machine->restore : NULL;
     if (owner->ran || !own_disks_may_be_created(owner))
@@ -104,8 +107,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
     auto_task struct preparation_task task = {0};
     preparation_plan(&task, machines, entry);
     task.markers =
-        storage_expect(view, entry, entry->owner.host,
-                       entry->machine.next ?: entry->machine.config_text, task.new_disks, false);
+        storage_expect(view, entry, entry->owner.host, task.config_text, task.new_disks, false);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
     preparation->done = false;

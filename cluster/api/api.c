@@ -338,15 +338,13 @@ int api_check_caller_is_host(struct api_call *call)
 
 int api_check_format(struct api_call *call, uint32_t format, const char *feature)
 {
-    for (size_t i = 0; i < call->view.host_count; i++) {
-        const struct host_entry *host = &call->view.hosts[i];
-        if (host->host.facts && host->host.format < format && !host->status.declared_dead)
-            return error_set(&call->err, EBUSY,
-                             "host '%s' is running ferry %s, which doesn't support %s. Upgrade "
-                             "that host first (one release at a time)",
-                             host->name, host->host.version, feature);
-    }
-    return 0;
+    const struct host_entry *host = record_view_outdated_host(&call->view, format);
+    if (!host)
+        return 0;
+    return error_set(&call->err, EBUSY,
+                     "host '%s' is running ferry %s, which doesn't support %s. Upgrade that host "
+                     "first (one release at a time)",
+                     host->name, host->host.version, feature);
 }
 
 int api_blame_caller(struct api_call *call, int r)

@@ -574,7 +574,7 @@ const struct api_method_entry api_methods[] = {
     {"cluster.tenant_set", CHANGE(api_cluster_tenant_set, NULL), API_ADMIN, API_MEMBERS_ONLY,
      .verb = "PUT", .path = "/v1/tenants/{tenant}",
      .summary = "Creates a tenant or changes its limits. Existing machines are never stopped, so "
-                "nesting can only be revoked once none of them has it.",
+                "nesting can only be revoked once none of them uses it.",
      PARAMS(TENANT, {"limits", API_OBJECT, "the limits to change; null removes a limit", OPTIONAL,
                      .fields = limit_fields})},
     {"cluster.tenant_remove", CHANGE(api_cluster_tenant_remove, NULL), API_ADMIN, API_MEMBERS_ONLY,

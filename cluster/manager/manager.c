@@ -8,6 +8,7 @@
 #include "base/array.h"
 #include "base/cleanup.h"
 #include "base/text/text_list.h"
+#include "cluster/manager/deletion.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
@@ -425,75 +426,6 @@ static void complete_changes(const struct record_view *view, struct manager_chan
         usage_follow(view, &changes->changes[i], NULL);
 }
 
-// Chooses a host to remove each of the machine's disks. It must have the disk itself rather than a
-// copy, so a disk that only a lost host has is removed when that host returns.
-static void add_cleaner(const struct record_view *view, struct cleanup_hosts *hosts,
-                        const struct machine_entry *entry)
-{
-    auto_whereabouts struct whereabouts where = {0};
-    const char *home = entry->owner.home[0] ? entry->owner.home : NULL;
-    if (!entry->tombstone.files[0] || (!home && !own_disks_may_have_data(entry)))
-        return;
-    whereabouts_declared(&where, view, entry, entry->machine.config_text,
-                         entry->owner.ran ? NULL : home);
-    const unsigned count = MAX(where.count, 1);
-    where.count = 1;
-    for (unsigned i = 0; i < count; i++) {
-        where.resources[0] = where.resources[i];
-        const struct host_entry *host = whereabouts_find_host(&where, view, RESOURCES_DATA, "")
-                                            ?: record_view_host(view, where.holder);
-        if (host &&
-            (strcmp(host->name, where.holder) == 0 || where.resources[0].kind & RESOURCES_DATA))
-            cleanup_hosts_add(view, hosts, host->name, host->status.incarnation);
-    }
-}
-
-// Removes the records of a deleted machine without an owner, so that its name is free again. The
-// tombstone stays until all hosts that may still have its process or files have confirmed the
-// cleanup.
-static void remove_machine(struct record_view *view, struct machine_entry *entry,
-                           struct manager_changes *changes)
-{
-    struct cleanup_hosts pending_cleanup = {0};
-    struct change *change = next_change(changes, view);
-    if (!change)
-        return;
-    cleanup_hosts_add_owner(view, &pending_cleanup, &entry->owner);
-    cleanup_hosts_remove_excused(view, &pending_cleanup);
-    add_cleaner(view, &pending_cleanup, entry);
-    change_delete_machine(change, entry, &pending_cleanup);
-}
-
-// Drops hosts from the tombstone's list that will never confirm the cleanup, because they were
-// removed or declared dead: one host per step, with the reason. Removes the tombstone when the list
-// is empty.
-static void update_tombstone(struct record_view *view, const struct machine_entry *entry,
-                             struct manager_changes *changes)
-{
-    const struct tombstone_record *old = &entry->tombstone;
-    const char *excuse = NULL;
-    unsigned at = 0;
-    while (at < old->pending_cleanup.count &&
-           !(excuse = cleanup_host_excuse(view, &old->pending_cleanup.hosts[at])))
-        at++;
-    struct change *change =
-        excuse || !old->pending_cleanup.count ? next_change(changes, view) : NULL;
-    if (!change)
-        return;
-    change_compare(change, RECORD_TOMBSTONE, entry->uuid, entry->tombstone.mod);
-    if (!old->pending_cleanup.count) {
-        change_remove(change, RECORD_TOMBSTONE, entry->uuid);
-        return;
-    }
-    const struct cleanup_host *gone = &old->pending_cleanup.hosts[at];
-    const struct host_entry *host = record_view_host(view, gone->host);
-    change_compare(change, RECORD_HOST_STATUS, gone->host, host ? host->status.mod : 0);
-    struct tombstone_record *new = &change_put(change, RECORD_TOMBSTONE, entry->uuid)->tombstone;
-    *new = *old;
-    cleanup_hosts_remove(&new->pending_cleanup, gone->host, gone->incarnation);
-    snprintf(new->reason, sizeof(new->reason), "host '%s' %s", gone->host, excuse);
-}
-
 // Writes why a machine waits, if that has changed.
 static void manager_report_state(struct record_view *view, struct machine_entry *entry,
                                  const char *text, const char *reason,
@@ -559,19 +491,39 @@ static bool manager_places_a_restart(const struct manager *manager, const struct
     return false;
 }
 
+// Chooses the host for a start. No capacity is reserved for deferred growth, so if it doesn't fit
+// anywhere, the machine restarts with its current configuration and *keeps_config is set.
+static bool manager_choose_host(struct manager *manager, const struct record_view *view,
+                                const struct machine_entry *entry, char host[NAME_LIMIT + 1],
+                                char reason[RECORD_TEXT_SIZE], bool *keeps_config)
+{
+    if (manager->restart.waits) {
+        snprintf(reason, RECORD_TEXT_SIZE,
+                 "the cluster was stopped and is waiting for its hosts to boot (or for `ferry "
+                 "cluster start`)");
+        return false;
+    }
+    if (manager->place(manager->opaque, view, entry, host, reason))
+        return true;
+    const struct machine_record *machine = &entry->machine;
+    const bool grows = machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
+    // A 0.4.0 host would apply the changes anyway.
+    *keeps_config = grows && entry->owner.ran && !machine->restore[0] &&
+                    !record_view_outdated_host(view, FORMAT_EDITS) && manager->place_unchanged &&
+                    manager->place_unchanged(manager->opaque, view, entry, host);
+    return *keeps_config;
+}
+
 static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
     char host[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE] = "";
+    bool keeps_config = false;
     // Wait for a pending offline migration. Placement would choose that migration's target, which
     // doesn't have the disks yet.
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
-    if (manager->restart.waits)
-        snprintf(reason, sizeof(reason),
-                 "the cluster was stopped and is waiting for its hosts to boot (or for `ferry "
-                 "cluster start`)");
-    if (manager->restart.waits || !manager->place(manager->opaque, view, entry, host, reason)) {
+    if (!manager_choose_host(manager, view, entry, host, reason, &keeps_config)) {
         // Release a machine without a deadline now, while its host is declared dead. That flag is
         // cleared when a new host takes the name, and the machine would count as lost again.
         if (entry->owner.unbounded)
@@ -589,9 +541,12 @@ static void place_machine(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
     change_compare(change, RECORD_HOST, host, target->host.mod);
     change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
+    if (keeps_config)                         // or a restore could be requested meanwhile
+        change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
+    owner->keeps_config = keeps_config;
     show_owner(changes, entry, owner);
 }
 
@@ -859,8 +814,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
         const struct owner_record *owner = &entry->owner;
         bool wanted = entry->machine.mod && entry->machine.desired == DESIRED_RUNNING;
         if (!entry->owner.mod) {
-            if (entry->tombstone.mod)
-                update_tombstone(view, entry, changes);
+            if (entry->tombstone.mod && deletion_tombstone_is_outdated(view, &entry->tombstone))
+                deletion_update_tombstone(view, entry, next_change(changes, view));
             continue;
         }
         bool free = owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
@@ -876,7 +831,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             !entry->tombstone.mod)
             manager_withdraw_request(view, entry, changes);
         if (free && entry->tombstone.mod)
-            remove_machine(view, entry, changes);
+            deletion_remove_machine(view, entry, next_change(changes, view));
         else if (free && wanted && places_a_restart && strcmp(entry->state.state, "pending") == 0)
             continue;
         else if (free && wanted)

@@ -352,7 +352,9 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (!entry->machine.mod || !entry->owner.mod)
         return -EINVAL;
     const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
-    if (starts && !machine_record_keeps_config(&wanted, owner->ran)) // with its pending sizes
+    const bool keeps_config =
+        (placed && owner->keeps_config) || machine_record_keeps_config(&wanted, owner->ran);
+    if (starts && !keeps_config)
         machine_record_advance(&wanted);
     const bool only_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
     if (only_disks)
@@ -366,7 +368,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         whereabouts_of_next(&where, view, entry);
     else
         whereabouts_of(&where, view, entry);
-    // A migration keeps the current resources, whereas a failover applies the pending changes.
+    // A migration keeps the current resources, whereas a failover tries the pending changes.
     const struct whereabouts *needed = wanted.next && !starts && !may_try ? &next : &where;
     if (needed == &next)
         whereabouts_of_next(&next, view, entry);

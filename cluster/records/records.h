@@ -411,6 +411,9 @@ struct owner_record {
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
     enum guest_end last_end;
     bool restore_has_booted; // its last restore has booted the guest, without saved memory
+    // The machine's deferred growth didn't fit on any host, so it was assigned with its current
+    // configuration. All of its changes remain pending.
+    bool keeps_config;
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and stop with the migration.
     bool offline;

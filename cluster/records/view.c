@@ -352,6 +352,14 @@ size_t record_view_machines_after(const struct record_view *view, const char *uu
     return index + found;
 }
 
+const struct host_entry *record_view_outdated_host(const struct record_view *view, uint32_t format)
+{
+    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count; host++)
+        if (host->host.facts && host->host.format < format && !host->status.declared_dead)
+            return host;
+    return NULL;
+}
+
 bool record_view_owner_is_over(const struct record_view *view, const struct owner_record *owner)
 {
     if (owner->stage == OWNER_NONE)

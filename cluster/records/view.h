@@ -96,6 +96,10 @@ const struct machine_entry **record_view_select(const struct record_view *view, 
 // Returns the index of the first machine after this UUID, for lists that are read in pages.
 size_t record_view_machines_after(const struct record_view *view, const char *uuid);
 
+// Returns a host that doesn't support `format` (a FORMAT_* version) yet, or NULL if they all do.
+// Hosts that were declared dead don't count.
+const struct host_entry *record_view_outdated_host(const struct record_view *view, uint32_t format);
+
 // Whether the incarnation of the owning host is over. False for OWNER_NONE.
 bool record_view_owner_is_over(const struct record_view *view, const struct owner_record *owner);
 // Whether the owner's process has certainly stopped. This is so if the incarnation is over and the

@@ -80,8 +80,8 @@ static int cluster_template_copy(const struct snapshot_op *op, const struct snap
     if (flags & TEMPLATE_WITH_MEMORY &&
         !snapshot_op_find_memory(home, op->name, &op->config, (char[PATH_MAX]){0}))
         return error_set(err, ENOTSUP,
-                         "the machine's hardware has changed since the snapshot, so clones can't "
-                         "resume from its memory. Use --disks-only");
+                         "the machine's size or hardware has changed since the snapshot, so clones "
+                         "can't resume from its memory. Use --disks-only");
     return template_files_write(&source, directory, flags, err);
 }
 

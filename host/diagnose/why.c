@@ -60,7 +60,7 @@ static bool why_check_state(struct why *why)
     else if (strcmp(state, "lease-lost") == 0)
         why_add(why, "state", 1, action,
                 "The machine is stopped because its host lost contact with the cluster.");
-    else
+    else if (!json_field_flag(why->stats, "guest_panicked"))
         why_add(why, "state", 1, action, "The machine isn't running (state: %s).",
                 *state ? state : "gone");
     return true;

@@ -12,6 +12,11 @@ console() { cat "$work/run$(host_of "$1")/$(machine_field "$1" uuid)/console.log
 guest_has() { [ "$(console "$1" | grep -ao "${2%=*}=[0-9a-z]*" | tail -n 1)" = "$2" ]; }
 reserves() { machine_runs_with "$1" ".cpus == $2 and .memory == $3 * 1048576"; }
 press() { printf %s "$2" | timeout 1 "$ferry" console "$1" --runtime-dir "$work/run1" >/dev/null 2>&1; guest_has "$1" "key=$2"; }
+crash() { # NAME
+    local host
+    host=$(host_of "$1")
+    nsenter --target "$(cat "$work/init$host")" --pid kill -KILL "$(process_field "$(machine_field "$1" uuid)" "$host" pid)"
+}
 remove() { quiet on 1 vm kill "$@" && quiet on 1 vm delete "$@" --wait; }
 
 # ---- vCPUs and quotas ----
@@ -51,6 +56,7 @@ check "with that cap" has_cap
 says "a shrink succeeds" 0 "*2 CPUs: effective now*" as ada set web --cpus 2
 check "and is released when the command returns" reserves acme/web 2 32
 says "a larger snapshot is rejected" 1 "*ferry set acme/web --cpus 3 --memory 32M*" on 1 restore acme/web large --yes
+says "the tenant is told how to clone it" 1 "*--disks-only*" as ada clone web/large
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 remove acme/web
 
@@ -63,6 +69,15 @@ says "which explains how to become resizable" 0 "*next start*set other --resizab
 says "growth beyond the maximum is deferred" 0 "*next start*maximum*" on 1 set db --memory 480M
 says "so is growth beyond the host's capacity" 0 "*next start*capacity*" on 1 set db --memory 416M
 check "and neither reserves anything" reserves db 1 32
+create full1 idle --memory 200M --host h1
+create full3 idle --memory 200M --host h3
+epoch=$(machine_field db epoch)
+require "the machine crashes after the other hosts have filled up" crash db
+check "so it restarts with its old size" await machine_runs_with db ".epoch > $epoch and .memory == 32 * 1048576"
+says "and the growth is still pending" 0 "*Pending changes*416 MiB*" on 1 info db
+says "as an event explains" 0 "*db is restarting without its pending changes*" on 1 events --since 1h --once
+remove full1 full3
+await guest_has db blocks=0
 require "another machine can grow both ways" create both memory --resizable --host h2
 quiet on 1 set both --any-host
 await guest_has both blocks=0
@@ -87,10 +102,18 @@ quiet on 1 vm delete copy --wait
 check "a drain moves the plugged memory" eval 'quiet on 1 cluster drain h2 && await machine_runs_off db h2 1 && await guest_has db blocks=2'
 [ "$(host_of db)" = 3 ] || quiet on 1 migrate db h3
 check "the machine shrinks on its new host" quiet on 1 set db --memory 160M
+require "a second machine runs there" create big idle --host h3
+check "with deferred growth" quiet on 1 set big --any-host --memory 416M
+require "which no longer fits elsewhere" create full idle --memory 200M --host h1
 power_off 3
 check "it fails over" await machine_runs_off db h3 1
 check "and boots with its current size" eval 'reserves db 1 160 && await guest_has db blocks=0'
+check "the second machine fails over without its growth" eval 'await machine_runs_off big h3 1 && reserves big 1 32'
 quiet on 1 vm kill db
+remove full
+require "it crashes once there's enough capacity" crash big
+check "and restarts with the saved size" await reserves big 1 416
+remove big
 
 echo '{"balloon": true}' >"$work/balloon.json"
 require "a guest has a balloon" create soft "balloon size=64M" --file "$work/balloon.json" --memory 128M --max-memory 256M

@@ -8,7 +8,7 @@
 // The state from earlier events. Each member is an object keyed by the machines' UUIDs.
 struct event_text {
     json_t *names;   // a deleted machine has no name in most of its events
-    json_t *desired; // each machine's last `desired` event, because most repeat the one before
+    json_t *desired; // each machine's last `desired` event, used to suppress duplicates
     json_t *deleted; // the revision of the deletion
 };
 
