@@ -295,46 +295,71 @@ static int change_resize_disk(struct libvirt_call *call, struct domain *domain)
                 : -EINVAL;
 }
 
+// Applies a change to either the vCPUs or the memory of a running domain. Planning may round
+// resize->memory.wanted up.
+static int change_live_size(struct libvirt_call *call, struct domain *domain,
+                            struct live_resize *resize)
+{
+    const bool is_cpus = resize->cpus.wanted;
+    const struct size_change *change = is_cpus ? &resize->cpus : &resize->memory;
+    json_auto_t *outcome = NULL;
+    resize->name = domain->machine;
+    // The first call fails cleanly if the machine is unresponsive.
+    if (domain_call(call, domain, "query", NULL, NULL) ||
+        live_resize_plan(resize, domain->client, call->err))
+        return -call->err->code;
+    if (change->deferred.code)
+        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the %s: %s",
+                            is_cpus ? "vCPU count" : "memory size", change->deferred.message);
+    if (live_resize_request(domain->client, resize->cpus.target, resize->memory.target,
+                            ACCESS_TIMEOUT_MS, call->err) ||
+        live_resize_finish(resize, domain->client, DEVICE_REMOVE_NS, &outcome, call->err))
+        return -call->err->code;
+    const json_t *result = json_object_get(outcome, is_cpus ? "cpus" : "memory");
+    const uint64_t actual = json_field_number(result, "actual");
+    if (json_field_flag(result, "reached"))
+        return 0;
+    return error_set(
+        call->err, ETIMEDOUT, "timed out waiting for the guest, which still has %llu %s",
+        (unsigned long long)(is_cpus ? actual : actual >> 20), is_cpus ? "vCPUs" : "MiB");
+}
+
+static int change_saved_memory(struct libvirt_call *call, struct domain *domain, uint64_t size)
+{
+    const struct machine_config *saved = &domain_select_config(domain, true)->config;
+    struct machine_config changes = {.memory = size, .max_memory = saved->max_memory};
+    if (call->flags & MAXIMUM) {
+        changes.max_memory = saved->max_memory ? size : 0;
+    } else if (size < saved->memory && !saved->resizable) {
+        // Keep the old maximum within reach, given that memory is plugged in whole blocks.
+        const uint64_t maximum = MAX(saved->max_memory, saved->memory);
+        changes.max_memory = size + roundup(maximum - size, MEMORY_BLOCK_SIZE);
+    }
+    return definition_change(call, domain, &changes, CONFIG_MEMORY | CONFIG_MAX_MEMORY);
+}
+
 static int change_memory(struct libvirt_call *call, struct domain *domain)
 {
     const uint64_t kib = call->arguments[1].number;
-    const json_int_t size = change_to_bytes(kib / 1024 + (kib % 1024 != 0), 20);
+    if (kib > MACHINE_MEMORY_LIMIT >> 10)
+        return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the memory size is too large");
+    const uint64_t size = roundup(kib, 1024) << 10;
+    struct live_resize resize = {.memory.wanted = size};
     int r = change_choose(call, domain);
-    if (!r && call->flags & DOMAIN_LIVE)
-        r = call->flags & MAXIMUM
-                ? libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                               "cannot change the maximum memory of a running domain. Use --config "
-                               "and restart the domain, or add memory with `ferry set --memory`")
-                : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", size), NULL);
+    if (!r && call->flags & DOMAIN_LIVE) {
+        if (call->flags & MAXIMUM)
+            return libvirt_fail(
+                call, LIBVIRT_WRONG_STATE,
+                "cannot change the maximum memory of a running domain. Use --config "
+                "and restart the domain, or add memory with `ferry set --memory`");
+        r = size > domain->running->config.memory
+                ? change_live_size(call, domain, &resize)
+                : domain_call(call, domain, "balloon", json_pack("{s:I}", "size", (json_int_t)size),
+                              NULL);
+    }
     return r || !(call->flags & DOMAIN_CONFIG)
                ? r
-               : definition_change(call, domain, &(struct machine_config){.memory = (uint64_t)size},
-                                   CONFIG_MEMORY);
-}
-
-static int change_live_cpus(struct libvirt_call *call, struct domain *domain, unsigned count)
-{
-    struct live_resize resize = {.name = domain->machine, .cpus.wanted = count};
-    json_auto_t *outcome = NULL;
-    if (call->flags & MAXIMUM)
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE,
-                            "cannot change the maximum vCPU count of a running domain. Use "
-                            "--config and restart the domain");
-    // The first call fails cleanly if the machine is unresponsive.
-    if (domain_call(call, domain, "query", NULL, NULL) ||
-        live_resize_plan(&resize, domain->client, call->err))
-        return -call->err->code;
-    if (resize.cpus.deferred.code)
-        return libvirt_fail(call, LIBVIRT_WRONG_STATE, "cannot change the vCPU count: %s",
-                            resize.cpus.deferred.message);
-    if (live_resize_request(domain->client, resize.cpus.target, 0, ACCESS_TIMEOUT_MS, call->err) ||
-        live_resize_finish(&resize, domain->client, DEVICE_REMOVE_NS, &outcome, call->err))
-        return -call->err->code;
-    const unsigned actual = (unsigned)json_field_number(json_object_get(outcome, "cpus"), "actual");
-    return actual == count
-               ? 0
-               : error_set(call->err, ETIMEDOUT,
-                           "timed out waiting for the guest, which still has %u vCPUs", actual);
+               : change_saved_memory(call, domain, resize.memory.wanted);
 }
 
 static int change_cpus(struct libvirt_call *call, struct domain *domain)
@@ -344,8 +369,13 @@ static int change_cpus(struct libvirt_call *call, struct domain *domain)
         return libvirt_fail(call, LIBVIRT_INVALID_ARGUMENT, "the vCPU count must be from 1 to %d",
                             MACHINE_CPUS_LIMIT);
     int r = change_choose(call, domain);
-    if (!r && call->flags & DOMAIN_LIVE)
-        r = change_live_cpus(call, domain, count);
+    if (!r && call->flags & DOMAIN_LIVE) {
+        if (call->flags & MAXIMUM)
+            return libvirt_fail(call, LIBVIRT_WRONG_STATE,
+                                "cannot change the maximum vCPU count of a running domain. Use "
+                                "--config and restart the domain");
+        r = change_live_size(call, domain, &(struct live_resize){.cpus.wanted = count});
+    }
     if (r || !(call->flags & DOMAIN_CONFIG))
         return r;
     const struct machine_config *saved = &domain_select_config(domain, true)->config;
@@ -421,8 +451,7 @@ const struct libvirt_procedure libvirt_change_procedures[] = {
     {31, "DomainSetMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = DOMAIN_LIVE},
     {30, "DomainSetMaxMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = MAXIMUM},
     {204, "DomainSetMemoryFlags", "Dhf", .on_domain = change_memory, DOMAIN_EDITS,
-     .flags = BOTH | MAXIMUM,
-     .note = "current and maximum memory are the same in the saved configuration"},
+     .flags = BOTH | MAXIMUM, .note = "raising the saved maximum also raises the saved size"},
     {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
      .note = "fails unless the guest releases the vCPUs within 30 seconds"},
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,

@@ -1,6 +1,6 @@
 #!/bin/sh
 # test: check kvm
-# virsh adds and removes a running domain's vCPUs, and distinguishes the current count from the maximum.
+# virsh changes a running domain's vCPUs and memory, and distinguishes the current size from the maximum.
 . tests/lib/libvirt.sh
 libvirt_serve
 counts() { virsh vcpucount web | awk 'NF { printf "%s ", $3 }'; } # maximum: saved, live; current: saved, live
@@ -24,5 +24,11 @@ check "redefining a domain keeps the default maximum" eval 'ferry set plain --re
     ferry inspect --next plain | jq -e ".resizable and .max_cpus == null"'
 check "a domain without spare vCPUs is reduced" virsh "define $(domain_xml full idle '' '<vcpu>4</vcpu>'); setvcpus full 2 --config"
 says "and keeps its maximum" 0 "*current='2'>4</vcpu>*" virsh dumpxml full
+require "a domain gets libvirt's usual pair of memory sizes" virsh "define $(domain_xml ram memory); setmaxmem ram 200M --config;
+    setmem ram 32M --config; start ram"
+await has_printed ram blocks=0
+check "and grows to its maximum" eval 'virsh setmem ram 200M --live --config && await has_printed ram blocks=2'
+says "which is saved in whole blocks" 0 "*<memory unit='KiB'>294912<*" virsh dumpxml --inactive ram
+says "but no further" 1 "*maximum of 288 MiB*" virsh setmem ram 1G --live
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
