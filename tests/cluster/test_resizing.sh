@@ -56,6 +56,7 @@ check "with that cap" has_cap
 says "a shrink succeeds" 0 "*2 CPUs: effective now*" as ada set web --cpus 2
 check "and is released when the command returns" reserves acme/web 2 32
 says "a larger snapshot is rejected" 1 "*ferry set acme/web --cpus 3 --memory 32M*" on 1 restore acme/web large --yes
+quiet on 1 cluster tenant set acme --cpus 6
 says "the tenant is told how to clone it" 1 "*--disks-only*" as ada clone web/large
 check "it's restored once the machine has grown" eval 'quiet as ada set web --cpus 3 && quiet on 1 restore acme/web large --yes'
 remove acme/web

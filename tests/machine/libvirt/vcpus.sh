@@ -24,11 +24,11 @@ check "redefining a domain keeps the default maximum" eval 'ferry set plain --re
     ferry inspect --next plain | jq -e ".resizable and .max_cpus == null"'
 check "a domain without spare vCPUs is reduced" virsh "define $(domain_xml full idle '' '<vcpu>4</vcpu>'); setvcpus full 2 --config"
 says "and keeps its maximum" 0 "*current='2'>4</vcpu>*" virsh dumpxml full
-require "a domain gets libvirt's usual pair of memory sizes" virsh "define $(domain_xml ram memory); setmaxmem ram 200M --config;
+require "a domain gets libvirt's usual pair of memory sizes" virsh "define $(domain_xml ram memory); setmaxmem ram 100M --config;
     setmem ram 32M --config; start ram"
 await has_printed ram blocks=0
-check "and grows to its maximum" eval 'virsh setmem ram 200M --live --config && await has_printed ram blocks=2'
-says "which is saved in whole blocks" 0 "*<memory unit='KiB'>294912<*" virsh dumpxml --inactive ram
-says "but no further" 1 "*maximum of 288 MiB*" virsh setmem ram 1G --live
+check "and grows to its maximum" eval 'virsh setmem ram 100M --live --config && await has_printed ram blocks=1'
+says "which is saved in whole blocks" 0 "*<memory unit='KiB'>163840<*" virsh dumpxml --inactive ram
+says "but no further" 1 "*maximum of 160 MiB*" virsh setmem ram 1G --live
 says "virsh dump points to ferry's command" 1 "*ferry dump*" virsh dump --memory-only web "$work/core"
 finish
