@@ -2,6 +2,7 @@
 
 #include <errno.h>
 
+#include "base/clock.h"
 #include "base/units.h"
 #include "devices/virtio/virtio_balloon.h"
 #include "vmm/machine_internal.h"
@@ -89,10 +90,11 @@ json_t *machine_balloon_status(struct machine *m)
     uint64_t actual = status.actual < size ? status.actual : size;
     // The target may have been set while memory was being unplugged, or come from a saved state.
     uint64_t target = status.target < size ? status.target : size;
-    return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o}", "size_bytes", (json_int_t)size,
-                     "target_bytes", (json_int_t)(size - target), "current_bytes",
+    uint64_t age = status.known ? clock_monotonic_ns() - status.statistics_ns : 0;
+    return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o, s:I}", "size_bytes",
+                     (json_int_t)size, "target_bytes", (json_int_t)(size - target), "current_bytes",
                      (json_int_t)(size - actual), "driver", status.driver, "reports_free_pages",
                      status.reports_free_pages, "discarded_bytes", (json_int_t)status.discarded,
                      "reported_bytes", (json_int_t)status.reported, "statistics",
-                     statistics_object(&status));
+                     statistics_object(&status), "statistics_age_ns", (json_int_t)age);
 }

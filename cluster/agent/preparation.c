@@ -48,9 +48,10 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
         machine->next && machine->restore_mode != RESTORE_AND_CONTINUE && !owner->keeps_config;
     task->config_text = takes_next ? machine->next : machine->config_text;
     machine_spec_parse(&task->spec, task->config_text, &task->fault);
-    const uint32_t added =
-        takes_next ? machine_record_new_disks(machine, owner->new_disks) : owner->new_disks;
-    task->new_disks = !own_disks_may_be_created(owner) ? 0 : owner->ran ? added : UINT32_MAX;
+    uint32_t disks = owner->ran ? owner->new_disks : UINT32_MAX;
+    if (owner->ran && takes_next)
+        disks = machine_record_new_disks(machine, disks);
+    task->new_disks = own_disks_may_be_created(owner) ? disks : 0;
     task->volumes = facts_list_volumes(machines->facts, &task->spec.config, task->new_disks);
     task->restore = cluster_restore_is_named(machine->restore) ? machine->restore : NULL;
     if (owner->ran || !own_disks_may_be_created(owner))

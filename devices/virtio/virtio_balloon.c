@@ -1,5 +1,6 @@
 #include <linux/virtio_balloon.h>
 
+#include "base/clock.h"
 #include "devices/virtio/virtio_balloon.h"
 
 #include <assert.h>
@@ -45,7 +46,7 @@ struct virtio_balloon {
     _Atomic uint64_t discarded, reported;
 
     pthread_mutex_t lock; // guards the rest; the innermost lock, so nothing is called under it
-    uint64_t statistics_count, known;
+    uint64_t statistics_count, statistics_ns, known;
     uint64_t statistics[BALLOON_STATISTICS];
 };
 
@@ -148,6 +149,7 @@ static void take_statistics(struct virtio_balloon *b)
     memcpy(b->statistics, values, sizeof(values));
     b->known = known;
     b->statistics_count++;
+    b->statistics_ns = clock_monotonic_ns();
     pthread_mutex_unlock(&b->lock);
     notify_changed(b);
 }
@@ -377,6 +379,7 @@ void virtio_balloon_status(struct device *device, struct virtio_balloon_status *
     pthread_mutex_unlock(&d->lock);
     pthread_mutex_lock(&b->lock);
     status->statistics_count = b->statistics_count;
+    status->statistics_ns = b->statistics_ns;
     status->known = b->known;
     memcpy(status->statistics, b->statistics, sizeof(b->statistics));
     pthread_mutex_unlock(&b->lock);

@@ -5,6 +5,7 @@
 // - churn=1 puts pages into the balloon and takes them back all the time, with half of the range in
 //   the balloon. It checks each page before and after, and exits when the host asks for memory.
 // - available=1 reports the rest of the range as available memory instead of free memory.
+// - mute=1 ignores requests for new statistics.
 // - scatter=1 gives every second page first.
 // - stale=1 also accepts that a page comes back with its old contents.
 #include "guest/drivers/virtio.h"
@@ -120,7 +121,7 @@ static uint64_t balloon_follow(const struct range *range)
             if (!size)
                 return most;
         }
-        if (virtqueue_take(&statistics, &token, NULL))
+        if (virtqueue_take(&statistics, &token, NULL) && !option_number("mute", 0))
             statistics_offer((range->pages - size) * PAGE_BYTES);
         time_sleep_ns(2000000);
     }

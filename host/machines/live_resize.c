@@ -3,6 +3,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "base/clock.h"
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/retry.h"
@@ -15,7 +16,7 @@
 #include "vmm/host_memory.h"
 #include "vmm/sched/cpu_cgroup.h"
 
-enum { FIRST_PAUSE_MS = 2, LONGEST_PAUSE_MS = 100 };
+enum { FIRST_PAUSE_MS = 2, LONGEST_PAUSE_MS = 100, STATISTICS_MS = 5000 };
 
 // Replaces *status, which may be NULL, with the result of a method that takes no parameters.
 static int live_resize_ask(struct control_client *machine, const char *method, json_t **status,
@@ -65,28 +66,6 @@ static void live_resize_plan_cpus(struct size_change *cpus, const char *name,
         cpus->target = cpus->wanted;
 }
 
-// Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
-static void live_resize_check_available(struct size_change *memory, const json_t *status,
-                                        const json_t *balloon)
-{
-    const json_t *statistics = json_object_get(balloon, "statistics");
-    const uint64_t available = json_field_number(statistics, "available_bytes");
-    const uint64_t inflated =
-        json_field_number(balloon, "size_bytes") - json_field_number(balloon, "current_bytes");
-    char size[32];
-    // Repeating or relaxing an unfinished request can't make things worse.
-    const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
-    const uint64_t pending =
-        MIN(requested ?: UINT64_MAX, json_field_number(balloon, "target_bytes"));
-    if (!json_object_get(statistics, "available_bytes") || memory->wanted >= pending ||
-        memory->wanted + inflated + available >= memory->previous)
-        return;
-    memory->target = 0;
-    error_set(&memory->deferred, ENOSPC,
-              "the guest only has %s available, so it would run out of memory",
-              units_format_size(available, size, sizeof(size)));
-}
-
 static void live_resize_plan_memory(struct live_resize *resize, const struct guest_hardware *now,
                                     const json_t *status, const json_t *balloon)
 {
@@ -115,7 +94,47 @@ static void live_resize_plan_memory(struct live_resize *resize, const struct gue
         error_set(&memory->deferred, ENODEV,
                   "the guest has no balloon driver, so it can't shrink below its boot size of %s",
                   units_format_size(base, size, sizeof(size)));
-    live_resize_check_available(memory, status, balloon);
+}
+
+// Whether the change takes more memory from the guest than earlier requests already do. Repeating
+// or relaxing an unfinished request can't make things worse.
+static bool live_resize_takes_more(const struct size_change *memory, const json_t *status,
+                                   const json_t *balloon)
+{
+    const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
+    const uint64_t ballooned = json_field_number(balloon, "target_bytes");
+    return (memory->target && memory->target < requested) ||
+           memory->wanted < MIN(requested ?: UINT64_MAX, ballooned);
+}
+
+// Linux gives up memory even if it then has to kill processes, so a mistyped size could crash it.
+// Defers such a change, based on statistics that the guest has sent since `since_ns`. Replaces
+// *balloon while waiting for them.
+static int live_resize_check_available(struct size_change *memory, struct control_client *machine,
+                                       json_t **balloon, uint64_t since_ns, struct error *err)
+{
+    struct retry retry = retry_begin(STATISTICS_MS, LONGEST_PAUSE_MS);
+    while (json_field_number(*balloon, "statistics_age_ns") > clock_monotonic_ns() - since_ns) {
+        if (!retry_pause(&retry)) {
+            live_resize_defer(memory, "the guest didn't report its available memory in time");
+            return 0;
+        }
+        if (live_resize_ask(machine, "balloon", balloon, err))
+            return -err->code;
+    }
+    const json_t *statistics = json_object_get(*balloon, "statistics");
+    const uint64_t available = json_field_number(statistics, "available_bytes");
+    const uint64_t inflated =
+        json_field_number(*balloon, "size_bytes") - json_field_number(*balloon, "current_bytes");
+    char size[32];
+    if (!json_object_get(statistics, "available_bytes") ||
+        memory->wanted + inflated + available >= memory->previous)
+        return 0;
+    memory->target = 0;
+    error_set(&memory->deferred, ENOSPC,
+              "the guest only has %s available, so it would run out of memory",
+              units_format_size(available, size, sizeof(size)));
+    return 0;
 }
 
 static void live_resize_defer_paused(struct size_change *change)
@@ -132,6 +151,7 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     auto_offer struct machine_offer offer = {0};
     const struct guest_hardware *now = &offer.hardware;
     json_auto_t *summary = NULL, *status = NULL, *balloon = NULL;
+    const uint64_t start_ns = clock_monotonic_ns();
     if (running_machine_ask(machine, &offer, err) ||
         live_resize_ask(machine, "query", &summary, err) ||
         (now->boot_size.cpus && live_resize_ask(machine, "resize", &status, err)))
@@ -148,6 +168,8 @@ int live_resize_plan(struct live_resize *resize, struct control_client *machine,
     if (strcmp(json_field_text(summary, "state"), "paused") == 0) {
         live_resize_defer_paused(&resize->cpus);
         live_resize_defer_paused(&resize->memory);
+    } else if (balloon && live_resize_takes_more(&resize->memory, status, balloon)) {
+        return live_resize_check_available(&resize->memory, machine, &balloon, start_ns, err);
     }
     return 0;
 }

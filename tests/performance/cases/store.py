@@ -75,7 +75,7 @@ class Members:
                                  capture_output=True, text=True, check=False, env=dict(os.environ, ETCDCTL_API="3"))
             if run.returncode == 0:
                 status = json.loads(run.stdout)[0]["Status"]
-                if status["leader"] and status["leader"] == status["header"]["member_id"]:
+                if status.get("leader") == status["header"]["member_id"]:  # etcd omits the field during an election
                     return number
         return None
 
