@@ -491,8 +491,26 @@ static bool manager_places_a_restart(const struct manager *manager, const struct
     return false;
 }
 
-// Chooses the host for a start. No capacity is reserved for deferred growth, so if it doesn't fit
-// anywhere, the machine restarts with its current configuration and *keeps_config is set.
+static bool manager_owner_is_gone(const struct record_view *view, const struct owner_record *owner)
+{
+    return owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
+}
+
+// Whether any machine other than `entry` is waiting for a host.
+static bool manager_others_wait(const struct manager *manager, const struct record_view *view,
+                                const struct machine_entry *entry)
+{
+    for (const struct machine_entry **other = manager->unsettled; *other; other++)
+        if (strcmp((*other)->uuid, entry->uuid) != 0 && (*other)->machine.mod &&
+            !(*other)->tombstone.mod && (*other)->machine.desired == DESIRED_RUNNING &&
+            manager_owner_is_gone(view, &(*other)->owner))
+            return true;
+    return false;
+}
+
+// Chooses the host for a start. Nothing is reserved for deferred growth, and it must not keep any
+// machine down. So if it doesn't fit, or others may need the capacity, the machine restarts with
+// its current configuration and *keeps_config is set.
 static bool manager_choose_host(struct manager *manager, const struct record_view *view,
                                 const struct machine_entry *entry, char host[NAME_LIMIT + 1],
                                 char reason[RECORD_TEXT_SIZE], bool *keeps_config)
@@ -503,15 +521,16 @@ static bool manager_choose_host(struct manager *manager, const struct record_vie
                  "cluster start`)");
         return false;
     }
-    if (manager->place(manager->opaque, view, entry, host, reason))
-        return true;
     const struct machine_record *machine = &entry->machine;
-    const bool grows = machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
     // A 0.4.0 host would apply the changes anyway.
-    *keeps_config = grows && entry->owner.ran && !machine->restore[0] &&
-                    !record_view_outdated_host(view, FORMAT_EDITS) && manager->place_unchanged &&
-                    manager->place_unchanged(manager->opaque, view, entry, host);
-    return *keeps_config;
+    const bool may_keep = machine_record_defers_growth(machine) && entry->owner.ran &&
+                          !machine->restore[0] && !record_view_outdated_host(view, FORMAT_EDITS) &&
+                          manager->place_unchanged;
+    const bool yields = may_keep && manager_others_wait(manager, view, entry);
+    if (!yields && manager->place(manager->opaque, view, entry, host, reason))
+        return true;
+    *keeps_config = may_keep && manager->place_unchanged(manager->opaque, view, entry, host);
+    return *keeps_config || (yields && manager->place(manager->opaque, view, entry, host, reason));
 }
 
 static void place_machine(struct manager *manager, struct record_view *view,
@@ -818,7 +837,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
                 deletion_update_tombstone(view, entry, next_change(changes, view));
             continue;
         }
-        bool free = owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
+        bool free = manager_owner_is_gone(view, owner);
         if (!free && record_view_owner_is_over(view, owner)) {
             report_lost(view, entry, changes);
             continue;

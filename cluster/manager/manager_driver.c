@@ -51,8 +51,11 @@ static bool manager_place_unchanged(void *opaque, const struct record_view *view
     if (!manager_have_placement(driver))
         return false;
     placement_cache_note_tried(driver->cache, machine->uuid);
-    return placer_set_machine(driver->placement, view, &unchanged) &&
-           manager_place(driver, view, &unchanged, host, reason);
+    if (placer_set_machine(driver->placement, view, &unchanged) &&
+        manager_place(driver, view, &unchanged, host, reason))
+        return true;
+    placer_set_machine(driver->placement, view, machine);
+    return false;
 }
 
 // Checks the target again, because the request may be old.

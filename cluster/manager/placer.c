@@ -39,6 +39,7 @@ static uint64_t placer_machine_version(const struct record_view *view,
     uint64_t version = placer_host_version(view, record_view_host(view, owner->host));
     version = version_add(version, placer_host_version(view, record_view_host(view, holder)));
     version = version_add(version_add(version, entry->machine.mod), entry->tombstone.mod);
+    version = version_add(version, view->settings.keep_spare_capacity);
     // During a manager step, the view shows a new epoch before the record has a new revision.
     return version_add(version_add(version, owner->mod), owner->epoch);
 }
@@ -255,7 +256,10 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
                                                 const struct constraints *constraints)
 {
     struct machine_record restarted = entry->machine;
-    machine_record_advance(&restarted);
+    // A failover can do without deferred growth. It only counts if spare capacity is enforced, so
+    // that a restart can't use that capacity up.
+    if (!machine_record_defers_growth(&restarted) || view->settings.keep_spare_capacity)
+        machine_record_advance(&restarted);
     return (struct placement_traits){
         .should_run = restarted.desired == DESIRED_RUNNING && !entry->tombstone.mod &&
                       !owner_is_transferred(&entry->owner),

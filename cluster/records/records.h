@@ -411,8 +411,8 @@ struct owner_record {
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
     enum guest_end last_end;
     bool restore_has_booted; // its last restore has booted the guest, without saved memory
-    // The machine's deferred growth didn't fit on any host, so it was assigned with its current
-    // configuration. All of its changes remain pending.
+    // There was no capacity to spare for the machine's deferred growth, so it was assigned with its
+    // current configuration. All of its changes remain pending.
     bool keeps_config;
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and stop with the migration.
@@ -773,6 +773,11 @@ void machine_record_begin_restore(struct machine_record *machine, const char *sn
                                   uint64_t epoch);
 // Whether a restore that hasn't finished needs the snapshot.
 bool machine_record_needs_snapshot(const struct machine_record *machine, const char *snapshot);
+// Whether the pending changes need more vCPUs or memory than the machine has reserved.
+static inline bool machine_record_defers_growth(const struct machine_record *machine)
+{
+    return machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
+}
 // Whether the machine's guest has to stop, for a stop, a restart or a restore.
 static inline bool machine_record_ends_guest(const struct machine_record *machine)
 {

@@ -72,6 +72,7 @@ says "so is growth beyond the host's capacity" 0 "*next start*capacity*" on 1 se
 check "and neither reserves anything" reserves db 1 32
 create full1 idle --memory 200M --host h1
 create full3 idle --memory 200M --host h3
+check "the growth doesn't count against failover" await eval 'on 1 info db | grep -q "Failover: *protected"'
 epoch=$(machine_field db epoch)
 require "the machine crashes after the other hosts have filled up" crash db
 check "so it restarts with its old size" await machine_runs_with db ".epoch > $epoch and .memory == 32 * 1048576"
@@ -104,14 +105,12 @@ check "a drain moves the plugged memory" eval 'quiet on 1 cluster drain h2 && aw
 [ "$(host_of db)" = 3 ] || quiet on 1 migrate db h3
 check "the machine shrinks on its new host" quiet on 1 set db --memory 160M
 require "a second machine runs there" create big idle --host h3
-check "with deferred growth" quiet on 1 set big --any-host --memory 416M
-require "which no longer fits elsewhere" create full idle --memory 200M --host h1
+check "with growth that would leave no room for the first" quiet on 1 set big --any-host --memory 416M
 power_off 3
 check "it fails over" await machine_runs_off db h3 1
 check "and boots with its current size" eval 'reserves db 1 160 && await guest_has db blocks=0'
 check "the second machine fails over without its growth" eval 'await machine_runs_off big h3 1 && reserves big 1 32'
 quiet on 1 vm kill db
-remove full
 require "it crashes once there's enough capacity" crash big
 check "and restarts with the saved size" await reserves big 1 416
 remove big
