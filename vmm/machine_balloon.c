@@ -90,7 +90,8 @@ json_t *machine_balloon_status(struct machine *m)
     uint64_t actual = status.actual < size ? status.actual : size;
     // The target may have been set while memory was being unplugged, or come from a saved state.
     uint64_t target = status.target < size ? status.target : size;
-    uint64_t age = status.known ? clock_monotonic_ns() - status.statistics_ns : 0;
+    const bool has_age = status.known || (status.gives_statistics && !status.statistics_count);
+    uint64_t age = has_age ? clock_monotonic_ns() - status.statistics_ns : 0;
     return json_pack("{s:I, s:I, s:I, s:b, s:b, s:I, s:I, s:o, s:I}", "size_bytes",
                      (json_int_t)size, "target_bytes", (json_int_t)(size - target), "current_bytes",
                      (json_int_t)(size - actual), "driver", status.driver, "reports_free_pages",

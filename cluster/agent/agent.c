@@ -158,14 +158,15 @@ enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// Whether the pending changes take effect along with the new owner record. For a machine that
-// should keep running, they wait until it's assigned to a host that has capacity for them.
+// Whether the pending changes take effect along with the new owner record. Unless a user has asked
+// for the guest to stop, they wait until the machine is assigned to a host that has capacity for
+// them.
 static bool agent_applies_changes(const struct machine_record *machine,
-                                  const struct owner_record *owner)
+                                  const struct owner_record *owner, bool is_requested)
 {
     if (!machine->next || machine_record_keeps_config(machine, owner->ran))
         return false;
-    return owner->stage == OWNER_NONE ? machine->desired == DESIRED_STOPPED : !owner->keeps_config;
+    return owner->stage == OWNER_NONE ? is_requested : !owner->keeps_config;
 }
 
 // Updates the record of a machine that has no process, so that pending changes can take effect and
@@ -174,8 +175,9 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
 {
     const struct machine_record *old = &s->entry->machine;
     owner->new_disks = s->owner->new_disks;
-    if (!old->mod ||
-        (!agent_applies_changes(old, owner) && !stop && !old->restore[0] && !old->end.is_requested))
+    const bool is_requested = stop || old->restore[0] || machine_record_ends_guest(old);
+    if (!old->mod || (!agent_applies_changes(old, owner, is_requested) && !stop &&
+                      !old->restore[0] && !old->end.is_requested))
         return;
     change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
     struct machine_record *machine =
@@ -188,7 +190,7 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
         machine_record_begin_restore(machine, old->end.snapshot, owner->epoch);
     if (machine->end.is_requested)
         machine->end = (struct end_request){0};
-    if (!agent_applies_changes(machine, owner))
+    if (!agent_applies_changes(machine, owner, is_requested))
         return;
     owner->new_disks = machine_record_new_disks(machine, s->owner->new_disks);
     machine_record_advance(machine);

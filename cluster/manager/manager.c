@@ -560,7 +560,7 @@ static void place_machine(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
     change_compare(change, RECORD_HOST, host, target->host.mod);
     change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
-    if (keeps_config)                         // or a restore could be requested meanwhile
+    if (keeps_config)                         // fail if a restore is requested in the meantime
         change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);

@@ -256,8 +256,8 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
                                                 const struct constraints *constraints)
 {
     struct machine_record restarted = entry->machine;
-    // A failover can do without deferred growth. It only counts if spare capacity is enforced, so
-    // that a restart can't use that capacity up.
+    // A failover can skip deferred growth, so count it only with --keep-room, where a restart must
+    // not consume the spare capacity.
     if (!machine_record_defers_growth(&restarted) || view->settings.keep_spare_capacity)
         machine_record_advance(&restarted);
     return (struct placement_traits){

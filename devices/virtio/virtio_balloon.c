@@ -214,6 +214,7 @@ static void forget_statistics(struct virtio_balloon *b)
 {
     pthread_mutex_lock(&b->lock);
     b->known = b->statistics_count = 0;
+    b->statistics_ns = clock_monotonic_ns();
     pthread_mutex_unlock(&b->lock);
 }
 

@@ -40,7 +40,7 @@ struct virtio_balloon_status {
     uint64_t discarded;        // bytes discarded by inflating, since the start
     uint64_t reported;         // bytes discarded by free page reporting
     uint64_t statistics_count; // how many times statistics have arrived
-    uint64_t statistics_ns;    // when they last arrived (CLOCK_MONOTONIC), if `known` isn't 0
+    uint64_t statistics_ns;    // when they last arrived or were discarded (CLOCK_MONOTONIC)
     uint64_t known;            // bit N: statistics[N] is valid
     uint64_t statistics[BALLOON_STATISTICS];
 };

@@ -103,6 +103,8 @@ static bool live_resize_takes_more(const struct size_change *memory, const json_
 {
     const uint64_t requested = json_field_number(json_object_get(status, "memory"), "requested");
     const uint64_t ballooned = json_field_number(balloon, "target_bytes");
+    if (memory->wanted >= memory->previous)
+        return false;
     return (memory->target && memory->target < requested) ||
            memory->wanted < MIN(requested ?: UINT64_MAX, ballooned);
 }

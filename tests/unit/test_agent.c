@@ -367,7 +367,7 @@ START_TEST(test_a_paused_process_continues_as_it_was_started)
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
     ck_assert_int_eq(f.change.puts[0].value.owner.stage, OWNER_NONE);
     end_commit(&f, CHANGE_COMMITTED);
-    ck_assert_uint_eq(machine_of(&f)->memory, 64); // in case there is none
+    ck_assert_uint_eq(machine_of(&f)->memory, 64); // kept until a host has capacity for 96
     ck_assert_uint_eq(machine_of(&f)->next_memory, 96);
     ck_assert_int_eq(machine_of(&f)->desired, DESIRED_RUNNING);
     record_view_free(&f.view);

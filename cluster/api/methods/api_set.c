@@ -223,7 +223,12 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     after.next_cpus = later ? next->config.cpus : 0;
     after.next_memory = later ? next->config.memory : 0;
     uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
-    if (entry->owner.stage == OWNER_NONE)
+    // An unrelated change must not force deferred growth on a machine that's waiting for a host.
+    const bool keeps_growth =
+        before->desired == DESIRED_RUNNING && machine_record_defers_growth(before) &&
+        after.next_cpus == before->next_cpus && after.next_memory == before->next_memory;
+    const bool stopped = entry->owner.stage == OWNER_NONE && !keeps_growth;
+    if (stopped)
         machine_record_advance(&after);
     // The previous attempt, whose outcome was unknown, may have made the change.
     if (equal(after.config_text, before->config_text) && equal(after.next, before->next) &&
@@ -239,7 +244,6 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     change_compare(change, RECORD_MACHINE, entry->uuid, before->mod);
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     change_put(change, RECORD_MACHINE, entry->uuid)->machine = after;
-    bool stopped = entry->owner.stage == OWNER_NONE;
     bool removed = stopped && usage_remove_disks(&entry->owner.usage, &now->config, &next->config,
                                                  call->disks, &call->disk_usage);
     call->usage = removed ? &call->disk_usage : NULL;

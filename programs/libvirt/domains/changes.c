@@ -327,12 +327,12 @@ static int change_live_size(struct libvirt_call *call, struct domain *domain,
 static int change_saved_memory(struct libvirt_call *call, struct domain *domain, uint64_t size)
 {
     const struct machine_config *saved = &domain_select_config(domain, true)->config;
+    const uint64_t maximum = MAX(saved->max_memory, saved->memory);
     struct machine_config changes = {.memory = size, .max_memory = saved->max_memory};
     if (call->flags & MAXIMUM) {
         changes.max_memory = saved->max_memory ? size : 0;
-    } else if (size < saved->memory && !saved->resizable) {
-        // Keep the old maximum within reach, given that memory is plugged in whole blocks.
-        const uint64_t maximum = MAX(saved->max_memory, saved->memory);
+    } else if (size < maximum && !saved->resizable) {
+        // Round up so that the old maximum is still reachable in whole blocks.
         changes.max_memory = size + roundup(maximum - size, MEMORY_BLOCK_SIZE);
     }
     return definition_change(call, domain, &changes, CONFIG_MEMORY | CONFIG_MAX_MEMORY);
@@ -451,7 +451,7 @@ const struct libvirt_procedure libvirt_change_procedures[] = {
     {31, "DomainSetMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = DOMAIN_LIVE},
     {30, "DomainSetMaxMemory", "Dh", .on_domain = change_memory, DOMAIN_EDITS, .variant = MAXIMUM},
     {204, "DomainSetMemoryFlags", "Dhf", .on_domain = change_memory, DOMAIN_EDITS,
-     .flags = BOTH | MAXIMUM, .note = "raising the saved maximum also raises the saved size"},
+     .flags = BOTH | MAXIMUM, .note = "setting the saved maximum also sets the saved size"},
     {32, "DomainSetVcpus", "Du", .on_domain = change_cpus, DOMAIN_EDITS, .variant = DOMAIN_LIVE,
      .note = "fails unless the guest releases the vCPUs within 30 seconds"},
     {199, "DomainSetVcpusFlags", "Duf", .on_domain = change_cpus, DOMAIN_EDITS,

@@ -70,7 +70,7 @@ ferry balloon busy 32M >/dev/null
 says "an excessive request can be relaxed" 1 "*40 MiB: saved, but still in progress*" ferry set busy --memory 40M --timeout 10ms
 require "a guest stops sending statistics" run mute "balloon size=16M available=1 mute=1" --balloon --memory 64M
 await info mute .balloon.statistics.available_bytes
-says "so its old ones don't justify a shrink" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
+says "so a shrink is deferred" 0 "*next start*didn't report its available memory*" ferry set mute --memory 56M
 require "a machine has preallocated memory" run pinned cpus --resizable --prealloc
 says "only its vCPUs change" 0 "*160 MiB: effective at the next start*--prealloc*2 CPUs: effective now*" \
     ferry set pinned --cpus 2 --memory 160M
