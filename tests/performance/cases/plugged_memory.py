@@ -18,7 +18,7 @@ STEPS = 4  # a single step is too short to measure reliably, so each boot report
 # Only shell builtins, so that polling doesn't compete with the driver.
 SCRIPT = f"""read _ before _ </proc/meminfo; echo guest-ready
 for step in {" ".join(str(step + 1) for step in range(STEPS))}; do
-    while read _ now _ </proc/meminfo; [ $((now - before)) -lt $((step * {ADDED >> 10})) ]; do read -t 0.02 _; done
+    while read _ now _ </proc/meminfo; [ $((now - before)) -lt $((step * {ADDED >> 10})) ]; do read -t 0.002 _; done
     echo guest-grown-$step
 done; read _"""
 APPEND = ("console=ttyS0 quiet panic=-1 nokaslr mitigations=off cryptomgr.notests memhp_default_state=online_movable "
