@@ -30,6 +30,7 @@
 #define PHRASE_NO_HOST            "no host is eligible"
 #define PHRASE_GIVEN_UP           "it failed and won't restart automatically"
 #define PHRASE_SUPERSEDED         "a later request replaced this one"
+#define PHRASE_DISKS_ONLY         "Pass --disks-only"
 #define PHRASE_FREEZE             "freeze the file systems"
 #define PHRASE_OMITTED            "isn't in the backup"
 #define PHRASE_BACKUPS_INCOMPLETE "earlier backups may be incomplete"

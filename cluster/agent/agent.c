@@ -158,26 +158,13 @@ enum agent_action agent_commit(struct step *s)
     return AGENT_COMMIT;
 }
 
-// Whether the pending changes take effect along with the new owner record. Unless a user has asked
-// for the guest to stop, they wait until the machine is assigned to a host that has capacity for
-// them.
-static bool agent_applies_changes(const struct machine_record *machine,
-                                  const struct owner_record *owner, bool is_requested)
-{
-    if (!machine->next || machine_record_keeps_config(machine, owner->ran))
-        return false;
-    return owner->stage == OWNER_NONE ? is_requested : !owner->keeps_config;
-}
-
 // Updates the record of a machine that has no process, so that pending changes can take effect and
 // a requested restore can start. `stop` also changes the desired state.
 static void change_machine(struct step *s, struct owner_record *owner, bool stop)
 {
     const struct machine_record *old = &s->entry->machine;
     owner->new_disks = s->owner->new_disks;
-    const bool is_requested = stop || old->restore[0] || machine_record_ends_guest(old);
-    if (!old->mod || (!agent_applies_changes(old, owner, is_requested) && !stop &&
-                      !old->restore[0] && !old->end.is_requested))
+    if (!old->mod || (!old->next && !stop && !old->restore[0] && !old->end.is_requested))
         return;
     change_compare(s->change, RECORD_MACHINE, s->entry->uuid, old->mod);
     struct machine_record *machine =
@@ -188,12 +175,10 @@ static void change_machine(struct step *s, struct owner_record *owner, bool stop
     // Only now is it known in which epoch the guest may have written to its disks last.
     if (machine->end.snapshot[0])
         machine_record_begin_restore(machine, old->end.snapshot, owner->epoch);
+    if (machine_record_takes_next(machine, owner->ran))
+        machine_record_apply_next(machine, owner);
     if (machine->end.is_requested)
         machine->end = (struct end_request){0};
-    if (!agent_applies_changes(machine, owner, is_requested))
-        return;
-    owner->new_disks = machine_record_new_disks(machine, s->owner->new_disks);
-    machine_record_advance(machine);
 }
 
 static enum guest_end agent_describe_end(const struct step *s)
@@ -589,9 +574,9 @@ static enum agent_action step_without_process(struct step *s)
     agent_count_failure(s);
     if (agent_starts_keep_failing(s))
         return commit_failed_starts(s);
-    // A machine that needs more resources than before may no longer fit here, so the manager
-    // places it.
-    bool is_placed = s->entry->machine.next || fails_on_drained_host(s);
+    // With its pending changes, the machine may no longer fit here, so the manager places it.
+    const bool is_placed =
+        machine_record_takes_next(&s->entry->machine, s->owner->ran) || fails_on_drained_host(s);
     return is_placed ? commit_release(s, false) : commit_start(s, 0);
 }
 

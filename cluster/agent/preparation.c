@@ -44,8 +44,7 @@ static void preparation_plan(struct preparation_task *task, const struct local_m
 {
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
-    const bool takes_next =
-        machine->next && machine->restore_mode != RESTORE_AND_CONTINUE && !owner->keeps_config;
+    const bool takes_next = machine_record_takes_next(machine, owner->ran);
     task->config_text = takes_next ? machine->next : machine->config_text;
     machine_spec_parse(&task->spec, task->config_text, &task->fault);
     uint32_t disks = owner->ran ? owner->new_disks : UINT32_MAX;

@@ -129,7 +129,7 @@ void tenant_view_error(const char *tenant, const char *method, struct error *err
         text = "the machine would use the capacity that is reserved for a host failure";
     else if (strstr(err->message, PHRASE_NO_HOST))
         text = "no host meets the machine's requirements";
-    else if (strstr(err->message, "--disks-only"))
+    else if (strstr(err->message, PHRASE_DISKS_ONLY))
         text = "the machine's saved memory can't be used, so pass --disks-only";
     else if (strcmp(code, "wrong-state") == 0)
         text = "the current state of the machine or its host doesn't allow this";

@@ -367,7 +367,9 @@ static bool manager_sort_unsettled(struct manager *manager, const struct record_
     for (size_t i = 0; i < count; i++) {
         const struct machine_entry *entry = manager->unsettled[i];
         const struct machine_record *machine = &entry->machine;
-        const uint64_t memory = machine->next_memory ? machine->next_memory : machine->memory;
+        const uint64_t memory = machine_record_takes_next(machine, entry->owner.ran)
+                                    ? machine->next_memory
+                                    : machine->memory;
         const bool returns = restart_former_host(view, entry);
         list[i] = (struct manager_start){
             {constraints_priority(machine->placement), returns, memory, entry->uuid}, entry};
@@ -491,58 +493,19 @@ static bool manager_places_a_restart(const struct manager *manager, const struct
     return false;
 }
 
-static bool manager_owner_is_gone(const struct record_view *view, const struct owner_record *owner)
-{
-    return owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
-}
-
-// Whether any machine other than `entry` is waiting for a host.
-static bool manager_others_wait(const struct manager *manager, const struct record_view *view,
-                                const struct machine_entry *entry)
-{
-    for (const struct machine_entry **other = manager->unsettled; *other; other++)
-        if (strcmp((*other)->uuid, entry->uuid) != 0 && (*other)->machine.mod &&
-            !(*other)->tombstone.mod && (*other)->machine.desired == DESIRED_RUNNING &&
-            manager_owner_is_gone(view, &(*other)->owner))
-            return true;
-    return false;
-}
-
-// Chooses the host for a start. Nothing is reserved for deferred growth, and it must not keep any
-// machine down. So if it doesn't fit, or others may need the capacity, the machine restarts with
-// its current configuration and *keeps_config is set.
-static bool manager_choose_host(struct manager *manager, const struct record_view *view,
-                                const struct machine_entry *entry, char host[NAME_LIMIT + 1],
-                                char reason[RECORD_TEXT_SIZE], bool *keeps_config)
-{
-    if (manager->restart.waits) {
-        snprintf(reason, RECORD_TEXT_SIZE,
-                 "the cluster was stopped and is waiting for its hosts to boot (or for `ferry "
-                 "cluster start`)");
-        return false;
-    }
-    const struct machine_record *machine = &entry->machine;
-    // A 0.4.0 host would apply the changes anyway.
-    const bool may_keep = machine_record_defers_growth(machine) && entry->owner.ran &&
-                          !machine->restore[0] && !record_view_outdated_host(view, FORMAT_EDITS) &&
-                          manager->place_unchanged;
-    const bool yields = may_keep && manager_others_wait(manager, view, entry);
-    if (!yields && manager->place(manager->opaque, view, entry, host, reason))
-        return true;
-    *keeps_config = may_keep && manager->place_unchanged(manager->opaque, view, entry, host);
-    return *keeps_config || (yields && manager->place(manager->opaque, view, entry, host, reason));
-}
-
 static void place_machine(struct manager *manager, struct record_view *view,
                           struct machine_entry *entry, struct manager_changes *changes)
 {
     char host[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE] = "";
-    bool keeps_config = false;
     // Wait for a pending offline migration. Placement would choose that migration's target, which
     // doesn't have the disks yet.
     if (changes->count == MANAGER_CHANGES || own_disks_must_leave(view, entry))
         return;
-    if (!manager_choose_host(manager, view, entry, host, reason, &keeps_config)) {
+    if (manager->restart.waits)
+        snprintf(reason, sizeof(reason),
+                 "the cluster was stopped and is waiting for its hosts to boot (or for `ferry "
+                 "cluster start`)");
+    if (manager->restart.waits || !manager->place(manager->opaque, view, entry, host, reason)) {
         // Release a machine without a deadline now, while its host is declared dead. That flag is
         // cleared when a new host takes the name, and the machine would count as lost again.
         if (entry->owner.unbounded)
@@ -560,12 +523,9 @@ static void place_machine(struct manager *manager, struct record_view *view,
     change_compare(change, RECORD_HOST_STATUS, host, target->status.mod);
     change_compare(change, RECORD_HOST, host, target->host.mod);
     change_put(change, RECORD_ADMISSION, ""); // invalidates concurrent capacity checks
-    if (keeps_config)                         // fail if a restore is requested in the meantime
-        change_compare(change, RECORD_MACHINE, entry->uuid, entry->machine.mod);
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
-    owner->keeps_config = keeps_config;
     show_owner(changes, entry, owner);
 }
 
@@ -837,7 +797,7 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
                 deletion_update_tombstone(view, entry, next_change(changes, view));
             continue;
         }
-        bool free = manager_owner_is_gone(view, owner);
+        bool free = owner->stage == OWNER_NONE || record_view_owner_has_stopped(view, owner);
         if (!free && record_view_owner_is_over(view, owner)) {
             report_lost(view, entry, changes);
             continue;

@@ -59,9 +59,6 @@ struct manager {
     // includes what this step has placed so far.
     bool (*place)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                   char host[NAME_LIMIT + 1], char reason[RECORD_TEXT_SIZE]);
-    // Chooses a host as `place` does, but ignores the machine's pending changes. May be NULL.
-    bool (*place_unchanged)(void *opaque, const struct record_view *view,
-                            const struct machine_entry *machine, char host[NAME_LIMIT + 1]);
     // Whether a machine still fits on the host that an operator has chosen. NULL: always.
     bool (*fits)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                  const char *host);

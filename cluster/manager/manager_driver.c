@@ -41,23 +41,6 @@ static bool manager_place(void *opaque, const struct record_view *view,
     return true;
 }
 
-static bool manager_place_unchanged(void *opaque, const struct record_view *view,
-                                    const struct machine_entry *machine, char host[NAME_LIMIT + 1])
-{
-    struct manager_driver *driver = opaque;
-    struct machine_entry unchanged = *machine; // borrows the strings
-    char reason[RECORD_TEXT_SIZE];
-    unchanged.machine.next = NULL;
-    if (!manager_have_placement(driver))
-        return false;
-    placement_cache_note_tried(driver->cache, machine->uuid);
-    if (placer_set_machine(driver->placement, view, &unchanged) &&
-        manager_place(driver, view, &unchanged, host, reason))
-        return true;
-    placer_set_machine(driver->placement, view, machine);
-    return false;
-}
-
 // Checks the target again, because the request may be old.
 static bool manager_fits(void *opaque, const struct record_view *view,
                          const struct machine_entry *machine, const char *host)
@@ -266,7 +249,6 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     manager_init(&driver->core, manager_place, driver);
     driver->core.boot_id = driver->boot_id;
     driver->core.lock_id = driver->lock_id;
-    driver->core.place_unchanged = manager_place_unchanged;
     driver->core.fits = manager_fits;
     driver->core.gather = manager_gather;
     driver->core.select = manager_select;

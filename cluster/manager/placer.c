@@ -256,9 +256,10 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
                                                 const struct constraints *constraints)
 {
     struct machine_record restarted = entry->machine;
-    // A failover can skip deferred growth, so count it only with --keep-room, where a restart must
-    // not consume the spare capacity.
-    if (!machine_record_defers_growth(&restarted) || view->settings.keep_spare_capacity)
+    // A failover skips deferred growth, but with --keep-room even a requested restart must not
+    // consume the spare capacity.
+    if (machine_record_takes_next(&restarted, entry->owner.ran) ||
+        view->settings.keep_spare_capacity)
         machine_record_advance(&restarted);
     return (struct placement_traits){
         .should_run = restarted.desired == DESIRED_RUNNING && !entry->tombstone.mod &&
@@ -356,9 +357,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     if (!entry->machine.mod || !entry->owner.mod)
         return -EINVAL;
     const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
-    const bool keeps_config =
-        (placed && owner->keeps_config) || machine_record_keeps_config(&wanted, owner->ran);
-    if (starts && !keeps_config)
+    if (starts && machine_record_takes_next(&wanted, owner->ran))
         machine_record_advance(&wanted);
     const bool only_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
     if (only_disks)
@@ -372,7 +371,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         whereabouts_of_next(&where, view, entry);
     else
         whereabouts_of(&where, view, entry);
-    // A migration keeps the current resources, whereas a failover tries the pending changes.
+    // A migration keeps the current resources, whereas a failover may apply the pending changes.
     const struct whereabouts *needed = wanted.next && !starts && !may_try ? &next : &where;
     if (needed == &next)
         whereabouts_of_next(&next, view, entry);

@@ -308,7 +308,6 @@ static const struct field owner_fields[] = {
     FIELD("holder", owner_record, holder.host, FIELD_TEXT, true),
     FIELD("holder_identity", owner_record, holder.identity, FIELD_TEXT, true),
     FIELD("restore_has_booted", owner_record, restore_has_booted, FIELD_BOOL, true),
-    FIELD("keeps_config", owner_record, keeps_config, FIELD_BOOL, true),
     FIELD("copied", owner_record, copied, FIELD_BOOL, true),
     FIELD("restored", owner_record, restored, FIELD_BOOL, true),
     FIELD("place", owner_record, pid_ns, FIELD_TEXT, true),

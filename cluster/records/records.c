@@ -94,6 +94,12 @@ void machine_record_advance(struct machine_record *machine)
     machine->next_memory = machine->shrink_memory = 0;
 }
 
+void machine_record_apply_next(struct machine_record *machine, struct owner_record *owner)
+{
+    owner->new_disks = machine_record_new_disks(machine, owner->new_disks);
+    machine_record_advance(machine);
+}
+
 void machine_record_set_desired(struct machine_record *machine, enum desired_state desired)
 {
     machine->desired = desired;
@@ -116,9 +122,14 @@ bool machine_record_needs_snapshot(const struct machine_record *machine, const c
            (strncmp(machine->restore, snapshot, length) == 0 && machine->restore[length] == '@');
 }
 
-bool machine_record_keeps_config(const struct machine_record *machine, bool has_run)
+bool machine_record_takes_next(const struct machine_record *machine, bool has_run)
 {
-    return machine->restore_mode == RESTORE_AND_CONTINUE || (machine->restore[0] && !has_run);
+    if (!machine->next || machine->restore_mode == RESTORE_AND_CONTINUE)
+        return false;
+    if (machine->restore[0])
+        return has_run; // a new clone resumes from its template's memory
+    const bool grows = machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
+    return !grows || !has_run || machine_record_ends_guest(machine);
 }
 
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so

@@ -411,9 +411,6 @@ struct owner_record {
     bool stopped_with_cluster; // `ferry cluster stop` has taken it from that host
     enum guest_end last_end;
     bool restore_has_booted; // its last restore has booted the guest, without saved memory
-    // There was no capacity to spare for the machine's deferred growth, so it was assigned with its
-    // current configuration. All of its changes remain pending.
-    bool keeps_config;
     // The machine is stopped. It has this owner only for an offline migration: its processes are
     // paused from their start, and stop with the migration.
     bool offline;
@@ -766,6 +763,8 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 // Applies the changes that are pending for the next start. Only for copies that borrow their
 // strings, such as those in a change.
 void machine_record_advance(struct machine_record *machine);
+// Does the same, and marks the disks that the changes add in `owner->new_disks`.
+void machine_record_apply_next(struct machine_record *machine, struct owner_record *owner);
 // Sets the desired state, and withdraws what was requested for the earlier one.
 void machine_record_set_desired(struct machine_record *machine, enum desired_state desired);
 // Lets the next start restore the snapshot. `epoch` is the last one in which a guest may have run.
@@ -773,19 +772,16 @@ void machine_record_begin_restore(struct machine_record *machine, const char *sn
                                   uint64_t epoch);
 // Whether a restore that hasn't finished needs the snapshot.
 bool machine_record_needs_snapshot(const struct machine_record *machine, const char *snapshot);
-// Whether the pending changes need more vCPUs or memory than the machine has reserved.
-static inline bool machine_record_defers_growth(const struct machine_record *machine)
-{
-    return machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
-}
 // Whether the machine's guest has to stop, for a stop, a restart or a restore.
 static inline bool machine_record_ends_guest(const struct machine_record *machine)
 {
     return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
 }
-// Whether the next process continues from saved memory that needs the configuration as it is.
-// Pending changes then wait for the start after that. `has_run` is that of the owner record.
-bool machine_record_keeps_config(const struct machine_record *machine, bool has_run);
+// Whether the machine has pending changes, and its next start applies them. They stay pending if
+// that start resumes from saved memory. They also stay pending if they include growth and nobody
+// requested the start, as after a crash, because no capacity is reserved for that growth.
+// `has_run` is `ran` in the owner record.
+bool machine_record_takes_next(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
 // run with. `new_disks` is that of the current configuration.
 uint32_t machine_record_new_disks(const struct machine_record *machine, uint32_t new_disks);

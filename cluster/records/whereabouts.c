@@ -405,7 +405,9 @@ void whereabouts_of(struct whereabouts *where, const struct record_view *view,
 void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
                          const struct machine_entry *entry)
 {
-    whereabouts_assess(where, view, entry, entry->machine.next ?: entry->machine.config_text);
+    const struct machine_record *machine = &entry->machine;
+    const bool takes_next = machine_record_takes_next(machine, entry->owner.ran);
+    whereabouts_assess(where, view, entry, takes_next ? machine->next : machine->config_text);
 }
 
 // ---- answers ----

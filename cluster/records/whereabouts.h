@@ -68,7 +68,7 @@ struct whereabouts {
 // usually only two of them are parsed.
 void whereabouts_of(struct whereabouts *where, const struct record_view *view,
                     const struct machine_entry *entry);
-// Does the same with the pending changes, which a failover would apply.
+// Does the same for the configuration of the next start (machine_record_takes_next()).
 void whereabouts_of_next(struct whereabouts *where, const struct record_view *view,
                          const struct machine_entry *entry);
 // Classifies the configuration `text` only by what the host `name` declares (NULL: the holder).

@@ -15,6 +15,7 @@
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
 #include "base/process/run_program.h"
+#include "base/text/phrases.h"
 #include "cluster/worker/cluster_templates.h"
 #include "cluster/worker/cluster_trial.h"
 #include "devices/block/block_image.h"
@@ -505,7 +506,7 @@ static int snapshot_op_check_size(const struct snapshot_op *op, const struct mac
     const bool is_mib = then.memory % (1 << 20) == 0;
     return error_refuse(
         err, "wrong-state", EBUSY,
-        "snapshot '%s' needs more vCPUs or memory than the machine has. Pass --disks-only to "
+        "snapshot '%s' needs more vCPUs or memory than the machine has. " PHRASE_DISKS_ONLY " to "
         "restore without memory, or first run: ferry set %s --cpus %u --memory %llu%c",
         op->name, json_field_text(op->request, "full_name"), then.cpus,
         (unsigned long long)then.memory >> (is_mib ? 20 : 10), is_mib ? 'M' : 'K');

@@ -10,6 +10,7 @@
 #include "base/files/directory_names.h"
 #include "base/files/replace_file.h"
 #include "base/json_fields.h"
+#include "base/text/phrases.h"
 #include "host/clones/template_files.h"
 #include "host/images/store_internal.h"
 
@@ -81,7 +82,7 @@ static int cluster_template_copy(const struct snapshot_op *op, const struct snap
         !snapshot_op_find_memory(home, op->name, &op->config, (char[PATH_MAX]){0}))
         return error_set(err, ENOTSUP,
                          "the machine's size or hardware has changed since the snapshot, so clones "
-                         "can't resume from its memory. Use --disks-only");
+                         "can't resume from its memory. " PHRASE_DISKS_ONLY);
     return template_files_write(&source, directory, flags, err);
 }
 

@@ -77,7 +77,6 @@ epoch=$(machine_field db epoch)
 require "the machine crashes after the other hosts have filled up" crash db
 check "so it restarts with its old size" await machine_runs_with db ".epoch > $epoch and .memory == 32 * 1048576"
 says "and the growth is still pending" 0 "*Pending changes*416 MiB*" on 1 info db
-says "as an event explains" 0 "*db is restarting without its pending changes*" on 1 events --since 1h --once
 remove full1 full3
 await guest_has db blocks=0
 require "another machine can grow both ways" create both memory --resizable --host h2
@@ -111,8 +110,10 @@ check "it fails over" await machine_runs_off db h3 1
 check "and boots with its current size" eval 'reserves db 1 160 && await guest_has db blocks=0'
 check "the second machine fails over without its growth" eval 'await machine_runs_off big h3 1 && reserves big 1 32'
 quiet on 1 vm kill db
+epoch=$(machine_field big epoch)
 require "it crashes once there's enough capacity" crash big
-check "and restarts with the saved size" await reserves big 1 416
+check "and still keeps its size" await machine_runs_with big ".epoch > $epoch and .memory == 32 * 1048576"
+check "until a user restarts it" eval 'quiet on 1 restart big --timeout 0s && reserves big 1 416'
 remove big
 
 echo '{"balloon": true}' >"$work/balloon.json"

@@ -361,13 +361,16 @@ START_TEST(test_a_paused_process_continues_as_it_was_started)
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_CONTINUE);
     ck_assert_uint_eq(machine_of(&f)->memory, 64);
     ck_assert_ptr_nonnull(machine_of(&f)->next);
-    // Once the process is gone, the manager finds a host that has room for the new size.
+    // Once the process is gone, the machine restarts here without its growth.
+    f.view.machines[0].owner.ran = true;
     f.local = (struct local_view){.process = LOCAL_NONE};
     agent_machine_started(&f.machine, f.now);
+    ck_assert_int_eq(step(&f, DEADLINE), AGENT_WAIT);
+    f.now = f.machine.not_before;
     ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
-    ck_assert_int_eq(f.change.puts[0].value.owner.stage, OWNER_NONE);
+    ck_assert_int_eq(f.change.puts[0].value.owner.stage, OWNER_STARTED);
     end_commit(&f, CHANGE_COMMITTED);
-    ck_assert_uint_eq(machine_of(&f)->memory, 64); // kept until a host has capacity for 96
+    ck_assert_uint_eq(machine_of(&f)->memory, 64); // nobody requested this restart
     ck_assert_uint_eq(machine_of(&f)->next_memory, 96);
     ck_assert_int_eq(machine_of(&f)->desired, DESIRED_RUNNING);
     record_view_free(&f.view);

@@ -54,13 +54,11 @@ static json_t *describe_host_copy(const struct record_change *change)
 static json_t *describe_owner(const struct owner_record *owner)
 {
     const struct migration_record *migration = &owner->migration;
-    const bool falls_back = owner->stage == OWNER_ASSIGNED && owner->keeps_config;
-    return json_pack(
-        "{s:s, s:s, s:s, s:I, s:s, s:s, s:s*}", "event", "owner", "stage",
-        owner_stage_name(owner->stage), "host", owner->host, "epoch", (json_int_t)owner->epoch,
-        "migration", migration->stage ? migration_stage_name(migration->stage) : "", "target",
-        migration->target, "reason",
-        falls_back ? "its new size doesn't fit, or other machines need the capacity" : NULL);
+    return json_pack("{s:s, s:s, s:s, s:I, s:s, s:s}", "event", "owner", "stage",
+                     owner_stage_name(owner->stage), "host", owner->host, "epoch",
+                     (json_int_t)owner->epoch, "migration",
+                     migration->stage ? migration_stage_name(migration->stage) : "", "target",
+                     migration->target);
 }
 
 static json_t *describe_desired(const struct machine_record *machine)

@@ -26,33 +26,35 @@ static const struct machine_entry *api_power_find(struct api_call *call)
 
 // ---- start and stop ----
 
-// Sets or clears the owner record's flag for a forced start. Clearing it keeps an abandoned forced
-// start from affecting this one.
-static int api_power_force_start(struct api_call *call, const struct machine_entry *entry,
-                                 bool force, struct change *change)
+// Completes a requested start. If the machine has no owner, no agent will apply its pending
+// changes, so that happens here. Clearing the flag for a forced start keeps an abandoned one from
+// affecting this start.
+static void api_power_request_start(const struct machine_entry *entry, bool force,
+                                    struct machine_record *machine, struct change *change)
 {
-    const bool is_stopped =
-        entry->owner.stage == OWNER_NONE && entry->machine.desired == DESIRED_STOPPED;
-    if (force && call->caller->tenant[0])
-        return api_refuse(call, EPERM, "only a cluster operator can force a start");
-    if (force && !is_stopped)
-        return api_refuse(call, EBUSY, "'%s' must be stopped first. To stop it, run: ferry stop %s",
-                          entry->machine.name, entry->machine.name);
-    if (entry->machine.desired == DESIRED_RUNNING || entry->owner.disks.is_forced == force)
-        return 0;
-    change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
-    struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
-    *owner = entry->owner;
-    owner->disks.is_forced = force;
-    return 0;
+    struct owner_record owner = entry->owner;
+    if (entry->machine.desired == DESIRED_STOPPED)
+        owner.disks.is_forced = force;
+    const bool applies = owner.stage == OWNER_NONE && machine->next && !machine->restore[0];
+    if (applies)
+        machine_record_apply_next(machine, &owner);
+    if (!applies && owner.disks.is_forced == entry->owner.disks.is_forced)
+        return;
+    change_compare(change, RECORD_OWNER, entry->uuid, owner.mod);
+    change_put(change, RECORD_OWNER, entry->uuid)->owner = owner;
 }
 
 int api_vm_start(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_power_find(call);
-    if (!entry ||
-        api_power_force_start(call, entry, json_field_flag(call->params, "force"), change))
+    if (!entry)
         return -call->err.code;
+    const bool force = json_field_flag(call->params, "force");
+    if (force && call->caller->tenant[0])
+        return api_refuse(call, EPERM, "only a cluster operator can force a start");
+    if (force && (entry->owner.stage != OWNER_NONE || entry->machine.desired != DESIRED_STOPPED))
+        return api_refuse(call, EBUSY, "'%s' must be stopped first. To stop it, run: ferry stop %s",
+                          entry->machine.name, entry->machine.name);
     // Such a restore ends with a stop, which would undo this start.
     if (entry->machine.desired == DESIRED_RUNNING &&
         entry->machine.restore_mode == RESTORE_AND_STOP)
@@ -61,7 +63,9 @@ int api_vm_start(struct api_call *call, struct change *change)
                           entry->machine.name);
     if (entry->machine.desired == DESIRED_RUNNING)
         return 1;
-    machine_record_set_desired(api_vm_edit(entry, change), DESIRED_RUNNING);
+    struct machine_record *machine = api_vm_edit(entry, change);
+    machine_record_set_desired(machine, DESIRED_RUNNING);
+    api_power_request_start(entry, force, machine, change);
     return 0;
 }
 
@@ -291,8 +295,9 @@ static int api_power_fill_restart(struct api_call *call, struct change *change)
     // The machine must not start to migrate meanwhile.
     change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
     if (entry->owner.stage == OWNER_NONE) {
-        api_power_force_start(call, entry, false, change);
-        return restores ? api_power_begin_restore(call, entry, machine) : 0;
+        const int r = restores ? api_power_begin_restore(call, entry, machine) : 0;
+        api_power_request_start(entry, false, machine, change);
+        return r;
     }
     struct end_request *end = &machine->end;
     end->is_requested = true;

@@ -223,11 +223,10 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     after.next_cpus = later ? next->config.cpus : 0;
     after.next_memory = later ? next->config.memory : 0;
     uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
-    // An unrelated change must not force deferred growth on a machine that's waiting for a host.
-    const bool keeps_growth =
-        before->desired == DESIRED_RUNNING && machine_record_defers_growth(before) &&
-        after.next_cpus == before->next_cpus && after.next_memory == before->next_memory;
-    const bool stopped = entry->owner.stage == OWNER_NONE && !keeps_growth;
+    // A machine that's waiting for a host is treated like a running one if the changes need more.
+    const bool stopped =
+        entry->owner.stage == OWNER_NONE && (after.desired == DESIRED_STOPPED || !later ||
+                                             machine_record_takes_next(&after, entry->owner.ran));
     if (stopped)
         machine_record_advance(&after);
     // The previous attempt, whose outcome was unknown, may have made the change.

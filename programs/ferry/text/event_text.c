@@ -122,18 +122,12 @@ static bool write_desired(const char *name, const json_t *event, const json_t *b
 }
 
 // The other steps of a start or a migration say nothing new.
-static bool write_owner(const char *name, const json_t *event, char *out)
+static bool write_migration(const char *name, const json_t *event, char *out)
 {
     static const struct phrase phrases[] = {{"reserved", "is migrating to"},
                                             {"done", "migrated to"},
                                             {"aborted", "failed to migrate to"},
                                             {NULL, NULL}};
-    const char *reason = output_text_of(event, "reason");
-    if (reason[0]) {
-        snprintf(out, EVENT_TEXT_SIZE, "%s is restarting without its pending changes: %s", name,
-                 reason);
-        return true;
-    }
     const char *text = find_phrase(phrases, output_text_of(event, "migration"));
     snprintf(out, EVENT_TEXT_SIZE, "%s %s %s", name, text ? text : "",
              output_text_of(event, "target"));
@@ -183,7 +177,7 @@ bool event_text_write(struct event_text *text, const json_t *event, char out[EVE
     if (strcmp(kind, "state") == 0)
         return write_state(name, event, output_text_of(before, "desired"), out);
     if (strcmp(kind, "owner") == 0)
-        return write_owner(name, event, out);
+        return write_migration(name, event, out);
     if (strcmp(kind, "cleanup") == 0)
         return write_cleanup(name, event, out);
     if (strcmp(kind, "desired") == 0) {
