@@ -38,6 +38,7 @@ static const struct test tests[] = {
     {"hostile", "attacks every virtio device, and checks whether a reset heals it", test_hostile},
     {"hotplug", "uses disks that come and go", test_hotplug},
     {"disks", "reads and writes disks as commands on the serial port say", test_disks},
+    {"records", "writes numbered records to two disks, and checks them at boot", test_records},
     {"vsock", "connections to and from the host: echo", test_vsock},
     {"power", "waits for the power button", test_power},
     {"reset", "resets the machine", test_reset},

@@ -72,6 +72,23 @@ static void change_control_mark(void *opaque, struct control_request *request, j
     control_request_reply(request, change_request_result(&c, "since", exact));
 }
 
+// Encodes a replica's changes as pairs of u64: the index of a word of block_changes, and its bits.
+static void change_request_encode_blocks(const struct change_request *c, uint32_t since,
+                                         struct byte_writer *w)
+{
+    struct block_changes changes;
+    w->failed = block_changes_init(&changes, change_map_size(c->map)) != 0;
+    if (w->failed)
+        return;
+    change_map_collect_blocks(c->map, since, true, &changes);
+    for (uint64_t word = 0; (word = block_changes_next(&changes, word)) < changes.word_count;
+         word++) {
+        byte_writer_u64(w, word);
+        byte_writer_u64(w, changes.words[word]);
+    }
+    block_changes_free(&changes);
+}
+
 static int change_request_write(struct change_request *c, struct control_request *request,
                                 const json_t *params, uint32_t since)
 {
@@ -81,7 +98,10 @@ static int change_request_write(struct change_request *c, struct control_request
     struct byte_writer w = {0};
     if (c->err.code)
         return -c->err.code;
-    change_map_encode(c->map, since, &w);
+    if (json_field_flag(params, "replica"))
+        change_request_encode_blocks(c, since, &w);
+    else
+        change_map_encode(c->map, since, &w);
     int r = w.failed ? -ENOMEM : file_range_write(map, w.data, w.length, 0);
     byte_writer_free(&w);
     if (!r)
@@ -93,6 +113,8 @@ static void change_control_since(void *opaque, struct control_request *request, 
 {
     struct change_request c;
     int r = change_request_begin(&c, opaque, params);
+    if (!r && json_field_flag(params, "replica"))
+        r = machine_changes_follow(c.machine, c.disk, &c.err);
     const uint32_t since = r ? 0 : change_map_find(c.map, json_field_text(params, "since"));
     const uint32_t now = r ? 0 : machine_changes_advance(c.machine, c.disk, false);
     if (r || change_request_write(&c, request, params, since ? since : now)) {
@@ -101,6 +123,7 @@ static void change_control_since(void *opaque, struct control_request *request, 
     }
     json_t *result = change_request_result(&c, "point", now);
     json_object_set_new(result, "overlay_inode", json_integer((json_int_t)c.overlay.st_ino));
+    json_object_set_new(result, "known", json_boolean(since));
     json_object_set_new(result, "loss", json_integer(machine_changes_loss(c.machine, c.disk)));
     control_request_reply(request, result);
 }
@@ -223,7 +246,7 @@ static const struct control_method methods[] = {
     {"changes.limit", change_control_limit},      {"changes.read", change_control_read},
     {"changes.files", change_control_list_files}, {NULL, NULL},
 };
-static const char *const features[] = {"changes", NULL};
+static const char *const features[] = {"changes", "replica", NULL};
 
 void change_control_init(struct change_control *changes, uv_loop_t *loop, struct machine *machine,
                          struct control *control)

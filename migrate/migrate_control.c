@@ -384,7 +384,22 @@ static void on_snapshot_done(void *opaque, const struct snapshot_result *result,
                                         result->was_running, "files", files));
     if (mc->listener.finished)
         mc->listener.finished(mc->listener.opaque);
+    control_defer(mc->control, NULL); // last, because a waiting snapshot frees this one
 }
+
+// A replica update holds the machine only briefly, but every few seconds. So the methods that a
+// held machine would reject wait for the update instead.
+static const char *const wait_for_replica[] = {"snapshot",
+                                               "changes.",
+                                               "migrate.start",
+                                               "device.add",
+                                               "device.remove",
+                                               "device.resize",
+                                               "device.set",
+                                               "cpu",
+                                               "resize",
+                                               "balloon",
+                                               NULL};
 
 // Takes the descriptors of the copies.
 static int read_files(struct control_request *request, const json_t *files,
@@ -449,6 +464,7 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
     struct snapshot_disks disks = {.buffer_limit = json_field_number(params, "buffer"),
                                    .is_dump =
                                        !files && json_is_true(json_object_get(params, "dump"))};
+    disks.is_replica = disks.buffer_limit && json_field_flag(params, "replica");
     struct error err = {0};
     int fd = files && !file ? -1 : control_request_take_fd(request, file, &err);
     const json_t *pause_param = json_object_get(params, "gate");
@@ -470,10 +486,13 @@ static void snapshot(void *opaque, struct control_request *request, json_t *para
         descriptor_close(&fd);
         descriptor_close(&pause_socket);
     }
-    if (rc < 0)
+    if (rc < 0) {
         control_request_fail_error(request, &err);
-    else
-        mc->snapshot_request = request;
+        return;
+    }
+    mc->snapshot_request = request;
+    if (disks.is_replica)
+        control_defer(mc->control, wait_for_replica);
 }
 
 static const struct control_method methods[] = {

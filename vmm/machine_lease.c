@@ -6,6 +6,7 @@
 #include <pthread.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <sys/timerfd.h>
 #include <unistd.h>
 
@@ -25,6 +26,8 @@ struct machine_lease {
     bool was_running;             // before the lease was lost
     _Atomic uint64_t deadline_ns; // the latest one, even when the lease is lost
     uint64_t revision; // of the last call that has lifted or limited the lease in this epoch
+    struct loss_limit limit;
+    uint64_t granted_ns; // the latest deadline from the host, which `limit` may have shortened
     struct execution_trace *trace;
 };
 
@@ -228,6 +231,11 @@ static int machine_lease_extend_locked(struct machine *m, uint64_t epoch, uint64
     if (epoch != l->params.epoch)
         return error_set(err, ESTALE, "epoch mismatch: expected %" PRIu64 ", got %" PRIu64,
                          l->params.epoch, epoch);
+    if (deadline_ns == LEASE_UNBOUNDED)
+        l->limit = (struct loss_limit){0};
+    else
+        l->granted_ns = MAX(l->granted_ns, deadline_ns);
+    deadline_ns = loss_limit_apply(&l->limit, deadline_ns);
     const bool holds = lease_holds(&m->lease);
     if (holds && deadline_ns <= lease_deadline(&m->lease))
         return 0;
@@ -260,6 +268,26 @@ int machine_lease_renew(struct machine *m, const struct machine_lease_name *name
     return r;
 }
 
+int machine_lease_confirm(struct machine *m, const struct machine_lease_name *name,
+                          const char *replica, uint64_t confirmed_ns, struct error *err)
+{
+    int r = machine_lease_check_name(m, name, err);
+    if (r < 0)
+        return r;
+    struct machine_lease *l = m->managed;
+    pthread_mutex_lock(&l->lock);
+    if (name->epoch == l->params.epoch)
+        loss_limit_confirm(&l->limit, replica, confirmed_ns);
+    r = machine_lease_extend_locked(m, name->epoch, l->granted_ns, err);
+    pthread_mutex_unlock(&l->lock);
+    return r;
+}
+
+const struct loss_limit *machine_lease_loss_limit(const struct machine *m)
+{
+    return &m->managed->limit;
+}
+
 bool machine_lease_can_lift(const struct machine *m, uint64_t *revision)
 {
     *revision = m->managed->revision;
@@ -276,8 +304,23 @@ static void machine_lease_restore_deadline(struct machine *m, uint64_t deadline_
     machine_lease_arm(m->managed, deadline_ns);
 }
 
+// A deadline never moves back, so a limit that it already exceeds can't be accepted.
+static int machine_lease_set_limit(struct machine *m, const struct loss_limit *limit,
+                                   uint64_t deadline_ns, struct error *err)
+{
+    const uint64_t current = lease_deadline(&m->lease);
+    deadline_ns = loss_limit_apply(limit, deadline_ns);
+    if (deadline_ns <= clock_boottime_ns() ||
+        (current != LEASE_UNBOUNDED && loss_limit_apply(limit, current) != current))
+        return error_set(err, EINVAL, "the replica is too far behind");
+    m->managed->limit = *limit;
+    machine_lease_restore_deadline(m, deadline_ns);
+    return 0;
+}
+
 int machine_lease_change(struct machine *m, const struct machine_lease_name *name,
-                         uint64_t revision, uint64_t deadline_ns, struct error *err)
+                         uint64_t revision, uint64_t deadline_ns, const struct loss_limit *limit,
+                         struct error *err)
 {
     bool lifts = deadline_ns == LEASE_UNBOUNDED;
     uint64_t last;
@@ -296,11 +339,13 @@ int machine_lease_change(struct machine *m, const struct machine_lease_name *nam
     if (r < 0)
         return r;
     pthread_mutex_lock(&m->managed->lock);
-    if (!lifts)
-        machine_lease_restore_deadline(m, deadline_ns);
+    // The agent may already rely on the limit from an earlier call with this revision.
+    if (!lifts && (revision > last || lease_deadline(&m->lease) == LEASE_UNBOUNDED))
+        r = machine_lease_set_limit(m, limit, deadline_ns, err);
     pthread_mutex_unlock(&m->managed->lock);
-    m->managed->revision = revision;
-    return 0;
+    if (r == 0)
+        m->managed->revision = revision;
+    return r;
 }
 
 static int check_reinstatement(const struct machine *m, const struct machine_lease_name *name,
@@ -340,6 +385,7 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     pthread_mutex_lock(&l->lock);
     l->params.epoch = name->epoch;
     l->revision = 0;
+    l->limit = (struct loss_limit){0}; // no record of the new epoch relies on the replica yet
     machine_lease_restore_deadline(m, deadline_ns);
     bool run = m->state == MACHINE_LEASE_LOST ? l->was_running : m->frozen_running;
     vcpus_set_deadline(&m->vcpus, deadline_ns);

@@ -16,6 +16,7 @@
 #include "base/ids.h"
 #include "devices/execution_trace.h"
 #include "devices/lease.h"
+#include "vmm/loss_limit.h"
 #include "vmm/machine.h"
 
 enum { LEASE_BOOT_ID_SIZE = 64, LEASE_TRACE_SIZE = 256 };
@@ -83,9 +84,15 @@ bool machine_lease_can_lift(const struct machine *machine, uint64_t *revision);
 // Lifts the deadline if `deadline_ns` is LEASE_UNBOUNDED, and else restores it. Calls can overtake
 // each other, so the one with the larger `revision` wins, and among equal ones the deadline. Errors
 // as above; -EBUSY if the call is outdated or the deadline can't be lifted; -EINVAL if the new one
-// has passed.
+// has passed. A restored deadline is subject to `limit`, until it's lifted or the epoch changes.
 int machine_lease_change(struct machine *machine, const struct machine_lease_name *name,
-                         uint64_t revision, uint64_t deadline_ns, struct error *err);
+                         uint64_t revision, uint64_t deadline_ns, const struct loss_limit *limit,
+                         struct error *err);
+// Returns the limit of a managed machine.
+const struct loss_limit *machine_lease_loss_limit(const struct machine *machine);
+// Applies loss_limit_confirm(), which may extend the deadline. Errors as for machine_lease_renew().
+int machine_lease_confirm(struct machine *machine, const struct machine_lease_name *name,
+                          const char *replica, uint64_t confirmed_ns, struct error *err);
 // Lets this process run the machine again under a larger epoch, if it is lease-lost, or in doubt
 // after a migration. Locks the disks first, and checks that no other epoch has used them.
 // `not_started` is an epoch that the caller knows never ran (0 for none), so its mark on the disks

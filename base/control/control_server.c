@@ -46,7 +46,7 @@ struct connection {
 
 struct control_request {
     struct connection *connection; // NULL after the connection was closed
-    struct control_request *next;
+    struct control_request *next, *next_deferred;
     json_t *message; // owns the parameters
     json_t *id;
     int fds[CONTROL_FDS_LIMIT];
@@ -64,6 +64,8 @@ struct control_server {
     unsigned connection_count;
     void (*drained)(void *opaque);
     void *drained_opaque;
+    const char *const *deferred_prefixes; // see control_server_defer()
+    struct control_request *deferred;     // oldest first
 };
 
 // ---- output ----
@@ -298,9 +300,27 @@ static json_t *hello_message(const struct control_service *service)
                      "ferry " FERRY_VERSION, "features", features);
 }
 
+// Returns whether the request has to wait, in which case it's now in the queue.
+static bool request_defer(struct control_request *request, const char *method)
+{
+    struct control_server *server = request->connection->server;
+    const char *const *prefix = server->deferred_prefixes;
+    while (prefix && *prefix && strncmp(method, *prefix, strlen(*prefix)) != 0)
+        prefix++;
+    if (!prefix || !*prefix)
+        return false;
+    struct control_request **end = &server->deferred;
+    while (*end)
+        end = &(*end)->next_deferred;
+    *end = request;
+    return true;
+}
+
 static void request_dispatch(struct control_request *request, const char *method, json_t *params)
 {
     struct connection *connection = request->connection;
+    if (request_defer(request, method))
+        return;
     if (strcmp(method, "hello") == 0) {
         control_request_reply(request, hello_message(connection->service));
         return;
@@ -323,6 +343,21 @@ static void request_dispatch(struct control_request *request, const char *method
             return;
     }
     control_request_fail(request, "unknown-method", "unknown method '%.100s'", method);
+}
+
+void control_server_defer(struct control_server *server, const char *const *prefixes)
+{
+    server->deferred_prefixes = prefixes;
+    while (server->deferred && !server->deferred_prefixes) { // a method may defer the others again
+        struct control_request *request = server->deferred;
+        server->deferred = request->next_deferred;
+        if (request->connection)
+            request_dispatch(request,
+                             json_string_value(json_object_get(request->message, "method")),
+                             json_object_get(request->message, "params"));
+        else
+            control_request_drop(request);
+    }
 }
 
 // Passes the descriptors that the message announces to the request. Returns 0 or -errno with a
@@ -655,6 +690,7 @@ void control_server_destroy(struct control_server *server)
         return;
     while (server->connections)
         control_connection_close(server->connections);
+    control_server_defer(server, NULL); // frees the waiting requests
     uv_poll_stop(&server->listener);
     close(server->listen_fd);
     uv_close((uv_handle_t *)&server->listener, control_server_on_closed);

@@ -72,6 +72,9 @@ void control_server_destroy(struct control_server *server);
 // service. Returns 0, -EBUSY if there are too many clients, or -ENOMEM.
 int control_server_adopt(struct control_server *server, int fd,
                          const struct control_service *service, void (*gone)(void *opaque));
+// Holds back requests for methods that start with one of `prefixes`, a NULL-terminated list that
+// must remain valid. Passing NULL runs those requests in order, unless their clients have left.
+void control_server_defer(struct control_server *server, const char *const *prefixes);
 // Sends an event to the subscribers. Takes ownership of `data`; NULL means an empty object.
 void control_server_event(struct control_server *server, const char *event, json_t *data);
 // Calls `done` once: after all queued output was sent, or after a second. That can be before this

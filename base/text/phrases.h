@@ -23,6 +23,8 @@
 // Parts of messages that tenants only see a summary of.
 #define PHRASE_NEEDS_BACKUP       "Restore a backup, or recreate it"
 #define PHRASE_NO_FAILOVER        "it can no longer fail over"
+#define PHRASE_UNPROTECTED        "it can't fail over automatically"
+#define PHRASE_REPLICATING        "its replica is being updated"
 #define PHRASE_DISK_TOO_SMALL     "--disk-size is smaller than the image"
 #define PHRASE_UEFI_MEMORY        "UEFI firmware needs at least 128 MiB of memory"
 #define PHRASE_MISSING_POOL       "missing a pool"

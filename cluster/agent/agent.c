@@ -5,11 +5,11 @@
 
 #include "base/clock.h"
 #include "cluster/agent/agent_step.h"
-#include "cluster/agent/deadline.h"
 #include "cluster/agent/failed_starts.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
 
@@ -208,9 +208,11 @@ static enum agent_action commit_release(struct step *s, bool stop_desired)
                                    .holder = s->owner->holder,
                                    .disks = s->owner->disks,
                                    .copied = s->owner->copied,
+                                   .replica = s->owner->replica,
                                    .restored = s->owner->restored,
                                    .last_end = agent_describe_end(s),
                                    .pending_cleanup = owner->pending_cleanup};
+    replica_lapse(&owner->replica);
     owner->disks.is_forced &= agent_should_run(s->entry) && !stop_desired;
     snprintf(owner->home, sizeof(owner->home), "%s", s->owner->host);
     owner->stopped_with_cluster = agent_should_run(s->entry) && agent_stops_with_cluster(s);
@@ -259,7 +261,10 @@ static enum agent_action commit_restored_disks(struct step *s)
 // or 0 for a new process.
 static enum agent_action commit_start(struct step *s, uint64_t continues)
 {
-    if (!continues && s->entry->machine.end.is_requested)
+    // A start from the replica completes a restart, whose release would no longer rely on the
+    // replica.
+    if (!continues && s->entry->machine.end.is_requested &&
+        !agent_starts_from_replica(s->entry, s->self->host))
         return commit_requested_end(s);
     if (s->local->awaits_storage && !continues)
         return AGENT_WAIT;
@@ -283,6 +288,9 @@ static enum agent_action commit_start(struct step *s, uint64_t continues)
         (s->entry->machine.no_ha && !owner->offline) || (continues && owner->unbounded);
     snprintf(owner->pid_ns, sizeof(owner->pid_ns), "%s", s->self->pid_ns);
     owner->unseen = false;
+    replica_lapse(&owner->replica);
+    if (agent_starts_from_replica(s->entry, s->self->host))
+        agent_take_over_replica(s, owner);
     if (!owner->offline)
         agent_forget_migration(s, owner);
     if (!continues)
@@ -479,13 +487,16 @@ static enum agent_action step_assigned(struct step *s)
     const char *implied = s->owner->holder.host[0] ? "" : whereabouts_holder(s->owner);
     if (s->local->has_own_disks && implied[0] && strcmp(implied, s->self->host) != 0)
         return commit_implied_holder(s, implied);
-    if (!agent_should_run(s->entry) || fails_on_drained_host(s))
+    // The holder may have returned, in which case its own disks are used.
+    const bool has_only_replica = agent_starts_from_replica(s->entry, s->self->host);
+    if (!agent_should_run(s->entry) || fails_on_drained_host(s) ||
+        (has_only_replica && !replica_takes_over(s->view, s->entry)))
         return s->local->process == LOCAL_NONE ? commit_release(s, false) : AGENT_DESTROY;
-    if (s->entry->machine.end.is_requested)
+    if (s->entry->machine.end.is_requested && !has_only_replica)
         return s->local->process == LOCAL_NONE ? commit_requested_end(s) : AGENT_DESTROY;
     if (s->owner->offline && s->local->unprepared && s->machine->failed_starts > 1)
         return commit_release(s, false); // its disks can't be created, so the migration fails
-    if (agent_starts_keep_failing(s))
+    if (agent_starts_keep_failing(s) && !has_only_replica)
         return commit_failed_starts(s);
     if (memory_is_current(s))
         return commit_start(s, s->local->epoch);
@@ -512,6 +523,7 @@ static enum agent_action return_to_source(struct step *s)
     snprintf(owner->host, sizeof(owner->host), "%s", migration->source);
     snprintf(owner->home, sizeof(owner->home), "%s", migration->source);
     strcpy(owner->disks.last_host, migration->source);
+    replica_follow_holder(owner, migration->source);
     own_disks_set_holder(owner, migration->copies ? source : NULL);
     owner->incarnation = migration->source_incarnation;
     owner->epoch++;
@@ -580,25 +592,10 @@ static enum agent_action step_without_process(struct step *s)
     return is_placed ? commit_release(s, false) : commit_start(s, 0);
 }
 
-static enum agent_action step_deadline(struct step *s)
-{
-    enum deadline_action action = deadline_step(s->owner, s->local);
-    if (action == DEADLINE_KEEP)
-        return AGENT_WAIT;
-    if (action == DEADLINE_LIFT)
-        return AGENT_LIFT;
-    if (action == DEADLINE_LIMIT)
-        return AGENT_LIMIT;
-    agent_change_owner(s)->unbounded = action == DEADLINE_FORBID_TAKEOVER;
-    // A client that has just freed the machine from this host relies on the deadline that it saw.
-    if (action == DEADLINE_FORBID_TAKEOVER)
-        change_compare(s->change, RECORD_MACHINE, s->entry->uuid, s->entry->machine.mod);
-    return agent_commit(s);
-}
-
 static enum agent_action step_started(struct step *s)
 {
     bool same = s->local->epoch == s->owner->epoch;
+    enum agent_action action;
     switch (s->local->process) {
     case LOCAL_NONE:
         return step_without_process(s);
@@ -617,6 +614,10 @@ static enum agent_action step_started(struct step *s)
             return AGENT_DESTROY;
         if (s->owner->migration.stage == MIGRATION_DONE)
             return agent_commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
+        // Lift a replica's limit in time, even during a shutdown, and before a migration stops the
+        // updates.
+        if (agent_replica_limits_process(s) && (action = agent_step_deadline(s)) != AGENT_WAIT)
+            return action;
         // Record this before a migration, too. Otherwise another start would create new disks.
         if (s->local->ran &&
             (!s->owner->ran || s->owner->restored || s->owner->new_disks ||
@@ -631,7 +632,7 @@ static enum agent_action step_started(struct step *s)
                               s->owner->unseen || strcmp(s->owner->pid_ns, s->self->pid_ns) != 0))
             return commit_ran(s);
         if (agent_guest_may_go_on(s->entry) && !agent_host_is_stopping(s))
-            return step_deadline(s);
+            return agent_step_deadline(s);
         return AGENT_SHUT_DOWN;
     case LOCAL_LOST:
         break;
@@ -747,6 +748,10 @@ static enum agent_action agent_step_machine(struct step *s)
         return step_tombstone(s, mine);
     if (view_is_behind_process(s, mine) && !owner_is_arriving(s->owner))
         return AGENT_WAIT;
+    if (s->local->process == LOCAL_NONE && !s->self->over &&
+        strcmp(s->owner->holder.host, s->self->host) == 0 &&
+        agent_replica_needs_last_update(s->view, entry))
+        return agent_step_stopped_replica(s);
     if (!mine)
         return step_foreign(s);
     return s->owner->stage == OWNER_ASSIGNED ? step_assigned(s) : step_started(s);

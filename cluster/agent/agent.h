@@ -18,6 +18,7 @@
 #pragma once
 
 #include "cluster/records/view.h"
+#include "vmm/loss_limit.h"
 
 // This host, as its agent knows it.
 struct agent_self {
@@ -45,6 +46,14 @@ enum local_end {
     END_CLEAN,   // the guest powered itself off
     END_FAILED,
     END_NOT_STARTED, // the target of a migration, which has never run and never will
+};
+
+struct replica_progress {
+    // On the holder: the replica has every write from before this time (CLOCK_BOOTTIME). 0:
+    // unknown.
+    uint64_t confirmed_ns;
+    char problem[RECORD_TEXT_SIZE]; // why updates keep failing, or ""
+    uint64_t promoted_ms; // on the replica's host: the time of the state that a start will use
 };
 
 struct local_view {
@@ -85,6 +94,8 @@ struct local_view {
     bool is_bound;            // no other host could start the machine
     bool can_lift, is_lifted; // whether the process's deadline can be lifted, and is lifted
     uint64_t lease_revision;  // owner revision of the last accepted AGENT_LIFT or AGENT_LIMIT
+    struct loss_limit limit;  // as the process reports it, without `confirmed_ns`
+    struct replica_progress replica;
 };
 
 // What the agent remembers about a machine between two steps.
@@ -105,6 +116,8 @@ struct agent_machine {
     bool never_switched; // the store has confirmed that the LOCAL_LOST receiver never got the guest
     uint64_t silent_at;  // since when a process that is to be killed hasn't answered, or 0
     bool is_view_confirmed; // the store has confirmed that this process is to be killed
+    // The earliest times for relying on the replica again, and for recording why it's behind.
+    uint64_t unprotected_until, next_reason_at;
     // The change that is being committed.
     bool committing, committing_check, committing_release, committing_confirmation;
     uint64_t committing_epoch, committing_continue;
@@ -122,6 +135,7 @@ enum agent_action {
     AGENT_CANCEL_MIGRATION, // cancel the migration, if still possible
     AGENT_LIFT,             // lift the process's deadline, with the owner record's revision
     AGENT_LIMIT,            // restore the process's deadline, with the same revision
+    AGENT_LIMIT_LOSS,       // the same, subject to the replica's loss limit
     AGENT_SHUT_DOWN,        // press the power button, and kill the process after its grace period
     AGENT_DESTROY,          // kill the process
     AGENT_ORPHAN,           // the process has no record: warn the operator
@@ -154,6 +168,16 @@ bool agent_machine_is_renewed(const struct agent_self *self, const struct machin
 // another PID namespace, and nothing says that it has exited.
 bool agent_machine_is_out_of_sight(const struct agent_self *self, const struct machine_entry *entry,
                                    const struct local_view *local);
+
+// ---- replicas ----
+
+// Returns when the agent stops relying on a replica that confirmed nothing after `confirmed_ns`.
+uint64_t agent_replica_lapses_at(const struct machine_record *machine, uint64_t confirmed_ns);
+// Whether the machine is stopped, and its holder still has to bring the replica up to date.
+bool agent_replica_needs_last_update(const struct record_view *view,
+                                     const struct machine_entry *entry);
+// Whether the machine is assigned to this host, which only has its replica.
+bool agent_starts_from_replica(const struct machine_entry *entry, const char *host);
 
 // ---- the arbiter of a migration ----
 

@@ -14,12 +14,14 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <unistd.h>
 
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/log.h"
 #include "cluster/agent/old_copies.h"
+#include "cluster/agent/replica_driver.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
@@ -164,21 +166,6 @@ static void reinstate(struct agent_driver *driver, struct agent_slot *slot,
     agent_machine_started(&slot->machine, clock_boottime_ns());
 }
 
-static void agent_change_deadline(struct agent_driver *driver, struct agent_slot *slot,
-                                  const struct owner_record *owner, uint64_t deadline_ns)
-{
-    struct error err = {0};
-    if (local_change_deadline(&driver->local, slot->uuid, slot->report.view.epoch, owner->mod,
-                              deadline_ns, &err)) {
-        log_debug("machine %s: cannot update the deadline: %s", slot->uuid, err.message);
-        return;
-    }
-    log_info("machine %s: %s", slot->uuid,
-             deadline_ns == LEASE_UNBOUNDED
-                 ? "deadline disabled because no other host can take over"
-                 : "deadline re-enabled");
-}
-
 // Starts the thread that answers the questions of a migrating machine.
 static void start_listener(struct agent_driver *driver, struct agent_slot *slot)
 {
@@ -319,8 +306,8 @@ static void act(struct agent_driver *driver, struct agent_slot *slot,
         break;
     case AGENT_LIFT:
     case AGENT_LIMIT:
-        agent_change_deadline(driver, slot, &entry->owner,
-                              action == AGENT_LIFT ? LEASE_UNBOUNDED : self->deadline);
+    case AGENT_LIMIT_LOSS:
+        agent_slot_change_deadline(driver, slot, entry, action, self->deadline);
         break;
     case AGENT_SHUT_DOWN:
         agent_slot_shut_down(driver, slot, entry);
@@ -449,6 +436,7 @@ static void check_preparation(struct agent_driver *driver, struct agent_slot *sl
         agent_machine_failed(&slot->machine, clock_boottime_ns());
     }
     slot->report.view.unprepared = !preparation->done;
+    slot->report.view.replica.promoted_ms = preparation->replica_ms;
     if (!preparation->done)
         memcpy(slot->report.reason, preparation->text, sizeof(slot->report.reason));
     else if (!was_done) // from now on, count failed starts
@@ -510,6 +498,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     slot->report.settled = slot->report.settled && records == slot->records;
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
+    replica_driver_report(driver, slot);
     agent_slot_explain_silence(slot);
     agent_slot_explain_storage(slot, host_storage_missing_file(&driver->storage, slot->uuid));
     hung_starts_check(driver, slot);
@@ -579,6 +568,8 @@ static bool concerns_us(const struct agent_driver *driver, const struct record_v
     return strcmp(owner->host, driver->host) == 0 ||
            strcmp(owner->migration.target, driver->host) == 0 ||
            (owner_is_transferred(owner) && strcmp(owner->migration.source, driver->host) == 0) ||
+           strcmp(owner->replica.host, driver->host) == 0 ||
+           (owner->replica.host[0] && strcmp(owner->holder.host, driver->host) == 0) ||
            own_disks_may_be_left_on(view, entry, driver->host);
 }
 
@@ -677,21 +668,24 @@ static int refresh_view(struct agent_driver *driver, struct error *err)
     record_view_clear(&driver->view);
     auto_free const struct machine_entry **named =
         shared_view_machines_naming(driver->shared, driver->host);
-    r = named ? record_view_copy_hosts(&driver->view, &all, driver->host) : -ENOMEM;
+    r = named ? 0 : -ENOMEM;
     for (size_t i = 0; named && named[i]; i++) {
         struct agent_slot *slot =
             concerns_us(driver, &all, named[i]) ? slot_of(driver, named[i]->uuid) : NULL;
         if (slot)
             slot->seen = slot->known = true;
     }
-    bool migrates = false;
+    bool migrates = false, replicates = false;
     for (struct agent_slot *slot = driver->slots; slot && !r; slot = slot->next) {
         const struct machine_entry *entry = record_view_machine(&all, slot->uuid);
         r = entry ? record_view_copy_machine(&driver->view, entry) : 0;
         migrates |= entry && (migration_is_under_way(&entry->owner) ||
                               entry->owner.migration.stage == MIGRATION_DONE);
+        replicates |= entry && entry->owner.replica.host[0];
     }
-    atomic_store(&driver->shared->migrates, migrates);
+    // A sender finds the receiver's port in that host's facts.
+    r = r ?: record_view_copy_hosts(&driver->view, &all, replicates ? NULL : driver->host);
+    atomic_store(&driver->shared->migrates, migrates || replicates);
     agent_ask_for_missing(driver, &all);
     host_storage_learn(&driver->storage, &all, driver->shared->is_filtered, driver->host,
                        driver->options->facts);
@@ -739,6 +733,7 @@ static bool agent_poll(struct agent_driver *driver)
     char trouble[RECORD_TEXT_SIZE];
     driver->busy = true;
     driver->is_unregistered = false;
+    driver->due_at = UINT64_MAX;
     local_reap(&driver->local);
     local_list(&driver->local, mark_local, driver, &err);
     const uint64_t read_at = clock_boottime_ns();
@@ -772,6 +767,7 @@ static bool agent_poll(struct agent_driver *driver)
         log_warning("cannot block guest access to the cluster ports: %s", err.message);
     if (network_driver_apply(&driver->networks, &driver->view, driver->options->about.address))
         driver->facts_at = 0;
+    replica_driver_poll(driver, &self);
     host_report_prepare(driver);
     driver->busy =
         driver->pools.process.pid || driver->storage.is_busy || driver->networks.is_pending;
@@ -807,7 +803,7 @@ static void await_work(struct agent_driver *driver)
     // overload the leader, and the registration wakes this thread anyway.
     const bool awaits_lease = driver->is_unregistered && driver->shared->records.without_renewals;
     const uint64_t busy = awaits_lease ? 2 * driver->settings.renew_ns : POLL_INTERVAL_NS;
-    uint64_t end = now + (driver->busy ? busy : idle);
+    uint64_t end = MIN(now + (driver->busy ? busy : idle), driver->due_at);
     bool woken = false;
     while (!woken && now < end && (driver->busy || !host_report_is_old(driver))) {
         uint64_t next = now + HOST_REPORT_NS < end ? now + HOST_REPORT_NS : end;

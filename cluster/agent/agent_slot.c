@@ -72,6 +72,26 @@ void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
         log_warning("machine %s: cannot kill the process: %s", slot->uuid, err.message);
 }
 
+void agent_slot_change_deadline(struct agent_driver *driver, struct agent_slot *slot,
+                                const struct machine_entry *entry, enum agent_action action,
+                                uint64_t deadline_ns)
+{
+    const struct local_view *local = &slot->report.view;
+    struct loss_limit limit = {.max_loss_ns = entry->machine.max_loss_ns,
+                               .confirmed_ns = local->replica.confirmed_ns};
+    struct error err = {0};
+    if (action == AGENT_LIMIT_LOSS)
+        memcpy(limit.replica, entry->owner.replica.host, sizeof(limit.replica));
+    if (local_change_deadline(&driver->local, slot->uuid, local->epoch, entry->owner.mod,
+                              action == AGENT_LIFT ? LEASE_UNBOUNDED : deadline_ns, &limit, &err)) {
+        log_debug("machine %s: cannot update the deadline: %s", slot->uuid, err.message);
+        return;
+    }
+    log_info("machine %s: %s", slot->uuid,
+             action == AGENT_LIFT ? "deadline disabled because no other host can take over"
+                                  : "deadline re-enabled");
+}
+
 static const char *state_text(const struct agent_slot *slot, const struct owner_record *owner)
 {
     if (owner->offline)

@@ -52,6 +52,10 @@ struct agent_slot {
     uint64_t storage_version;      // of the records that these came from
     uint64_t awaits_storage_since; // when its start began to wait for a marker or a proof, or 0
     bool out_of_sight;             // agent_machine_is_out_of_sight()
+    // For replica_driver.h.
+    bool sends_replica;
+    enum replica_state replica_state;
+    char replica_problem[RECORD_TEXT_SIZE]; // why its job can't be set up, or ""
 };
 
 // Whether one of its workers runs.
@@ -59,6 +63,10 @@ bool agent_slot_is_working(const struct agent_slot *slot);
 // Carries out AGENT_SHUT_DOWN. Call it in each poll, until the process has exited.
 void agent_slot_shut_down(struct agent_driver *driver, struct agent_slot *slot,
                           const struct machine_entry *entry);
+// Carries out AGENT_LIFT, AGENT_LIMIT or AGENT_LIMIT_LOSS. `deadline_ns` is the host's.
+void agent_slot_change_deadline(struct agent_driver *driver, struct agent_slot *slot,
+                                const struct machine_entry *entry, enum agent_action action,
+                                uint64_t deadline_ns);
 // Classifies the machine's files and NICs again if its records or those of any host have changed.
 void agent_slot_follow_storage(const struct agent_driver *driver, struct agent_slot *slot,
                                const struct record_view *all);

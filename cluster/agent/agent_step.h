@@ -1,4 +1,5 @@
-// What agent.c and agent_migration.c share. All of it is pure code, as agent.h describes.
+// What agent.c, agent_migration.c and agent_replica.c share. All of it is pure code, as agent.h
+// describes.
 #pragma once
 
 #include "cluster/agent/agent.h"
@@ -41,3 +42,15 @@ enum agent_action agent_commit_migration(struct step *s, enum migration_stage st
 enum agent_action agent_step_source(struct step *s);
 // The step of a host for which agent_is_target() holds.
 enum agent_action agent_step_target(struct step *s);
+
+// ---- agent_replica.c ----
+
+// Lifts or restores the deadline of a running process (deadline.h). A replicated machine has a
+// deadline exactly while its replica is up to date.
+enum agent_action agent_step_deadline(struct step *s);
+// Whether the replica can pause the guest, or the record assumes that it can.
+bool agent_replica_limits_process(const struct step *s);
+// The holder's step for a machine for which agent_replica_needs_last_update() holds.
+enum agent_action agent_step_stopped_replica(struct step *s);
+// Makes this host the holder, in the change that starts the machine from its replica.
+void agent_take_over_replica(const struct step *s, struct owner_record *owner);

@@ -4,6 +4,7 @@
 
 #include "cluster/agent/agent.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/usage.h"
 
 enum switch_decision arbiter_step(const struct record_view *view, const struct machine_entry *entry,
@@ -57,6 +58,7 @@ enum switch_decision arbiter_step(const struct record_view *view, const struct m
     new->copied = migration->copies;
     if (owner->offline) // no guest will run there to record this
         memcpy(new->disks.last_host, migration->target, sizeof(new->disks.last_host));
+    replica_follow_holder(new, migration->target);
     own_disks_set_holder(new, migration->copies ? target : NULL);
     usage_follow(view, change, NULL);
     return SWITCH_NEEDS_COMMIT;

@@ -16,7 +16,7 @@
 
 enum { OUTPUT_LIMIT = 1 << 20 };
 #define INTERVAL_NS (60 * NSEC_PER_SEC)
-#define RETRY_NS    (10 * NSEC_PER_SEC) // the interval while a pool fails
+#define RETRY_NS    (10 * NSEC_PER_SEC) // the interval while the status reports a pool
 // Longer than the one-minute timeout of the LVM commands (host/pools/pools.c), which gives a more
 // specific error.
 #define PATIENCE_NS (90 * NSEC_PER_SEC)
@@ -54,6 +54,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     json_t *space = json_object(), *pool;
     json_auto_t *old_copies = json_object();
     char *text = NULL, *rest, *line;
+    bool has_lost_disks = false;
     size_t i;
     if (bounded_read(pools->process.output, OUTPUT_LIMIT, &text, NULL) == 0)
         for (rest = text; (line = strsep(&rest, "\n"));)
@@ -62,6 +63,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     json_array_foreach (json_object_get(facts, "pools"), i, pool) {
         const char *name = json_field_text(pool, "name");
         json_t *measured = json_object_get(space, name);
+        has_lost_disks |= json_object_get(measured, "lost_disk") != NULL;
         pools->is_short |= host_pools_count_copies(measured, json_field_number(old_copies, name));
         if (!measured)
             json_object_set_new(space, name, json_pack("{s:s}", "error", "it isn't responding"));
@@ -72,6 +74,7 @@ static void host_pools_take_output(struct host_pools *pools, const json_t *facts
     json_auto_t *measured = host_pools_add(pools, facts);
     host_pools_list_failed(measured, failed);
     pools->has_failed = failed[0];
+    pools->has_lost_disks = has_lost_disks;
 }
 
 void host_pools_poll(struct host_pools *pools, const struct record_view *view, const json_t *facts)
@@ -90,7 +93,7 @@ void host_pools_poll(struct host_pools *pools, const struct record_view *view, c
             kill(pools->process.pid, SIGKILL); // only a new worker would notice a remount
         return;
     }
-    const uint64_t interval = pools->has_failed ? RETRY_NS : INTERVAL_NS;
+    const uint64_t interval = pools->has_failed || pools->has_lost_disks ? RETRY_NS : INTERVAL_NS;
     if (!json_array_size(json_object_get(facts, "pools")) ||
         (pools->started_at && !pools->is_stale && now - pools->started_at < interval))
         return;

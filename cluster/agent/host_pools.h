@@ -11,6 +11,7 @@ struct host_pools {
     uint64_t started_at; // CLOCK_BOOTTIME
     bool is_stale;       // much data has been written, so measure again immediately
     bool has_failed;     // a pool has an error, or is full
+    bool has_lost_disks; // a pool has a disk from before a failover
     bool is_short;       // a pool that has old copies is nearly full (old_copies.h)
     const char *host;    // this host's name
     json_t *space;       // the worker's results by pool name; NULL: none yet

@@ -11,6 +11,7 @@
 #include "cluster/agent/closed_ports.h"
 #include "cluster/agent/host_networks.h"
 #include "cluster/agent/other_cluster.h"
+#include "cluster/agent/replica_driver.h"
 
 static bool same_about(const struct host_record *a, const struct host_record *b)
 {
@@ -111,6 +112,7 @@ void host_report_prepare(struct agent_driver *driver)
     json_auto_t *whole = host_networks_add(with_pools);
     network_driver_add_facts(&driver->networks, whole);
     closed_ports_add_facts(driver, whole);
+    replica_driver_add_facts(driver, whole);
     char *facts = json_dumps(whole, JSON_COMPACT | JSON_SORT_KEYS);
     if (facts) {
         free(driver->options->about.facts);

@@ -314,6 +314,8 @@ static void take_query(const json_t *query, struct local_report *report)
     report->view.can_lift = json_object_get(lease, "revision") != NULL;
     report->view.is_lifted = !json_object_get(lease, "deadline_ns");
     report->view.lease_revision = json_field_number(lease, "revision");
+    snprintf(report->view.limit.replica, NAME_LIMIT + 1, "%s", json_field_text(lease, "replica"));
+    report->view.limit.max_loss_ns = json_field_number(lease, "max_loss_ns");
     uint64_t disks = (uint64_t)json_integer_value(json_object_get(query, "disk_bytes"));
     report->view.disk_mib = (disks + (1 << 20) - 1) >> 20;
     report->view.writes_disks = disks;
@@ -645,13 +647,20 @@ int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t 
 }
 
 int local_change_deadline(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                          uint64_t revision, uint64_t deadline_ns, struct error *err)
+                          uint64_t revision, uint64_t deadline_ns, const struct loss_limit *limit,
+                          struct error *err)
 {
     bool lifts = deadline_ns == LEASE_UNBOUNDED;
     json_t *params = json_pack("{s:s, s:s, s:I, s:I}", "uuid", uuid, "boot_id", machines->boot_id,
                                "epoch", (json_int_t)epoch, "revision", (json_int_t)revision);
     if (!lifts)
         json_object_set_new(params, "deadline_ns", json_integer((json_int_t)deadline_ns));
+    if (limit->replica[0] &&
+        json_object_update_new(params,
+                               json_pack("{s:s, s:I, s:I}", "replica", limit->replica,
+                                         "max_loss_ns", (json_int_t)limit->max_loss_ns,
+                                         "confirmed_ns", (json_int_t)limit->confirmed_ns)) != 0)
+        json_decrefp(&params); // the machine rejects the call, rather than run without the limit
     return local_call(machines, uuid, lifts ? "lease.lift" : "lease.limit", params, CALL_TIMEOUT_MS,
                       NULL, err);
 }

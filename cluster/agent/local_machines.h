@@ -29,6 +29,7 @@ struct local_machines {
     struct runtime_dir dir;
     char program[PATH_MAX]; // ferry-machine
     char boot_id[UUID_TEXT_SIZE];
+    const char *name;    // this host's name in the cluster
     const char *host;    // this host's identity
     const char *trace;   // for tests: directory for execution traces, or NULL
     const json_t *facts; // this host's facts, including its pools; may be NULL
@@ -128,9 +129,10 @@ bool local_knows_migration(struct local_machines *machines, const char *uuid, co
 // that may have claimed its disks but has never run, or 0.
 int local_reinstate(struct local_machines *machines, const char *uuid, uint64_t epoch,
                     uint64_t deadline_ns, uint64_t not_started, struct error *err);
-// Lifts a machine's deadline with LEASE_UNBOUNDED, or restores it (deadline.h).
+// Lifts a machine's deadline with LEASE_UNBOUNDED, or restores it subject to `limit` (deadline.h).
 int local_change_deadline(struct local_machines *machines, const char *uuid, uint64_t epoch,
-                          uint64_t revision, uint64_t deadline_ns, struct error *err);
+                          uint64_t revision, uint64_t deadline_ns, const struct loss_limit *limit,
+                          struct error *err);
 // With `resumes`, a paused guest continues first, so that it can shut down.
 int local_press_power(struct local_machines *machines, const char *uuid, bool resumes,
                       const char *reason, struct error *err);

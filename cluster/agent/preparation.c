@@ -15,9 +15,11 @@
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/storage_proofs.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/worker/cluster_copy.h"
+#include "cluster/worker/cluster_disk.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "host/pools/pools.h"
 
@@ -62,13 +64,31 @@ bool preparation_is_needed(struct preparation *preparation, const struct local_m
 {
     if (!entry || !entry->machine.mod || !entry->machine.config_text)
         return false;
+    const bool promotes = agent_starts_from_replica(entry, machines->name);
+    if (promotes && preparation->epoch != entry->owner.epoch)
+        preparation->done = false; // the result was for an earlier assignment
     if (preparation->mod == entry->machine.mod && preparation->done)
         return false;
     auto_task struct preparation_task task = {0};
     preparation_plan(&task, machines, entry);
     if (task.restore && preparation->mod != entry->machine.mod)
         preparation->done = false; // the result was for an older record
-    return task.restore || task.spec.image || json_array_size(task.volumes);
+    return promotes || task.restore || task.spec.image || json_array_size(task.volumes);
+}
+
+// Returns the job for replica_files_promote(), or NULL with a message.
+static json_t *preparation_describe_replica(const struct local_machines *machines,
+                                            const struct machine_entry *entry,
+                                            const struct preparation_task *task, struct error *err)
+{
+    const struct owner_record *owner = &entry->owner;
+    json_t *job =
+        replica_describe_job(entry, task->config_text, task->new_disks, machines->facts, err);
+    const uint64_t least_epoch = owner->replica.state == REPLICA_CHOSEN ? 0 : owner->disks.epoch;
+    json_object_update_new(job, json_pack("{s:I, s:I, s:s}", "epoch", (json_int_t)owner->epoch,
+                                          "least_epoch", (json_int_t)least_epoch, "runtime_dir",
+                                          machines->dir.path));
+    return job;
 }
 
 static int preparation_start_worker(struct preparation *preparation,
@@ -95,6 +115,10 @@ static int preparation_start_worker(struct preparation *preparation,
     if (task->restore &&
         json_object_set_new(request, "runtime_dir", json_string(machines->dir.path)))
         return error_set(err, ENOMEM, "out of memory");
+    if (agent_starts_from_replica(entry, machines->name) &&
+        json_object_set_new(request, "replica",
+                            preparation_describe_replica(machines, entry, task, err)))
+        return -err->code;
     return worker_start(&preparation->process, "make", request, err);
 }
 
@@ -110,6 +134,7 @@ int preparation_start(struct preparation *preparation, struct local_machines *ma
         storage_expect(view, entry, entry->owner.host, task.config_text, task.new_disks, false);
     int r = preparation_start_worker(preparation, machines, entry, &task, err);
     preparation->mod = entry->machine.mod;
+    preparation->epoch = entry->owner.epoch;
     preparation->done = false;
     preparation->kill_ns = task.restore ? UINT64_MAX : 0; // a restore removes its copies first
     message_format(preparation->text, sizeof(preparation->text), "%s",
@@ -172,6 +197,7 @@ int preparation_undo(struct preparation *preparation, struct local_machines *mac
                                json_pack("{s:s, s:o}", "keys", entry->tombstone.volumes, "expected",
                                          disk_expectation_to_json(&expected))) != 0)
         return error_set(err, ENOMEM, "out of memory");
+    json_object_set(removal, "replica_pools", json_object_get(machines->facts, "pools"));
     if (strncmp(entry->tombstone.reason, TOMBSTONE_DEPARTED, strlen(TOMBSTONE_DEPARTED)) == 0)
         json_object_set_new(removal, "departed", json_true());
     return preparation_remove(preparation, machines, entry->uuid, json_incref(removal), err);
@@ -197,6 +223,9 @@ static int preparation_finish(struct preparation *preparation, int status)
 {
     const bool succeeded = WIFEXITED(status) && WEXITSTATUS(status) == 0;
     preparation->done = succeeded;
+    char line[RECORD_TEXT_SIZE];
+    local_read_last_line(preparation->process.output, line);
+    sscanf(line, CLUSTER_DISK_REPLICA_TIME "%lu", &preparation->replica_ms);
     if (!succeeded) {
         local_read_last_line(preparation->process.errors, preparation->text);
         if (!preparation->text[0])

@@ -19,12 +19,14 @@ struct preparation {
     uint64_t again_ns;
     // Until then, a worker that is stopped gets SIGTERM instead of SIGKILL; CLOCK_BOOTTIME.
     uint64_t kill_ns;
+    uint64_t replica_ms;         // after a replica was promoted: the time of its state
+    uint64_t epoch;              // of the owner record for which the worker was started
     uint64_t mod;                // revision of the machine record for which the worker was started
     char text[RECORD_TEXT_SIZE]; // the worker's progress, or its error
 };
 
 // Whether a worker still has to run: the machine starts from an image for the first time, needs new
-// volumes, or gets its disks from a snapshot.
+// volumes, or gets its disks from a snapshot or its replica.
 bool preparation_is_needed(struct preparation *preparation, const struct local_machines *machines,
                            const struct machine_entry *entry);
 // Does nothing if the worker is already running.

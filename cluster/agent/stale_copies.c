@@ -42,6 +42,8 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
     }
     json_t *task =
         json_pack("{s:O, s:o}", "copies", copies, "expected", disk_expectation_to_json(expected));
+    if (expected->is_in_use && !expected->is_replica) // this host may have kept the replica
+        json_object_set(task, "replica_pools", json_object_get(machines->facts, "pools"));
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }
 
@@ -71,14 +73,15 @@ void stale_copies_poll(struct preparation *worker, struct agent_driver *driver,
         return;
     }
     // A complete copy is kept until the holder is known to use the disk, so check again at that
-    // point.
+    // point, and when this host no longer keeps the replica.
     const struct disk_expectation expected = own_disks_expect(&driver->view, entry, driver->host);
-    if (worker->done && (worker->had_proof || !expected.is_in_use))
+    const bool has_proof = expected.is_in_use && !expected.is_replica;
+    if (worker->done && (worker->had_proof == has_proof || !expected.is_in_use))
         return;
     driver->busy = true;
     if (clock_boottime_ns() < worker->again_ns || !stale_copies_confirm_record(driver, entry))
         return;
-    worker->had_proof = expected.is_in_use;
+    worker->had_proof = has_proof;
     if (stale_copies_start(worker, &driver->local, entry, &expected, &err))
         stale_copies_fail(worker, entry->uuid, err.message);
 }

@@ -36,11 +36,11 @@ enum { OPTIONAL = true };
 #define TENANT_MACHINE                                                                             \
     "name tenant uuid desired state host epoch reason? waits? leaves verdict verdict_reason? "     \
     "stuck incarnation since_ms cpus memory restart deadline ha restarts keeps_deleted_disk "      \
-    "queue_position? pending_cleanup "
+    "queue_position? pending_cleanup replica* "
 #define TENANT_EVENTS                                                                              \
     "events more event time revision uuid name tenant desired cpus memory migrate_to stage host "  \
     "epoch "                                                                                       \
-    "migration target state reason? hosts verdict "
+    "migration target state reason? hosts verdict replica_ms max_loss_ns "
 #define TENANT_NETWORK "name tenant subnet nat encrypted uplink vlan mtu hosts? refusals? awaited? "
 #define TENANT_NIC     "name uuid id network mac ip router open host "
 #define TENANT_OPERATION                                                                           \
@@ -105,6 +105,42 @@ enum { OPTIONAL = true };
         "verdict_reason", API_STRING, "why it isn't fine, or \"\"", __VA_ARGS__                    \
     }
 
+#define REPLICA_PARAMS                                                                             \
+    {"replica",                                                                                    \
+     API_STRING,                                                                                   \
+     "where to [replicate the local disks](../guide/replication.md): a host, `auto` or `off`",     \
+     OPTIONAL,                                                                                     \
+     .min = 1,                                                                                     \
+     .max = NAME_LIMIT},                                                                           \
+    {                                                                                              \
+        "max_loss_ns", API_INTEGER,                                                                \
+            "the most that an automatic failover to the replica may lose (30 s)", OPTIONAL,        \
+            .min = 1, .max = 24 * 3600 * (int64_t)NSEC_PER_SEC                                     \
+    }
+#define REPLICA_FIELDS                                                                             \
+    {"setting", API_STRING, "`auto`, or the requested host"},                                      \
+        {"max_loss_ns", API_INTEGER, "the most that an automatic failover may lose"},              \
+        {"host", API_STRING, "the host that keeps the replica, or \"\""},                          \
+        {"state", API_STRING,                                                                      \
+         "`current`: within the maximum loss; `exact`: the stopped machine is fully replicated; "  \
+         "`chosen`: a user has requested a start from it",                                         \
+         .values = "behind|current|exact|chosen"},                                                 \
+        {"failover_ms", API_INTEGER,                                                               \
+         "the time of the data that the last failover started from, in ms since 1970; 0: none"}
+static const struct api_field recorded_replica_fields[] = {REPLICA_FIELDS, {0}};
+static const struct api_field replica_fields[] = {
+    {"name", API_STRING, "the machine's name"},
+    {"tenant", API_STRING, "the machine's tenant, or \"\""},
+    {"uuid", API_STRING, "the machine's UUID"},
+    REPLICA_FIELDS,
+    {"summary", API_STRING, "the host and lag, as `ferry vm ls` shows them"},
+    {"lag_ms", API_INTEGER, "the age of the replica's data", OPTIONAL},
+    {"percent", API_INTEGER, "progress while whole disks are copied or compared", OPTIONAL},
+    {"sent_bytes", API_INTEGER, "bytes sent since replication last restarted", OPTIONAL},
+    {"paused_ns", API_INTEGER, "the guest's longest pause for an update since then", OPTIONAL},
+    {0},
+};
+
 // Fields that deleted machines have, too.
 #define MACHINE_BASICS                                                                             \
     {"name", API_STRING, "its name"}, {"tenant", API_STRING, "the tenant that owns it, or \"\""},  \
@@ -131,6 +167,8 @@ enum { OPTIONAL = true };
          "the machine is paused when its host is cut off, so that another host can take over",     \
          OPTIONAL},                                                                                \
         {"ha", API_BOOLEAN, "the machine starts elsewhere when its host is lost", OPTIONAL},       \
+        {"replica", API_OBJECT, "only for a replicated machine", OPTIONAL,                         \
+         .fields = recorded_replica_fields},                                                       \
         {"restarts", API_INTEGER, "number of restarts after failures", OPTIONAL},                  \
         {"keeps_deleted_disk", API_BOOLEAN,                                                        \
          "the guest has stopped, but the machine's process holds the only copy of a disk",         \
@@ -563,7 +601,7 @@ static const struct api_field disk_file_fields[] = {
     {"uuid", API_STRING, "the disk's UUID, or \"\""},
     {"branch", API_INTEGER, "the branch of [the disk's history](../internals/inventory.md)"},
     {"epoch", API_INTEGER, "the epoch in which the disk was last used; 0: unknown"},
-    {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|unknown"},
+    {"state", API_STRING, "", .values = "current|detached|old|diverged|incomplete|replica|unknown"},
     {"path", API_STRING, "the path as written in machine configurations"},
     {"base", API_STRING, "the base image of an overlay, or \"\""},
     {"local", API_BOOLEAN, "the file isn't on shared storage"},

@@ -96,7 +96,7 @@ const struct api_method_entry api_methods[] = {
      PARAMS(HOST, SEEN_INCARNATION)},
 
     {"vm.list", METHOD(api_vm_list), API_VIEWER,
-     .for_tenants = TENANT_MACHINE "machines rows revision more last", .verb = "GET",
+     .for_tenants = TENANT_MACHINE "machines rows revision more last has_replicas", .verb = "GET",
      .path = "/v1/machines",
      .summary = "Lists the machines, by UUID. Each page has its own revision, which is never older "
                 "than that of the first page.",
@@ -115,14 +115,34 @@ const struct api_method_entry api_methods[] = {
              .max = UUID_TEXT_SIZE - 1}),
      RESULT({"machines", API_OBJECTS, "", .fields = machine_fields},
             {"rows", API_STRING,
-             "one line per machine, with space-separated fields: UUID (empty unless `wide`), "
+             "one line per machine, with space-separated fields: UUID (empty unless `wide` or "
+             "replicated), "
              "tenant, name, desired state, state, host, vCPUs, memory in bytes, and what it is "
              "waiting for or else its reason",
              OPTIONAL},
             {"tenant", API_STRING, "the caller's tenant, or \"\""},
             {"revision", API_INTEGER, "the store revision"},
+            {"has_replicas", API_BOOLEAN, "a machine on this page is replicated", OPTIONAL},
             {"more", API_BOOLEAN, "continue with `after` = `last`"},
             {"last", API_STRING, "a UUID, or \"\""})},
+    {"replica.list", METHOD(api_replica_list), API_VIEWER, .slow = true, .for_tenants = "replicas*",
+     .verb = "GET", .path = "/v1/replicas",
+     .summary = "Lists the machines' replicas, with their current lag.",
+     PARAMS(
+         {"name", API_STRING, "only this machine", OPTIONAL, .min = 1, .max = RECORD_NAME_SIZE - 1},
+         {"live", API_STRING, "which hosts to ask for the lag (all)", OPTIONAL,
+          .values = "all|here"}),
+     RESULT({"replicas", API_OBJECTS, "", .fields = replica_fields})},
+    {"vm.replica", METHOD(api_vm_replica), API_VIEWER, .slow = true,
+     .for_tenants = "host holder exact time_ms", .verb = "GET",
+     .path = "/v1/machines/{name}/replica",
+     .summary = "Describes the data that a start from the machine's replica would use. Fails if "
+                "such a start isn't possible now.",
+     PARAMS(MACHINE),
+     RESULT({"host", API_STRING, "the host that keeps the replica"},
+            {"holder", API_STRING, "the host that has the machine's own disks"},
+            {"exact", API_BOOLEAN, "the replica has all of the machine's writes"},
+            {"time_ms", API_INTEGER, "the time of the replica's data, in ms since 1970"})},
     {"vm.show", METHOD(api_vm_show), API_VIEWER,
      .for_tenants = TENANT_MACHINE TENANT_NIC
      // vocabulary: allow (JSON keys)
@@ -186,6 +206,7 @@ const struct api_method_entry api_methods[] = {
           .values = "always|on-failure|never"},
          {"ha", API_BOOLEAN, "start the machine elsewhere when its host is lost (true)", OPTIONAL},
          {"placement", API_OBJECT, "the machine's placement requirements", OPTIONAL},
+         REPLICA_PARAMS,
          {"tenant", API_STRING, "the tenant that owns the machine (the caller's)", OPTIONAL,
           .max = NAME_LIMIT}),
      RESULT({"uuid", API_STRING, ""}, {"name", API_STRING, ""}, {"tenant", API_STRING, ""},
@@ -268,7 +289,7 @@ const struct api_method_entry api_methods[] = {
      .several_steps = true, .verb = "POST", .path = "/v1/hosts/{host}/outdate-disk",
      .summary = "Declares that a diverged copy is outdated, so that its machine may overwrite it.",
      PARAMS(HOST, {"path", API_STRING, "as returned by `disk.list`", .min = 1})},
-    {"vm.start", CHANGE(api_vm_start, api_read_tenant), API_OPERATOR, .for_tenants = "operation",
+    {"vm.start", CHANGE(api_vm_start, api_vm_start_read), API_OPERATOR, .for_tenants = "operation",
      .verb = "POST", .path = "/v1/machines/{name}/start", .operation = true,
      .summary = "Starts a machine: its desired state becomes `running`.",
      PARAMS(MACHINE, REVISION,
@@ -276,6 +297,8 @@ const struct api_method_entry api_methods[] = {
              "use the disks on the machine's host, even if they are outdated or aren't the disks "
              "that it last used",
              OPTIONAL},
+            {"from_replica", API_BOOLEAN,
+             "start from the machine's replica, however far behind it is", OPTIONAL},
             USE_SPARE),
      RESULT(OPERATION)},
     {"vm.restart", METHOD(api_vm_restart), API_OPERATOR, .slow = true, .several_steps = true,
@@ -387,16 +410,18 @@ const struct api_method_entry api_methods[] = {
             LACKS_FAILOVER)},
     {"vm.rules", METHOD(api_vm_rules), API_OPERATOR, .slow = true, .verb = "PATCH",
      .path = "/v1/machines/{name}/rules",
-     .summary = "Changes a machine's placement rules and restart policy. The change takes effect "
-                "immediately, but a running machine is only migrated to join machines that it must "
-                "share a host with.",
+     .summary =
+         "Changes a machine's placement rules, restart policy and replica. The change takes effect "
+         "immediately, but a running machine is only migrated to join machines that it must "
+         "share a host with.",
      PARAMS(MACHINE,
             {"host", API_STRING, "the only host that the machine may run on; \"\": any", OPTIONAL,
              .max = NAME_LIMIT},
             {"restart", API_STRING, "the restart policy", OPTIONAL,
              .values = "always|on-failure|never"},
             {"placement", API_OBJECT,
-             "placement requirements, as for `vm.create`; null removes a field", OPTIONAL}),
+             "placement requirements, as for `vm.create`; null removes a field", OPTIONAL},
+            REPLICA_PARAMS),
      RESULT(LACKS_FAILOVER)},
     {"vm.migrate", CHANGE(api_vm_migrate, api_read_machine_and_hosts), API_OPERATOR, .verb = "POST",
      .path = "/v1/machines/{name}/migrate", .operation = true,

@@ -222,7 +222,7 @@ api_fill api_cluster_set, api_cluster_revoke_lease, api_cluster_drain, api_clust
 api_fill api_cluster_stop, api_cluster_start;
 api_fill api_cluster_tenant_set, api_cluster_tenant_remove;
 api_fill api_vm_start, api_vm_stop, api_vm_delete;
-api_method api_vm_stop_read, api_vm_restart, api_vm_restore;
+api_method api_vm_start_read, api_vm_stop_read, api_vm_restart, api_vm_restore;
 api_fill api_vm_migrate, api_vm_cancel_migration;
 api_fill api_inbound_withdraw;
 api_method api_inbound_offer, api_inbound_show, api_inbound_commit;
@@ -244,6 +244,9 @@ enum { API_NETWORK_CHECK_SECONDS = 45 }; // network.check asks no further host a
 api_method api_usage_show;
 api_method api_cluster_tokens, api_cluster_token_create, api_cluster_token_revoke;
 api_method api_host_stats, api_vm_stats, api_vm_why, api_vm_log, api_vm_migration;
+api_method api_replica_list, api_vm_replica;
+// Returns a new object with the live numbers of a replica that this host sends, or NULL.
+json_t *api_replica_progress(const char *runtime_dir, const char *uuid);
 api_method api_host_history, api_vm_history;
 api_wait api_event_wait;
 enum { API_EVENT_WAIT_MS = 2000 }; // event.wait answers after this time at the latest

@@ -7,6 +7,7 @@
 #include "cluster/api/addressing.h"
 #include "cluster/api/balance/survey.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/named_files.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/tombstones.h"
@@ -255,12 +256,16 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     const bool is_edited = !record_rules_same_text(before->config_text, after->config_text) ||
                            !record_rules_same_text(before->next, after->next) ||
                            !record_rules_same_text(before->placement, after->placement);
+    const bool has_new_replica =
+        strcmp(before->replica, after->replica) != 0 || before->max_loss_ns != after->max_loss_ns;
     const bool starts = after->desired == DESIRED_RUNNING && before->desired != DESIRED_RUNNING;
     const bool is_changed = is_edited || strcmp(before->host, after->host) != 0;
     // The trial of a restart that is under way doesn't hold for the new record.
     if (is_changed)
         put->value.machine.end.host[0] = 0;
     int r = is_edited ? record_rules_check_texts(call, entry, after) : 0;
+    if (!r && after->replica[0] && (is_changed || has_new_replica))
+        r = api_replicas_check(call, entry, after);
     if (!r && (is_edited || starts))
         r = record_rules_check_bases(call, record_rules_next(before), after, starts);
     if (!r && is_edited)
@@ -270,7 +275,7 @@ static int record_rules_check_machine(struct api_call *call, struct change_put *
     const bool grows = after->desired == DESIRED_RUNNING && record_rules_enlarges(*before, *after);
     if (!r && (starts || grows) && call->view.settings.keep_spare_capacity)
         r = survey_admit(call, entry, put->key.name, change);
-    if (!r && after->tenant[0] && (is_edited || starts)) {
+    if (!r && after->tenant[0] && (is_edited || starts || has_new_replica)) {
         // The quota counts the tenant's other machines, which these two functions don't read.
         assert(call->read != api_read_machine && call->read != api_read_machine_and_hosts);
         r = api_reserve(call, put->key.name, after, change);

@@ -5,6 +5,7 @@
 
 #include "cluster/records/known_hosts.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
 
@@ -52,6 +53,8 @@ int declare_machine_dead(const struct record_view *view, const struct machine_en
     new->holder = old->holder;
     new->disks = old->disks;
     new->copied = old->copied;
+    new->replica = old->replica;
+    replica_lapse(&new->replica);
     new->restored = old->restored;
     cleanup_hosts_add_owner(view, &new->pending_cleanup, old);
     snprintf(new->home, sizeof(new->home), "%s", old->host);

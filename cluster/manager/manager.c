@@ -9,12 +9,14 @@
 #include "base/cleanup.h"
 #include "base/text/text_list.h"
 #include "cluster/manager/deletion.h"
+#include "cluster/manager/replica_hosts.h"
 #include "cluster/records/constraints.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/known_hosts.h"
 #include "cluster/records/loads.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/restored.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
@@ -393,6 +395,7 @@ static struct owner_record *manager_change_owner(struct record_view *view,
     new->holder = old->holder;
     new->disks = old->disks;
     new->copied = old->copied;
+    new->replica = old->replica;
     new->restored = old->restored;
     new->last_end = old->stage == OWNER_STARTED ? GUEST_POWER_CUT : old->last_end;
     memcpy(new->failed_hosts, old->failed_hosts, sizeof(new->failed_hosts));
@@ -455,6 +458,8 @@ static void release_machine(struct record_view *view, struct machine_entry *entr
         return;
     struct owner_record *owner = manager_change_owner(view, entry, change);
     owner->kept_epoch = 0;
+    if (owner->replica.state != REPLICA_CHOSEN) // a later start must not lose writes silently
+        replica_lapse(&owner->replica);
     show_owner(changes, entry, owner);
 }
 
@@ -526,7 +531,24 @@ static void place_machine(struct manager *manager, struct record_view *view,
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
+    if (!replica_takes_over(view, entry))
+        replica_lapse(&owner->replica);
     show_owner(changes, entry, owner);
+}
+
+static void manager_settle_replicas(const struct manager *manager, struct record_view *view,
+                                    struct manager_changes *changes)
+{
+    for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
+        const struct machine_entry *entry = manager->unsettled[i];
+        struct owner_record next;
+        if (!replica_is_unsettled(view, entry) ||
+            !replica_hosts_settle(manager, view, entry, &next))
+            continue;
+        struct change *change = next_change(changes, view);
+        change_compare(change, RECORD_OWNER, entry->uuid, entry->owner.mod);
+        change_put(change, RECORD_OWNER, entry->uuid)->owner = next;
+    }
 }
 
 // The machine was created by a version that didn't count usage, so count it from now on.
@@ -571,6 +593,7 @@ static void manager_assign_offline(const struct record_view *view, struct owner_
     owner->epoch++;
     owner->kept_epoch = 0;
     owner->offline = owner->migration.awaits_source = true;
+    replica_lapse(&owner->replica);
 }
 
 // Writes a migration into the owner record. The agents of both hosts do the rest. The same change
@@ -787,6 +810,8 @@ void manager_step(struct manager *manager, struct record_view *view, uint64_t no
             end_hold(view, changes);
         return;
     }
+    // This comes first, so that its changes aren't based on owners that this step only plans.
+    manager_settle_replicas(manager, view, changes);
     const bool places_a_restart = manager_places_a_restart(manager, view);
     for (size_t i = 0; manager->unsettled[i] && changes->count < MANAGER_CHANGES; i++) {
         struct machine_entry *entry = manager_entry(manager, view, i);

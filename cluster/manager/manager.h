@@ -59,6 +59,10 @@ struct manager {
     // includes what this step has placed so far.
     bool (*place)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                   char host[NAME_LIMIT + 1], char reason[RECORD_TEXT_SIZE]);
+    // Chooses a host for the machine's replica in the same way, but reserves nothing. May be NULL.
+    bool (*place_replica)(void *opaque, const struct record_view *view,
+                          const struct machine_entry *machine, char host[NAME_LIMIT + 1],
+                          char reason[RECORD_TEXT_SIZE]);
     // Whether a machine still fits on the host that an operator has chosen. NULL: always.
     bool (*fits)(void *opaque, const struct record_view *view, const struct machine_entry *machine,
                  const char *host);

@@ -41,6 +41,33 @@ static bool manager_place(void *opaque, const struct record_view *view,
     return true;
 }
 
+// A replica goes where the machine could migrate to.
+static bool manager_place_replica(void *opaque, const struct record_view *view,
+                                  const struct machine_entry *machine, char host[NAME_LIMIT + 1],
+                                  char reason[RECORD_TEXT_SIZE])
+{
+    struct manager_driver *driver = opaque;
+    struct machine_entry migrating = *machine; // borrows the strings
+    struct placement_decision decision = {0};
+    // Placement only considers copying a stopped machine's disks if a migration is requested.
+    strcpy(migrating.machine.migrate_to, "?");
+    if (machine->owner.stage != OWNER_STARTED || record_view_owner_is_over(view, &machine->owner)) {
+        migrating.owner.stage = OWNER_NONE;
+        migrating.machine.desired = DESIRED_STOPPED;
+    }
+    if (!manager_have_placement(driver))
+        return false;
+    placement_cache_note_tried(driver->cache, machine->uuid);
+    if (placer_set_machine(driver->placement, view, &migrating))
+        placement_decide(driver->placement, machine->uuid, &decision);
+    if (decision.host)
+        snprintf(host, NAME_LIMIT + 1, "%s", decision.host);
+    else
+        placement_summary(&decision, reason, RECORD_TEXT_SIZE);
+    placer_set_machine(driver->placement, view, machine);
+    return host[0];
+}
+
 // Checks the target again, because the request may be old.
 static bool manager_fits(void *opaque, const struct record_view *view,
                          const struct machine_entry *machine, const char *host)
@@ -249,6 +276,7 @@ int manager_driver_start(struct manager_driver *driver, struct error *err)
     manager_init(&driver->core, manager_place, driver);
     driver->core.boot_id = driver->boot_id;
     driver->core.lock_id = driver->lock_id;
+    driver->core.place_replica = manager_place_replica;
     driver->core.fits = manager_fits;
     driver->core.gather = manager_gather;
     driver->core.select = manager_select;

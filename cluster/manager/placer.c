@@ -12,6 +12,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
 
@@ -238,16 +239,18 @@ static struct placement_processor placer_processor_of(const struct constraints *
 }
 
 // Lists the hosts on which the machine has failed to start, or the targets to which a drain has
-// failed to migrate it.
-static placement_names placer_list_avoided(const struct owner_record *owner,
+// failed to migrate it. A new machine also avoids the host that is to keep its replica.
+static placement_names placer_list_avoided(const struct machine_entry *entry,
                                            struct placer_names *names)
 {
+    const struct owner_record *owner = &entry->owner;
     const struct migration_record *migration = &owner->migration;
     if (migration->stage == MIGRATION_ABORTED && migration->tries)
         snprintf(names->text, sizeof(names->text), "%s %s", migration->target,
                  migration->failed_targets);
     else
-        snprintf(names->text, sizeof(names->text), "%s", owner->failed_hosts);
+        snprintf(names->text, sizeof(names->text), "%s %s", owner->failed_hosts,
+                 owner->ran ? "" : replica_named_host(entry) ?: "");
     return placer_names_split(names);
 }
 
@@ -267,7 +270,8 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
         .runs = machine_may_migrate_live(view, entry) && !restarted.migrate_to[0],
         .no_ha = restarted.no_ha,
         .is_unbounded = entry->owner.unbounded && entry->owner.stage == OWNER_STARTED,
-        .may_balance = !json_is_false(json_object_get(constraints->placement, "balance")),
+        .may_balance = !restarted.replica[0] &&
+                       !json_is_false(json_object_get(constraints->placement, "balance")),
         .returns = restart_former_host(view, entry),
         .priority = constraints_priority(restarted.placement),
         .balanced_ms = restarted.balanced_ms,
@@ -293,6 +297,25 @@ static void placer_reserve_restart(struct placement_machine *machine,
         machine->migrating_to = record->end.host;
 }
 
+// A replica is where a drain sends the machine, and where it starts if its holder is lost.
+static void placer_add_replica(struct placement_machine *machine, const struct record_view *view,
+                               const struct machine_entry *entry, const char **near)
+{
+    const struct replica_record *replica = &entry->owner.replica;
+    if (!entry->machine.replica[0])
+        return;
+    if (replica_takes_over(view, entry))
+        machine->disks_on = replica->host;
+    if (replica->state == REPLICA_BEHIND)
+        machine->storage.tie = "its replica isn't up to date yet";
+    else
+        machine->storage.replica_on = replica->host;
+    if (machine->copy_count && replica->host[0]) {
+        *near = replica->host;
+        machine->traits.returns = true;
+    }
+}
+
 // Translates the machine's files and NICs into words that placement compares with each host's
 // offer, and passes the machine to placement.
 static int placer_set_with_resources(struct placement *placement, struct placement_machine machine,
@@ -315,7 +338,7 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
         if (one->class == RESOURCE_SHARED || one->is_waived || (one->is_alone && !is_tried))
             continue;
         if (one->class == RESOURCE_LOCAL || one->is_fixed)
-            machine.disks_on = holder;
+            machine.disks_on = machine.disks_on ?: holder;
         else
             machine.storage.is_pinned = true;
     }
@@ -336,7 +359,8 @@ static int placer_set_with_resources(struct placement *placement, struct placeme
     machine.storage.proofs[1] = lists[3].list;
     machine.near = machine.near ?: lists[4].list;
     machine.storage.last_host = lists[2].list || machine.storage.is_pinned ? holder : NULL;
-    machine.storage.tie = tie || is_unproved ? text.why : NULL;
+    if (!machine.storage.tie && !machine.storage.replica_on && (tie || is_unproved))
+        machine.storage.tie = text.why;
     r = r ?: placement_set_machine(placement, &machine);
     for (unsigned i = 0; i < 5; i++)
         word_list_free(&lists[i]);
@@ -392,7 +416,7 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     struct placer_names avoided;
     char name[RECORD_NAME_SIZE];
     record_name_of(wanted.tenant, wanted.name, name);
-    const char *const former[] = {restart_former_host(view, entry), NULL};
+    const char *former[] = {restart_former_host(view, entry), NULL};
     struct placement_machine machine = {
         .id = entry->uuid,
         .name = name,
@@ -416,11 +440,12 @@ static int placer_add_machine(struct placement *placement, const struct record_v
         .storage.may_try = may_try,
         // After its first run, a machine doesn't need the image.
         .near = owner->ran ? former : NULL,
-        .avoided = placer_list_avoided(owner, &avoided),
+        .avoided = placer_list_avoided(entry, &avoided),
         .rules = constraints.rules,
         .rule_count = constraints.rule_count,
         .version = version,
     };
+    placer_add_replica(&machine, view, entry, &former[0]);
     if (needed == &next && where.hash != next.hash)
         machine.traits.runs = false; // or balancing would ignore what the machine uses now
     if (placed && !migrating && wanted.end.is_requested)

@@ -162,6 +162,7 @@ static void filter_add_hosts_of(struct filter_writer *out, enum record_kind kind
                            owner->holder.host,
                            owner->migration.target,
                            owner->migration.source,
+                           owner->replica.host,
                            owner->disks.last_host};
     for (size_t i = 0; kind == RECORD_OWNER && i < sizeof(hosts) / sizeof(hosts[0]); i++)
         filter_add_host(out, hosts[i]);

@@ -164,6 +164,7 @@ static void capacity_stop_machine(struct placement *p, struct known_machine *m)
     m->memory = m->traits.restart_memory;
     m->processor = m->traits.restart_processor;
     m->cpu_id = 0;
+    m->disks_on = m->replica_on ?: m->disks_on;
     m->copies.count = m->avoided.count = 0;
 }
 
@@ -175,6 +176,7 @@ static void capacity_revive_machine(struct placement *p, struct known_machine *m
     m->memory = before->memory;
     m->processor = before->processor;
     m->cpu_id = before->cpu_id;
+    m->disks_on = before->disks_on;
     m->copies = before->copies;
     m->avoided = before->avoided;
     placement_move(p, m, host);

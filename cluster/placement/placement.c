@@ -291,6 +291,8 @@ void placement_move(struct placement *p, struct known_machine *m, struct known_h
 void placement_migrate(struct placement *p, struct known_machine *m, struct known_host *host)
 {
     placement_move(p, m, host);
+    if (m->replica_on == host->word) // the two hosts swap roles
+        m->replica_on = m->disks_on;
     if (m->disks_on)
         m->disks_on = host->word;
 }
@@ -422,6 +424,7 @@ static void fill_machine(struct placement *p, const struct placement_machine *ma
     m->name = machine->name ? intern(p, machine->name, rc) : m->word;
     m->requested_to = intern(p, machine->requested_to, rc);
     m->traits = machine->traits;
+    m->replica_on = intern(p, machine->storage.replica_on, rc);
     m->disks_on = intern(p, machine->disks_on, rc);
     m->version = machine->version;
     m->cpus = machine->cpus;

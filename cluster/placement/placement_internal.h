@@ -67,8 +67,8 @@ struct known_machine {
     char *id;
     uint64_t version;
     word word;
-    word host, migrating_to, only_on, disks_on; // host names; the hosts needn't exist
-    struct known_host *at, *to;                 // `host` and `migrating_to`; NULL if not found
+    word host, migrating_to, only_on, disks_on, replica_on; // host names; the hosts needn't exist
+    struct known_host *at, *to; // `host` and `migrating_to`; NULL if not found
     uint32_t cpus;
     uint64_t memory;
     word cpu_id;

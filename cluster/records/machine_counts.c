@@ -7,6 +7,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/verdict.h"
 #include "cluster/records/whereabouts.h"
 
@@ -115,7 +116,8 @@ bool machine_is_unsettled(const struct record_view *view, const struct machine_e
     const struct machine_record *machine = &entry->machine;
     const struct owner_record *owner = &entry->owner;
     if (!machine->mod || !owner->mod || entry->tombstone.mod || !owner->usage.since_ms ||
-        machine->migrate_to[0] || migration_is_under_way(owner))
+        machine->migrate_to[0] || migration_is_under_way(owner) ||
+        replica_is_unsettled(view, entry))
         return true;
     const struct host_entry *host = record_view_host(view, migration_source_of(owner));
     if (host && host->host.draining)

@@ -60,6 +60,7 @@ void cleanup_hosts_add_owner(const struct record_view *view, struct cleanup_host
         cleanup_hosts_add(view, hosts, owner->pending_cleanup.hosts[i].host,
                           owner->pending_cleanup.hosts[i].incarnation);
     cleanup_hosts_add_migration(view, hosts, &owner->migration);
+    cleanup_hosts_add(view, hosts, owner->replica.host, 0);
     if (owner->stage == OWNER_STARTED || (owner->stage == OWNER_ASSIGNED && !owner->ran))
         cleanup_hosts_add(view, hosts, owner->host, owner->incarnation);
 }

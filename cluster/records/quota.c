@@ -171,7 +171,7 @@ static bool quota_add_machine(json_t *use, const struct machine_record *machine,
         auto_spec struct machine_spec spec = {0};
         machine_spec_parse(&spec, text, NULL);
         quota_add(use, "machines", 1);
-        quota_add(use, "disk", disk_size(&spec, &unknown));
+        quota_add(use, "disk", disk_size(&spec, &unknown) * (machine->replica[0] ? 2 : 1));
     }
     if (runs) {
         quota_add(use, "cpus", MAX(machine->cpus, machine->next_cpus));

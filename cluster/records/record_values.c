@@ -15,6 +15,7 @@ static const char *const migration_stages[] = {"none", "reserved", "incoming", "
 static const char *const desired_states[] = {"stopped", "running", NULL};
 static const char *const restore_modes[] = {"start", "continue", "stop", NULL};
 static const char *const guest_ends[] = {"unknown", "shutdown", "power-cut", "unasked", NULL};
+static const char *const replica_states[] = {"behind", "current", "exact", "chosen", NULL};
 static const char *const policies[] = {"always", "on-failure", "never", NULL};
 static const char *const operation_states[] = {"running", "done", "failed", "cancelled", NULL};
 static const char *const image_copy_states[] = {"preparing", "receiving", "complete", NULL};
@@ -59,6 +60,11 @@ void migration_describe_failure(const struct migration_record *migration, char *
     else
         message_format(text, size, "migration to '%s' failed: %s", migration->target,
                        migration->reason[0] ? migration->reason : "see the ferryd log on its host");
+}
+
+const char *replica_state_name(enum replica_state state)
+{
+    return replica_states[state];
 }
 
 const char *desired_state_name(enum desired_state state)
@@ -269,6 +275,26 @@ static const struct field end_fields[] = {
     FIELD("has_grace", end_request, has_grace, FIELD_BOOL, false),
     FIELD("has_default_grace", end_request, has_default_grace, FIELD_BOOL, false),
     FIELD("grace_ns", end_request, grace_ns, FIELD_NUMBER, false),
+    {0},
+};
+
+// These two tables describe the object "replica", which only the records of replicated machines
+// have.
+static const struct field replication_fields[] = {
+    FIELD("host", machine_record, replica, FIELD_TEXT, false),
+    FIELD("max_loss_ns", machine_record, max_loss_ns, FIELD_NUMBER, false),
+    {0},
+};
+
+static const struct field replica_fields[] = {
+    FIELD("host", replica_record, host, FIELD_TEXT, false),
+    CHOICE("state", replica_record, state, replica_states),
+    FIELD("max_loss_ns", replica_record, max_loss_ns, FIELD_NUMBER, false),
+    FIELD("chosen_version", replica_record, chosen_version, FIELD_NUMBER, false),
+    FIELD("holder_incarnation", replica_record, holder_incarnation, FIELD_NUMBER, false),
+    FIELD("reason", replica_record, reason, FIELD_TEXT, false),
+    FIELD("failover_epoch", replica_record, failover_epoch, FIELD_NUMBER, false),
+    FIELD("failover_ms", replica_record, failover_ms, FIELD_NUMBER, false),
     {0},
 };
 
@@ -747,6 +773,12 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
                                 encode_fields(migration_fields, &value->owner.migration));
     if (kind == RECORD_MACHINE && (value->machine.end.is_requested || value->machine.end.has_grace))
         r = json_object_set_new(object, "end", encode_fields(end_fields, &value->machine.end));
+    if (!r && kind == RECORD_MACHINE && value->machine.replica[0])
+        r = json_object_set_new(object, "replica", encode_fields(replication_fields, value));
+    if (!r && kind == RECORD_OWNER &&
+        (value->owner.replica.host[0] || value->owner.replica.reason[0]))
+        r = json_object_set_new(object, "replica",
+                                encode_fields(replica_fields, &value->owner.replica));
     const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);
     if (!r && disks && !disk_record_is_empty(disks))
         r = json_object_set_new(object, "disks", disk_record_to_json(disks));
@@ -773,6 +805,11 @@ static int decode_rest(enum record_kind kind, const json_t *object, union record
     part = json_object_get(object, "end");
     if (!r && kind == RECORD_MACHINE && part)
         r = decode_fields(end_fields, part, &value->machine.end, err);
+    part = json_object_get(object, "replica");
+    if (!r && kind == RECORD_MACHINE && part)
+        r = decode_fields(replication_fields, part, value, err);
+    if (!r && kind == RECORD_OWNER && part)
+        r = decode_fields(replica_fields, part, &value->owner.replica, err);
     if (disks_of(kind, value))
         disk_record_from_json(disks_of(kind, value), json_object_get(object, "disks"));
     part = json_object_get(object, "usage");
@@ -820,14 +857,17 @@ int record_copy(enum record_kind kind, const union record_value *from, union rec
 static int newest_format(enum record_kind kind)
 {
     return kind == RECORD_SETTINGS    ? FORMAT_FAILSAFE
-           : kind == RECORD_MACHINE   ? FORMAT_RESTARTS
+           : kind == RECORD_MACHINE   ? FORMAT_REPLICAS
            : kind == RECORD_TOMBSTONE ? FORMAT_TENANT
-           : kind == RECORD_OWNER     ? FORMAT_UNBOUNDED
+           : kind == RECORD_OWNER     ? FORMAT_REPLICAS
                                       : FORMAT_VERSION;
 }
 
 static int format_of(enum record_kind kind, const union record_value *value)
 {
+    if ((kind == RECORD_MACHINE && value->machine.replica[0]) ||
+        (kind == RECORD_OWNER && value->owner.replica.host[0]))
+        return FORMAT_REPLICAS;
     if (kind == RECORD_MACHINE && (value->machine.end.is_requested || value->machine.restore_mode))
         return FORMAT_RESTARTS;
     if (kind == RECORD_MACHINE && value->machine.addresses)

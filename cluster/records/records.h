@@ -283,6 +283,8 @@ struct machine_record {
     // The machine's processes have no deadline. So if its host is lost, the machine starts
     // elsewhere only after an operator has declared it dead. The flag never changes.
     bool no_ha;
+    char replica[NAME_LIMIT + 1]; // the requested host of its replica, REPLICA_AUTO, or "" for none
+    uint64_t max_loss_ns;         // with `replica`: the most that an automatic failover may lose
     uint32_t cpus;
     uint64_t memory;
     uint64_t desired_version;              // grows with each change of the desired state
@@ -386,6 +388,26 @@ struct disk_holder {
     char identity[UUID_TEXT_SIZE]; // the host's identity when the machine last ran there
 };
 
+// How far a replica can be relied on (replicas.h).
+enum replica_state {
+    REPLICA_BEHIND,  // it may be incomplete, or any amount behind
+    REPLICA_CURRENT, // it's at most `max_loss_ns` behind, unless the machine has `no_ha`
+    REPLICA_EXACT,   // the machine is stopped, and the replica has all of its writes
+    REPLICA_CHOSEN,  // a user has accepted it, however far behind it is
+};
+
+struct replica_record {
+    char host[NAME_LIMIT + 1]; // "": the machine has no replica yet
+    enum replica_state state;
+    uint64_t max_loss_ns; // with REPLICA_CURRENT: the limit that the process enforces
+    // With REPLICA_CHOSEN: the machine's desired_version and the holder's incarnation at that time.
+    uint64_t chosen_version, holder_incarnation;
+    char reason[RECORD_TEXT_SIZE]; // with REPLICA_BEHIND: what went wrong; "" if it's only copying
+    // The last failover: its epoch, and the time of the state that it started from
+    // (CLOCK_REALTIME). For display only.
+    uint64_t failover_epoch, failover_ms;
+};
+
 // How a machine's last guest stopped. Version 0.3.0 doesn't record that.
 enum guest_end { GUEST_END_UNKNOWN, GUEST_SHUT_DOWN, GUEST_POWER_CUT, GUEST_STOPPED_UNASKED };
 
@@ -416,6 +438,7 @@ struct owner_record {
     bool offline;
     struct disk_holder holder;
     struct disk_record disks;
+    struct replica_record replica;
     // Migrations have copied its disks, so hosts other than the holder may have stale copies.
     bool copied;
     // This record is from a backup, so the machine may have been on another host since. An operator
@@ -726,7 +749,8 @@ enum {
     FORMAT_NETWORKS = 8,  // machines with addresses, which an older host would forget
     FORMAT_RESTARTS = 10, // machines with an end request, which an older host would forget
     FORMAT_EDITS = 11,    // capability only: saved link states, growth at boot, live resizing
-    FORMAT_NEWEST = FORMAT_EDITS
+    FORMAT_REPLICAS = 12, // machines with a replica, which an older host would forget
+    FORMAT_NEWEST = FORMAT_REPLICAS
 };
 
 #define RECORD_PREFIX "ferry/" // all keys start with it
@@ -790,6 +814,7 @@ const char *owner_stage_name(enum owner_stage stage);
 const char *migration_stage_name(enum migration_stage stage);
 // Says what happens in the stage. Its stored name would mislead: "switching" includes the copy.
 const char *migration_stage_describe(enum migration_stage stage);
+const char *replica_state_name(enum replica_state state);
 const char *desired_state_name(enum desired_state state);
 const char *cluster_restart_name(enum cluster_restart policy);
 const char *operation_state_name(enum operation_state state);

@@ -5,6 +5,7 @@
 #include "base/text/text_list.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
 
 // Placeholders for several hosts with the same name, and for clusters that don't fit into the list.
 // They match no real host or cluster, so only an operator can end the wait for them.
@@ -22,6 +23,7 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
     const struct owner_record old = *owner;
     owner->epoch = generation_first_epoch(generation);
     owner->restored = true;
+    replica_lapse(&owner->replica);
     // Another cluster may run the machine, so that cluster remains the owner (cross_cluster.h).
     if (host_is_cluster(old.host))
         return;
@@ -35,6 +37,7 @@ void restored_edit_owner(struct owner_record *owner, const struct host_status_re
                                    .holder = old.holder,
                                    .disks = own_disks_restore_record(&old.disks),
                                    .copied = old.copied,
+                                   .replica = owner->replica,
                                    .restored = true,
                                    .usage = old.usage};
     // Only the last host has the machine's local disks.

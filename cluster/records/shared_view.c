@@ -58,7 +58,9 @@ static bool concerns_host(const struct shared_view *shared, const struct record_
     return host && entry &&
            (strcmp(entry->owner.host, host) == 0 ||
             strcmp(entry->owner.migration.target, host) == 0 ||
-            strcmp(entry->owner.migration.source, host) == 0);
+            strcmp(entry->owner.migration.source, host) == 0 ||
+            strcmp(entry->owner.replica.host, host) == 0 ||
+            (entry->owner.replica.host[0] && strcmp(entry->owner.holder.host, host) == 0));
 }
 
 static bool is_job_for_host(const struct shared_view *shared, const struct record_key *key)

@@ -58,6 +58,9 @@ static void shared_view_sort_in(struct shared_view *shared, const struct machine
     shared_view_change_set(shared, owner->migration.source, entry, add);
     shared_view_change_host_sets(shared, &owner->pending_cleanup, entry, add);
     shared_view_change_host_sets(shared, &entry->tombstone.pending_cleanup, entry, add);
+    shared_view_change_set(shared, owner->replica.host, entry, add);
+    if (owner->replica.host[0]) // the holder also replicates a machine that is stopped
+        shared_view_change_set(shared, holder, entry, add);
     if (holder[0])
         shared_view_change_set(shared, shared_view_disks_set(holder, name), entry, add);
     if (tenant[0])

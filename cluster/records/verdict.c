@@ -10,6 +10,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/whereabouts.h"
 
 enum { FAILURES_OF_STUCK = 3 }; // consecutive failures after which the next start will fail, too
@@ -70,8 +71,14 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     // After a restore, each host has a new data directory, and counts as down until it rejoins.
     const bool is_lost = owner->restored ? is_gone || (is_down && owner->holder.host[0])
                                          : is_down || own_disks_holder_is_replaced(view, owner);
-    if (!is_lost || host_is_cluster(owner->host))
+    if (!is_lost || host_is_cluster(owner->host) || replica_takes_over(view, entry))
         return (struct verdict){0};
+    if (entry->machine.replica[0] && owner->replica.host[0])
+        return verdict_make(VERDICT_STUCK,
+                            "its disks are on host '%s', which is lost, and the cluster won't use "
+                            "its replica automatically. Wait for that host, or see what you would "
+                            "lose with `ferry start %s --from-replica`",
+                            holder, name);
     auto_whereabouts struct whereabouts where = {0};
     const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);
     if (!tie)
@@ -262,5 +269,8 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
         return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);
     if (rules.kind)
         return rules;
-    return process.kind ? process : verdict_of_protection(view, entry);
+    if (process.kind)
+        return process;
+    return entry->machine.replica[0] ? replica_verdict(view, entry)
+                                     : verdict_of_protection(view, entry);
 }

@@ -309,6 +309,11 @@ bool whereabouts_host_has(const struct whereabouts *where, const struct host_ent
     return !(whereabouts_find_missing(where, proved, host, false) & wanted);
 }
 
+bool whereabouts_host_offers(const struct whereabouts *where, const struct host_entry *host)
+{
+    return !whereabouts_find_missing(where, 0, host, true);
+}
+
 // Returns a subset of whereabouts_find_missing() without parsing, which keeps large clusters fast.
 static uint64_t whereabouts_find_unmentioned(const struct whereabouts *where, uint64_t proved,
                                              const struct host_entry *host)

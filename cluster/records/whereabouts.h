@@ -103,7 +103,10 @@ uint32_t whereabouts_disks(const struct whereabouts *where, unsigned kinds,
 // Whether a host, dead or alive, has the current resources for this purpose.
 bool whereabouts_host_has(const struct whereabouts *where, const struct host_entry *host,
                           unsigned purpose);
-// Returns a live host that has them: the holder, `preferred`, or any other. NULL if there is none.
+// Whether a host has the pools and networks that copies of the local files would need.
+bool whereabouts_host_offers(const struct whereabouts *where, const struct host_entry *host);
+// Returns a live host with the resources for this purpose: the holder, `preferred`, or any other.
+// NULL if there is none.
 const struct host_entry *whereabouts_find_host(const struct whereabouts *where,
                                                const struct record_view *view, unsigned purpose,
                                                const char *preferred);

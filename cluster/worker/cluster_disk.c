@@ -2,6 +2,7 @@
 
 #include <errno.h>
 #include <fcntl.h>
+#include <inttypes.h>
 #include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
@@ -19,6 +20,7 @@
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
+#include "cluster/worker/replica/replica_files.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
@@ -299,6 +301,9 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
     json_auto_t *restore = json_incref(json_object_get(request, "restore"));
     json_auto_t *runtime_dir = json_incref(json_object_get(request, "runtime_dir"));
     json_auto_t *markers = json_incref(json_object_get(request, "markers"));
+    json_auto_t *replica = json_incref(json_object_get(request, "replica"));
+    uint64_t replica_ms = 0;
+    json_object_del(request, "replica");
     json_object_del(request, "markers");
     json_object_del(request, "restore");
     json_object_del(request, "runtime_dir");
@@ -306,6 +311,8 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
                                            : cluster_disk_read_config(&p, request, err);
     if (!r)
         r = storage_markers_check(&p.config, markers, err);
+    if (!r && replica)
+        r = replica_files_promote(replica, &replica_ms, err);
     if (!r && p.copy) // first, or the volumes of restored disks would be created empty
         r = cluster_disk_make_copy(&p, err);
     if (!r)
@@ -318,6 +325,8 @@ int cluster_disk_make(json_t *request, cluster_image_source *source, struct erro
         r = cluster_restore_disks(&p.config, json_string_value(restore),
                                   json_string_value(runtime_dir), err);
     }
+    if (!r && replica)
+        printf(CLUSTER_DISK_REPLICA_TIME "%" PRIu64 "\n", replica_ms);
     machine_config_free(&p.config);
     json_decref(p.image);
     json_decref(p.volumes);
@@ -426,6 +435,23 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
     return r;
 }
 
+static int cluster_disk_remove_replica(const json_t *made, const struct uuid *machine,
+                                       struct error *err)
+{
+    const json_t *pool;
+    size_t i;
+    int r = 0;
+    json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
+        char directory[PATH_MAX];
+        snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",
+                 json_field_text(pool, "path"), json_field_text(made, "uuid"));
+        if (!json_field_flag(pool, "shared") &&
+            replica_files_remove(directory, machine, json_object_get(made, "disks"), err))
+            r = -err->code;
+    }
+    return r;
+}
+
 // The steps are independent, so one file that can't be removed doesn't prevent the removal of the
 // others.
 int cluster_disk_remove(json_t *made, struct error *err)
@@ -448,6 +474,7 @@ int cluster_disk_remove(json_t *made, struct error *err)
     disk_expectation_from_json(&removal.expected, json_object_get(made, "expected"));
     removal.expected.machine = removal.volumes.machine;
     int failed = cluster_disk_remove_snapshots(&removal, disks, err);
+    failed |= cluster_disk_remove_replica(made, &removal.volumes.machine, err);
     if (host_users_open(&host, json_field_text(made, "runtime_dir"), INVENTORY_LOCK, err) != 0)
         return -err->code;
     for (size_t i = 0; i < json_array_size(directories); i++)

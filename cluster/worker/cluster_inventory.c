@@ -294,6 +294,8 @@ static bool finding_is_in_use(const struct finding *f)
         return f->machine && !f->is_stranded &&
                (is_busy || json_field_flag(f->machine, "home") ||
                 !json_field_flag(f->entry, "local"));
+    if (f->evidence.copy == DISK_COPY_REPLICA)
+        return f->use && f->expected.is_replica;
     if (f->evidence.copy)
         return is_busy && f->evidence.copy == DISK_COPY_INCOMPLETE;
     char uuid[UUID_TEXT_SIZE];
@@ -331,7 +333,9 @@ static enum disk_state finding_state_of_stray(const struct finding *f)
     const struct disk_evidence *evidence = &f->evidence;
     if (evidence->copy == DISK_COPY_INCOMPLETE && f->machine)
         return DISK_STATE_INCOMPLETE;
-    if (evidence->copy == DISK_COPY_OLD)
+    if (strstr(f->file, POOL_LOST_INFIX) && evidence->status == DISK_EVIDENCE_CLAIMED)
+        return DISK_STATE_DIVERGED;
+    if (evidence->copy == DISK_COPY_OLD || evidence->copy == DISK_COPY_REPLICA)
         return disk_rules_state_of_copy(evidence->change);
     bool is_detached = evidence->status == DISK_EVIDENCE_UNCLAIMED ||
                        (evidence->status == DISK_EVIDENCE_CLAIMED && f->machine && !evidence->copy);

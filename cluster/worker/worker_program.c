@@ -21,6 +21,9 @@
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/cluster_storage.h"
 #include "cluster/worker/cluster_trial.h"
+#include "cluster/worker/replica/replica_files.h"
+#include "cluster/worker/replica/replica_receiver.h"
+#include "cluster/worker/replica/replica_sender.h"
 #include "host/images/catalogue.h"
 #include "host/pools/volumes.h"
 
@@ -218,6 +221,9 @@ int worker_program_run(const char *task, const char *file, const struct worker_c
                  {"backup", .run = cluster_backups_run_job},
                  {"read-backups", .ask = cluster_backups_read},
                  {"disks", .ask = cluster_inventory_ask},
+                 {"replicate", .run = replica_sender_run},
+                 {"receive-replicas", .run = replica_receiver_listen},
+                 {"replica", .ask = replica_files_describe},
                  {"trial", .ask = worker_try_start},
                  {"describe", .ask = worker_describe},
                  {"images", .ask = worker_list_images}};

@@ -27,7 +27,15 @@ struct change_branch {
     uint32_t last;
 };
 
+// Tracks individual blocks for a replica, which reads the changes every few seconds.
+struct change_follower {
+    struct block_changes fresh; // marked by the I/O thread
+    struct block_changes taken; // moved from `fresh`, since the generation `first` began
+    uint32_t first, last;       // `last`: the generation from which `fresh` counts, or 0
+};
+
 struct change_map {
+    struct change_follower *_Atomic follower; // NULL without a replica
     uint64_t size, part_count;
     struct change_part *parts; // pages without changes take no memory
     _Atomic uint32_t *groups;  // the latest generation in each page of parts
@@ -66,10 +74,21 @@ struct change_map *change_map_create(uint64_t size)
     return map;
 }
 
+static void change_follower_free(struct change_follower *follower)
+{
+    if (!follower)
+        return;
+    block_changes_free(&follower->fresh);
+    block_changes_free(&follower->taken);
+    free(follower);
+}
+
 void change_map_free(struct change_map *map)
 {
-    if (map)
-        munmap(map->parts, change_map_memory(map));
+    if (!map)
+        return;
+    change_follower_free(map->follower);
+    munmap(map->parts, change_map_memory(map));
     free(map);
 }
 
@@ -94,7 +113,10 @@ uint64_t change_map_mark(struct change_map *map, uint64_t offset, uint64_t lengt
     // In this order, so that `exact` is at least as new as `generation`.
     const uint32_t generation = LOAD(map->generation), exact = LOAD(map->exact);
     const uint64_t last = (offset + length - 1) / DIRTY_BLOCK_SIZE;
+    struct change_follower *follower = LOAD(map->follower);
     uint64_t fresh = 0;
+    if (follower)
+        block_changes_mark(&follower->fresh, offset, length);
     for (uint64_t at = offset / DIRTY_BLOCK_SIZE; length && at <= last && at / 64 < map->part_count;
          at = (at / 64 + 1) * 64) {
         const uint32_t before = LOAD(map->parts[at / 64].generation);
@@ -183,6 +205,50 @@ void change_map_collect(const struct change_map *map, uint32_t since, struct blo
     const bool is_exact = since >= LOAD(map->exact);
     for (uint64_t at = 0; (at = change_map_next(map, since, at)) < map->part_count; at++)
         block_changes_mark_word(changes, at, is_exact ? LOAD(map->parts[at].blocks) : UINT64_MAX);
+}
+
+// ---- individual blocks ----
+
+int change_map_follow(struct change_map *map)
+{
+    if (map->follower)
+        return 0;
+    struct change_follower *follower = calloc(1, sizeof(*follower));
+    if (!follower || block_changes_init(&follower->fresh, map->size) ||
+        block_changes_init(&follower->taken, map->size)) {
+        change_follower_free(follower);
+        return -ENOMEM;
+    }
+    STORE(map->follower, follower);
+    return 0;
+}
+
+// Clears `from`, and marks its blocks in `to` unless that is NULL.
+static void change_follower_move(struct block_changes *from, struct block_changes *to)
+{
+    for (uint64_t word = 0; (word = block_changes_next(from, word)) < from->word_count; word++) {
+        const uint64_t blocks = block_changes_take(from, word);
+        if (to)
+            block_changes_mark_word(to, word, blocks);
+    }
+}
+
+void change_map_collect_blocks(const struct change_map *map, uint32_t since, bool has_advanced,
+                               struct block_changes *changes)
+{
+    struct change_follower *follower = map->follower;
+    struct block_changes *taken = &follower->taken;
+    if (since != follower->first) {
+        change_follower_move(taken, NULL);
+        if (since != follower->last)
+            change_map_collect(map, since, taken);
+        follower->first = since;
+    }
+    change_follower_move(&follower->fresh, taken);
+    follower->last = has_advanced ? LOAD(map->generation) : 0;
+    for (uint64_t word = 0; changes && (word = block_changes_next(taken, word)) < taken->word_count;
+         word++)
+        block_changes_mark_word(changes, word, taken->words[word]);
 }
 
 // ---- the encoded form ----

@@ -43,6 +43,15 @@ bool change_map_has_changes(const struct change_map *map, uint32_t since);
 void change_map_collect(const struct change_map *map, uint32_t since,
                         struct block_changes *changes);
 
+// Starts tracking individual blocks for a replica, unless the map already does. The I/O thread
+// notices by the next change_map_advance(). Returns 0 or -ENOMEM.
+int change_map_follow(struct change_map *map);
+// Like change_map_collect(), for a map that is followed. The result is exact if `since` is the same
+// as in the previous call, or is the generation that began just before that call, which
+// `has_advanced` indicates. `changes` may be NULL.
+void change_map_collect_blocks(const struct change_map *map, uint32_t since, bool has_advanced,
+                               struct block_changes *changes);
+
 // Appends the map's points and those changes (docs/reference/disk-map.md).
 void change_map_encode(const struct change_map *map, uint32_t since, struct byte_writer *w);
 // Takes the points of an encoded map, and adds its changes. No thread may mark meanwhile. Returns

@@ -35,6 +35,7 @@ bool test_net(void);
 bool test_pattern(void);
 bool test_power(void);
 bool test_processor(void);
+bool test_records(void);
 bool test_reset(void);
 bool test_rng(void);
 bool test_screen(void);

@@ -167,6 +167,7 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                  .config = config,
                                  .client = client,
                                  .changes_fd = -1,
+                                 .unit = BLOB,
                                  .blob = aligned_alloc(BLOCK_READER_BLOCK, BLOB)};
     struct block_files deleted[MACHINE_DISKS_LIMIT];
     memset(deleted, 0xff, sizeof(deleted)); // all -1
@@ -261,6 +262,10 @@ int backup_source_plan(struct backup_source *source, unsigned index, const char 
     struct source_disk *disk = &source->reading->disks[index];
     int r = 0;
     result->why_everything = NULL;
+    if (source->is_for_replica)
+        source->reading->unit = DIRTY_BLOCK_SIZE;
+    if (disk->is_live && since) // the first round may be skipped
+        snprintf(result->point, sizeof(result->point), "%s", since);
     if (disk->config->read_only)
         backup_source_plan_read_only(result, &disk->stamp, since);
     else
@@ -273,13 +278,51 @@ int backup_source_plan(struct backup_source *source, unsigned index, const char 
     return r;
 }
 
+bool backup_source_has_changes(const struct backup_source *source)
+{
+    const struct backup_reading *b = source->reading;
+    for (unsigned i = 0; i < b->config->disk_count; i++)
+        if (b->disks[i].is_whole || block_changes_bytes(&b->disks[i].changes))
+            return true;
+    return false;
+}
+
 // ---- reading ----
 
-// Finds the next planned blobs from *offset on that are either all holes, or one blob with data.
-// Returns their length, or 0 at the end.
-static uint64_t backup_source_next(struct source_disk *disk, uint64_t *offset, bool *is_hole)
+// Finds the next run of changed blocks from *offset on, within one word of the bitmap. Returns its
+// length, or 0 at the end.
+static uint64_t backup_source_next_blocks(struct source_disk *disk, uint64_t *offset)
 {
     const uint64_t size = disk->reader.size;
+    while (*offset < size) {
+        const uint64_t word = block_changes_next(&disk->changes, *offset / BLOCK_CHANGES_WORD);
+        if (word == disk->changes.word_count)
+            break;
+        *offset = MAX(*offset, word * BLOCK_CHANGES_WORD);
+        uint64_t blocks = disk->changes.words[word] >> *offset / DIRTY_BLOCK_SIZE % 64, length = 0;
+        for (; blocks && !(blocks & 1); blocks >>= 1)
+            *offset += DIRTY_BLOCK_SIZE;
+        for (; blocks & 1; blocks >>= 1)
+            length += DIRTY_BLOCK_SIZE;
+        if (length && *offset < size)
+            return MIN(length, size - *offset);
+        *offset = (word + 1) * BLOCK_CHANGES_WORD;
+    }
+    return 0;
+}
+
+// Finds the next planned range from *offset on that is either all holes, or up to one blob with
+// data. Returns its length, or 0 at the end.
+static uint64_t backup_source_next(const struct backup_reading *b, struct source_disk *disk,
+                                   uint64_t *offset, bool *is_hole)
+{
+    const uint64_t size = disk->reader.size;
+    if (!disk->is_whole && b->unit < BLOB) {
+        const uint64_t length = backup_source_next_blocks(disk, offset);
+        uint64_t data = *offset;
+        *is_hole = length && !block_reader_find_data(&disk->reader, &data, *offset + length);
+        return length;
+    }
     if (!disk->is_whole && *offset < size) {
         const uint64_t word = block_changes_next(&disk->changes, *offset / BLOCK_CHANGES_WORD);
         *offset = word < disk->changes.word_count ? word * BLOCK_CHANGES_WORD / BLOB * BLOB : size;
@@ -300,41 +343,48 @@ uint64_t backup_source_measure(struct backup_source *source)
     uint64_t bytes = 0, length;
     bool is_hole;
     for (unsigned i = 0; i < b->config->disk_count; i++)
-        for (uint64_t at = 0; (length = backup_source_next(&b->disks[i], &at, &is_hole));
+        for (uint64_t at = 0; (length = backup_source_next(b, &b->disks[i], &at, &is_hole));
              at += length)
             bytes += is_hole ? 0 : length;
     return bytes;
 }
 
-int backup_source_read(struct backup_source *source, unsigned index, uint64_t offset,
-                       const uint8_t **data, struct error *err)
+// Reads `length` bytes into b->blob, rounded up to whole blocks.
+static int backup_source_read_range(struct backup_reading *b, unsigned index, uint64_t offset,
+                                    uint64_t length, struct error *err)
 {
-    struct backup_reading *b = source->reading;
+    length = roundup(length, BLOCK_READER_BLOCK);
     const struct source_disk *disk = &b->disks[index];
     const int image = disk->files.fds[BLOCK_IN_IMAGE];
     // Direct I/O can't read the end of a file that isn't a whole block.
-    const int flags = offset + BLOB > disk->reader.size && disk->reader.size % BLOCK_READER_BLOCK
+    const int flags = offset + length > disk->reader.size && disk->reader.size % BLOCK_READER_BLOCK
                           ? fcntl(image, F_GETFL)
                           : -1;
     if (flags >= 0 && flags & O_DIRECT) {
         fcntl(image, F_SETFL, flags & ~O_DIRECT);
         posix_fadvise(image, (off_t)offset, 0, POSIX_FADV_DONTNEED);
     }
-    int r = block_reader_read(&disk->reader, b->blob, BLOB, offset);
+    int r = block_reader_read(&disk->reader, b->blob, length, offset);
     if (flags >= 0)
         fcntl(image, F_SETFL, flags);
-    *data = b->blob;
     return r ? error_set_errno(err, -r, "cannot read disk '%s'", disk->config->path) : 0;
+}
+
+int backup_source_read(struct backup_source *source, unsigned index, uint64_t offset,
+                       const uint8_t **data, struct error *err)
+{
+    *data = source->reading->blob;
+    return backup_source_read_range(source->reading, index, offset, BLOB, err);
 }
 
 static int backup_source_put_blob(struct backup_source *source, unsigned index, uint64_t offset,
                                   uint64_t length, struct error *err)
 {
     const struct backup_source_options *options = source->reading->options;
-    const uint8_t *data = NULL;
+    const uint8_t *data = source->reading->blob;
     int r = source_running_poll(source, err);
     if (!r)
-        r = backup_source_read(source, index, offset, &data, err);
+        r = backup_source_read_range(source->reading, index, offset, length, err);
     source->read_bytes += length;
     source->planned_bytes = MAX(source->planned_bytes, source->read_bytes);
     return r ? r
@@ -352,7 +402,7 @@ int backup_source_round(struct backup_source *source, struct error *err)
     source->planned_bytes = source->read_bytes + backup_source_measure(source);
     for (unsigned i = 0; i < b->config->disk_count; i++) {
         struct source_disk *disk = &b->disks[i];
-        for (uint64_t at = 0; !r && (length = backup_source_next(disk, &at, &is_hole));
+        for (uint64_t at = 0; !r && (length = backup_source_next(b, disk, &at, &is_hole));
              at += length)
             r = is_hole ? b->options->put(b->options->opaque, i, at, NULL, length, err)
                         : backup_source_put_blob(source, i, at, length, err);
@@ -412,7 +462,8 @@ int backup_source_copy(struct backup_source *source, const struct backup_source_
 {
     struct backup_reading *b = source->reading;
     b->options = options;
-    backup_priority_yield();
+    if (!source->is_for_replica)
+        backup_priority_yield();
     int r = b->client ? source_running_copy(source, err) : backup_source_copy_stopped(source, err);
     return r ? r : backup_source_check_unchanged(b, err);
 }

@@ -17,6 +17,7 @@ enum { BACKUP_SOURCE_BLOB = 512 << 10, BACKUP_POINT_SIZE = 96 };
 struct backup_source_options {
     uint64_t buffer_size; // bytes for the last changes; 0: BACKUP_BUFFER_DEFAULT
     bool slow_guest;      // limit the guest's writes until the last changes fit, instead of failing
+    const char *buffer_directory; // NULL: TMPDIR or /var/tmp
     // Called just before and just after the backup's moment, if the machine runs. They may be
     // called several times, in pairs. thaw() doesn't follow a freeze() that has failed.
     int (*freeze)(void *opaque, struct error *err);
@@ -40,6 +41,9 @@ struct backup_source_disk {
 };
 
 struct backup_source {
+    // May be set before the first plan. put() then receives changes in runs of 4 KiB blocks instead
+    // of whole blobs, and the thread keeps its priority.
+    bool is_for_replica;
     struct backup_source_disk disks[MACHINE_DISKS_LIMIT]; // as in the configuration
     uint64_t read_bytes, planned_bytes; // for progress, without holes; the plan grows in each round
     // After backup_source_copy():
@@ -65,6 +69,8 @@ int backup_source_borrow_file(struct control_client *client, const char *what, c
 // `since` may be any text, or NULL for everything.
 int backup_source_plan(struct backup_source *source, unsigned disk, const char *since,
                        struct error *err);
+// Whether the plan includes any part of a disk.
+bool backup_source_has_changes(const struct backup_source *source);
 // For spot checks, between plan and copy: reads the blob at `offset`. *data is valid until the next
 // call. If put() doesn't get this blob later, the blob must equal that of the earlier backup.
 int backup_source_read(struct backup_source *source, unsigned disk, uint64_t offset,

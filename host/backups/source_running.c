@@ -192,6 +192,22 @@ static int source_running_read_map(struct source_disk *disk, int fd, const char 
     return r ? r : generation != 0;
 }
 
+// Reads a replica's changes, which are pairs of a word's index and its bits. Returns 0 or -errno.
+static int source_running_read_blocks(struct source_disk *disk, int fd, struct error *err)
+{
+    auto_free char *data = NULL;
+    size_t length = 0;
+    const int r = bounded_read(fd, CHANGE_FILE_LIMIT, &data, &length);
+    if (r)
+        return error_set_errno(err, -r, "cannot read the machine's change map");
+    if (backup_source_set_changes(disk, NULL, 0, err))
+        return -err->code;
+    for (size_t at = 0; at + 16 <= length; at += 16)
+        block_changes_mark_word(&disk->changes, bytes_get_u64((uint8_t *)data + at),
+                                bytes_get_u64((uint8_t *)data + at + 8));
+    return 0;
+}
+
 // Each bit of an overlay's map is among the unsaved ones, or was in its file before those.
 static int source_running_read_overlay(struct source_disk *disk, int unsaved, struct error *err)
 {
@@ -205,7 +221,7 @@ static int source_running_read_overlay(struct source_disk *disk, int unsaved, st
 
 // Starts a generation, and plans the changes before it. *loss returns why they are unknown, or
 // NULL.
-static int source_running_ask(const struct backup_reading *b, struct source_disk *disk,
+static int source_running_ask(const struct backup_source *source, struct source_disk *disk,
                               const char *since, const char **loss, struct error *err)
 {
     auto_close int map = memfd_create("changes", MFD_CLOEXEC);
@@ -215,18 +231,20 @@ static int source_running_ask(const struct backup_reading *b, struct source_disk
         return error_set_errno(err, errno, "cannot create an in-memory file");
     if (!since || uuid_parse(since, &(struct uuid){0}) != 0)
         since = "";
-    int r =
-        source_running_call(b, "changes.since",
-                            json_pack("{s:s, s:s, s:{s:i}, s:{s:i}}", "path", disk->config->path,
-                                      "since", since, "map", "fd", 0, "overlay", "fd", 1),
-                            (const int[]){map, overlay}, 2, &answer, err);
+    json_t *params =
+        json_pack("{s:s, s:s, s:{s:i}, s:{s:i}, s:b}", "path", disk->config->path, "since", since,
+                  "map", "fd", 0, "overlay", "fd", 1, "replica", source->is_for_replica);
+    int r = source_running_call(source->reading, "changes.since", params,
+                                (const int[]){map, overlay}, 2, &answer, err);
     if (!r)
         r = source_running_check_file(disk, answer, err);
     if (!r)
         r = source_running_take_point(disk, answer, err);
     if (!r)
         r = source_running_read_overlay(disk, overlay, err);
-    if (!r)
+    if (!r && source->is_for_replica)
+        r = source_running_read_blocks(disk, map, err) ?: json_field_flag(answer, "known");
+    else if (!r)
         r = source_running_read_map(disk, map, since, err);
     block_reader_forget_holes(&disk->reader);
     *loss = r ? NULL : change_loss_text(json_field_number(answer, "loss"));
@@ -236,7 +254,7 @@ static int source_running_ask(const struct backup_reading *b, struct source_disk
 int source_running_plan(struct backup_source *source, unsigned index, const char *since,
                         struct error *err)
 {
-    return source_running_ask(source->reading, &source->reading->disks[index], since,
+    return source_running_ask(source, &source->reading->disks[index], since,
                               &source->disks[index].why_everything, err);
 }
 
@@ -253,7 +271,7 @@ static int source_running_plan_round(struct backup_source *source, struct error 
     int r = 0;
     for (unsigned i = 0; i < b->config->disk_count && !r && !loss; i++)
         if (source_running_follows(&b->disks[i]))
-            r = source_running_ask(b, &b->disks[i], source->disks[i].point, &loss, err);
+            r = source_running_ask(source, &b->disks[i], source->disks[i].point, &loss, err);
     return loss ? source_running_interrupted(err, loss) : r;
 }
 
@@ -269,11 +287,12 @@ struct source_buffer {
         size_t entry; // in `files`
     } disks[MACHINE_DISKS_LIMIT];
     unsigned variables;
+    const char *directory;
 };
 
-static const char *source_buffer_directory(void)
+static const char *source_buffer_directory(const struct backup_source_options *options)
 {
-    const char *directory = getenv("TMPDIR");
+    const char *directory = options->buffer_directory ?: getenv("TMPDIR");
     return directory && directory[0] == '/' ? directory : "/var/tmp";
 }
 
@@ -282,7 +301,7 @@ static uint64_t source_buffer_size(const struct backup_source_options *options)
 {
     uint64_t size = options->buffer_size ? options->buffer_size : BACKUP_BUFFER_DEFAULT;
     struct free_space space;
-    if (free_space_measure(-1, source_buffer_directory(), &space) == 0)
+    if (free_space_measure(-1, source_buffer_directory(options), &space) == 0)
         size = MIN(size, space.available / 2);
     return MAX(size, 1);
 }
@@ -295,11 +314,11 @@ static unsigned source_buffer_add(struct source_buffer *buffer, const char *key,
         error_set(err, E2BIG, "the machine has too many disks for a live backup");
     if (err->code)
         return 0;
-    int fd = is_large ? open(source_buffer_directory(), O_TMPFILE | O_RDWR | O_CLOEXEC, 0600)
+    int fd = is_large ? open(buffer->directory, O_TMPFILE | O_RDWR | O_CLOEXEC, 0600)
                       : memfd_create(key, MFD_CLOEXEC | MFD_ALLOW_SEALING);
     if (fd < 0) {
         error_set_errno(err, errno, "cannot create the change buffer in '%s' (TMPDIR)",
-                        source_buffer_directory());
+                        buffer->directory);
         return 0;
     }
     json_object_set_new(json_array_get(buffer->files, json_array_size(buffer->files) - 1), key,
@@ -319,11 +338,12 @@ static unsigned source_buffer_add_small(struct source_buffer *buffer, const char
 static int source_buffer_create(struct source_buffer *buffer, const struct backup_source *source,
                                 struct error *err)
 {
-    const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
-                                            .block_size = BACKUP_SOURCE_BLOB};
     const struct backup_reading *b = source->reading;
+    const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
+                                            .block_size = (uint32_t)b->unit};
     char map[PATH_MAX];
-    *buffer = (struct source_buffer){.count = 1, .files = json_array()};
+    *buffer = (struct source_buffer){
+        .count = 1, .files = json_array(), .directory = source_buffer_directory(b->options)};
     for (unsigned i = 0; i < b->config->disk_count; i++) {
         const char *path = b->disks[i].config->path;
         if (!source_running_follows(&b->disks[i]))
@@ -380,17 +400,19 @@ static int source_buffer_allow_pause(const struct backup_reading *b, int pause_s
     return r;
 }
 
-static int source_buffer_fill(struct source_buffer *buffer, const struct backup_reading *b,
+static int source_buffer_fill(struct source_buffer *buffer, const struct backup_source *source,
                               json_t **answer, struct error *err)
 {
+    const struct backup_reading *b = source->reading;
     int ends[2];
     if (socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, ends) != 0)
         return error_set_errno(err, errno, "cannot create a socket");
     auto_close int pause_socket = ends[1];
     buffer->fds[0] = ends[0];
-    json_t *params = json_pack("{s:O, s:{s:i}, s:I, s:i}", "files", buffer->files, "gate", "fd", 0,
-                               "buffer", (json_int_t)source_buffer_size(b->options), "disk_count",
-                               (int)b->config->disk_count);
+    json_t *params =
+        json_pack("{s:O, s:{s:i}, s:I, s:i, s:b}", "files", buffer->files, "gate", "fd", 0,
+                  "buffer", (json_int_t)source_buffer_size(b->options), "disk_count",
+                  (int)b->config->disk_count, "replica", source->is_for_replica);
     const int r =
         control_client_send(b->client, "snapshot", params, buffer->fds, buffer->count, err);
     close(ends[0]);
@@ -448,7 +470,7 @@ static int source_running_take_moment(struct backup_source *source, struct error
     struct source_buffer buffer;
     int r = source_buffer_create(&buffer, source, err);
     if (!r)
-        r = source_buffer_fill(&buffer, b, &answer, err);
+        r = source_buffer_fill(&buffer, source, &answer, err);
     for (unsigned i = 0; i < b->config->disk_count && !r; i++) {
         if (!source_running_follows(&b->disks[i]))
             continue;
@@ -482,7 +504,7 @@ static int source_running_refuse(const struct backup_reading *b, struct error *e
         "the backup can't keep up with the guest's writes, and the remaining changes don't fit in "
         "the %s buffer. Increase --buffer (limited to half the free space in %s)%s",
         units_format_size(source_buffer_size(b->options), size, sizeof(size)),
-        source_buffer_directory(),
+        source_buffer_directory(b->options),
         b->options->slow_guest ? "" : ", or throttle the guest with --slow-guest");
 }
 
@@ -505,15 +527,29 @@ static int source_running_set_back(struct backup_source *source, struct source_p
     return source_running_limit(b, MAX(b->limit ? b->limit / 2 : rate / 4, LEAST_LIMIT), err);
 }
 
+// A replica's usual update is small enough for the buffer, so that each block is sent only once.
+static bool source_running_skips_round(struct backup_source *source,
+                                       const struct source_progress *progress)
+{
+    const struct backup_reading *b = source->reading;
+    bool skips = source->is_for_replica && progress->last == UINT64_MAX;
+    for (unsigned i = 0; i < b->config->disk_count; i++)
+        skips &= !b->disks[i].is_whole;
+    return skips &&
+           backup_source_measure(source) <= MIN(SMALL_REST, source_buffer_size(b->options) / 2);
+}
+
 // Reads a round, plans the next one, and takes the backup's moment if the time has come.
 static int source_running_step(struct backup_source *source, struct source_progress *progress,
                                struct error *err)
 {
     const uint64_t began = clock_monotonic_ns();
-    int r = backup_source_round(source, err);
-    progress->read_ns += clock_monotonic_ns() - began;
-    if (!r)
-        r = source_running_plan_round(source, err);
+    int r = 0;
+    if (!source_running_skips_round(source, progress)) {
+        r = backup_source_round(source, err);
+        progress->read_ns += clock_monotonic_ns() - began;
+        r = r ?: source_running_plan_round(source, err);
+    }
     if (r)
         return r;
     const uint64_t rest = backup_source_measure(source);

@@ -7,17 +7,18 @@
 json_t *disk_expectation_to_json(const struct disk_expectation *expected)
 {
     char text[UUID_TEXT_SIZE];
-    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:s}", "machine",
+    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:b, s:s}", "machine",
                      uuid_format(&expected->machine, text), "record",
                      disk_record_to_json(&expected->record), "holder", expected->holder, "restored",
-                     expected->is_restored, "in_use", expected->is_in_use, "removed_snapshots",
-                     expected->removed_snapshots);
+                     expected->is_restored, "in_use", expected->is_in_use, "replica",
+                     expected->is_replica, "removed_snapshots", expected->removed_snapshots);
 }
 
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
 {
     *expected = (struct disk_expectation){.is_restored = json_field_flag(object, "restored"),
-                                          .is_in_use = json_field_flag(object, "in_use")};
+                                          .is_in_use = json_field_flag(object, "in_use"),
+                                          .is_replica = json_field_flag(object, "replica")};
     uuid_parse(json_field_text(object, "machine"), &expected->machine);
     snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));
     snprintf(expected->removed_snapshots, sizeof(expected->removed_snapshots), "%s",
@@ -71,7 +72,7 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
         !expected->record.is_forced)
         return DISK_VERDICT_UNPROVEN;
     if (!disk_evidence_names(found, &expected->machine) || found->copy == DISK_COPY_OLD ||
-        found->copy == DISK_COPY_INCOMPLETE)
+        found->copy == DISK_COPY_INCOMPLETE || found->copy == DISK_COPY_REPLICA)
         return DISK_VERDICT_UNCLAIMABLE;
     if (expected->record.is_forced)
         return DISK_VERDICT_FORKS;
@@ -109,6 +110,8 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
         return DISK_STATE_INCOMPLETE;
     if (expected->is_restored || !disk_evidence_is_remembered(record, found->epoch))
         return DISK_STATE_UNKNOWN;
+    if (found->copy == DISK_COPY_REPLICA) // no guest has written to it
+        return expected->is_replica ? DISK_STATE_REPLICA : DISK_STATE_OLD;
     if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
         return DISK_STATE_DETACHED;
     // Without a copy flag, no migration has copied the last writes, however low the epoch is.
@@ -149,7 +152,7 @@ enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
         return DISK_STATE_CURRENT;
     if (!disk_evidence_names(found, &expected->machine))
         return DISK_STATE_UNKNOWN;
-    if (found->copy == DISK_COPY_INCOMPLETE)
+    if (found->copy == DISK_COPY_INCOMPLETE || found->copy == DISK_COPY_REPLICA)
         return DISK_STATE_INCOMPLETE;
     if (found->copy == DISK_COPY_NONE)
         return is_earlier ? DISK_STATE_DIVERGED : DISK_STATE_CURRENT;

@@ -15,7 +15,8 @@ struct disk_expectation {
     struct disk_record record;
     char holder[NAME_LIMIT + 1]; // another host that has the machine's local disks, or ""
     bool is_restored;            // the record is from a backup, and the machine hasn't run since
-    bool is_in_use; // a process has claimed the disks and still has them, so they exist
+    bool is_in_use;  // a process has claimed the disks and still has them, so they exist
+    bool is_replica; // this host keeps the machine's replica
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE]; // as in the machine's record
 };
 // Returns a new object, or NULL if out of memory.

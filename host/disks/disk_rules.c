@@ -8,6 +8,7 @@ const char *const disk_state_names[] = {
     [DISK_STATE_OLD] = "old",
     [DISK_STATE_DIVERGED] = "diverged",
     [DISK_STATE_INCOMPLETE] = "incomplete",
+    [DISK_STATE_REPLICA] = "replica",
     NULL,
 };
 

@@ -15,6 +15,7 @@ enum disk_state {
     DISK_STATE_OLD,        // a migration has copied it, and it hasn't changed since
     DISK_STATE_DIVERGED,   // a migration has copied it, and it has changed since
     DISK_STATE_INCOMPLETE, // it is still being made, so no guest has written to it
+    DISK_STATE_REPLICA,    // a cluster keeps it up to date, for a failover
 };
 // The names by value. The list ends with NULL.
 extern const char *const disk_state_names[];

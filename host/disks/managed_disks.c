@@ -147,7 +147,7 @@ int managed_disk_label_copy(const struct disk_config *disk, bool made_by_ferry, 
 int managed_disk_mark(const char *path, const struct uuid *machine, enum disk_copy copy,
                       uint64_t epoch, struct error *err)
 {
-    const bool has_stamp = copy != DISK_COPY_INCOMPLETE;
+    const bool has_stamp = copy != DISK_COPY_INCOMPLETE && copy != DISK_COPY_REPLICA;
     auto_close int image =
         has_stamp ? path_open(path, O_RDONLY | O_NONBLOCK | O_NOCTTY | O_CLOEXEC, 0) : -1;
     if (has_stamp && image < 0)

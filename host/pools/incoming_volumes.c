@@ -34,6 +34,7 @@ static int incoming_volumes_judge(const struct disk_config *disk, struct disk_ex
             "file '%s' on the destination belongs to another machine. Choose a different host, or "
             "use `ferry disk ls` to check whether the file is still needed",
             basename(disk->path));
+    expected.is_replica = false; // the arriving disk replaces a replica like any old copy
     expected.record.list = (struct recorded_disks){
         .count = disk_identity_is_set(&disk->identity),
         .disks = {{disk->number, disk_identity_state(&disk->identity), disk->identity.uuid}}};

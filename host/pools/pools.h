@@ -120,6 +120,8 @@ bool pool_is_copied(const char *path, const struct uuid *uuid);
 // In a machine's directory, the names of copied kernels and read-only disks start with this.
 #define POOL_COPIED_PREFIX "copied-"
 #define POOL_VOLUME_INFIX  ".machine-"
+// After a failover to a replica, the old disk is renamed to its path, this text and its last epoch.
+#define POOL_LOST_INFIX ".lost-"
 // Removes ferry's files from a directory made by pool_make_directory_of() after the machine's
 // deletion, and the directory if it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,

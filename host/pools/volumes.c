@@ -1,6 +1,7 @@
 #include "host/pools/volumes.h"
 
 #include <errno.h>
+#include <glob.h>
 #include <limits.h>
 #include <pthread.h>
 #include <stdio.h>
@@ -135,8 +136,9 @@ static int volumes_remove_stale_copy(const char *path, unsigned number,
     struct disk_evidence found;
     auto_close int lock = -1;
     int r = incoming_volumes_abort(path, &expected->machine, err);
-    // Old copies are always kept, so don't try the lock: the migration's source may still hold it.
-    if (r || disk_epoch_find_copy(path, &expected->machine) == DISK_COPY_OLD)
+    // Don't try the lock of a copy that is kept anyway, because its writer may still hold it.
+    const enum disk_copy copy = disk_epoch_find_copy(path, &expected->machine);
+    if (r || copy == DISK_COPY_OLD || (copy == DISK_COPY_REPLICA && expected->is_replica))
         return r;
     r = managed_disk_examine_locked(path, &lock, &found, err);
     if (r)
@@ -231,6 +233,20 @@ struct volumes_query {
     bool has_thread;
 };
 
+// Returns the name of a disk that a failover left in a local pool, or NULL if there is none.
+static json_t *volumes_find_lost_disk(const struct pool *pool)
+{
+    char pattern[PATH_MAX + 64];
+    glob_t found = {0};
+    snprintf(pattern, sizeof(pattern), "%s/{,*/}*" POOL_LOST_INFIX "[0-9]*.epoch", pool->path);
+    if (pool->is_shared || glob(pattern, GLOB_BRACE, NULL, &found) != 0)
+        return NULL;
+    const char *name = found.gl_pathv[0] + strlen(pool->path) + 1;
+    json_t *result = json_stringn(name, strlen(name) - strlen(".epoch"));
+    globfree(&found);
+    return result;
+}
+
 static void *volumes_print_pool_space(void *opaque)
 {
     const struct volumes_query *query = opaque;
@@ -249,6 +265,8 @@ static void *volumes_print_pool_space(void *opaque)
     json_auto_t *line = r ? json_pack("{s:s, s:s}", "name", name, "error", err.message)
                           : json_pack("{s:s, s:I, s:I}", "name", name, "size",
                                       (json_int_t)space.size, "free", (json_int_t)space.free);
+    if (!r && !json_object_get(query->pool, "type"))
+        json_object_set_new(line, "lost_disk", volumes_find_lost_disk(&pool));
     auto_free char *text = json_dumps(line, JSON_COMPACT);
     puts(text ?: "");
     fflush(stdout);

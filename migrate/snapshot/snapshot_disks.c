@@ -50,6 +50,8 @@ static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_c
     const uint32_t since = change_map_find(map, file->point);
     if (file->map_fd >= 0 && !since)
         return error_set(err, EBUSY, "'%s' was resized or replaced during the copy", file->path);
+    if (d->is_replica && machine_changes_follow(d->machine, (unsigned)file->disk, err))
+        return -err->code;
     file->changes = calloc(1, sizeof(*file->changes));
     if (!file->changes || block_changes_init(file->changes, file->size) < 0) {
         free(file->changes);
@@ -58,7 +60,9 @@ static int snapshot_disks_track(struct snapshot_disks *d, struct snapshot_file_c
     }
     // In this order, so that no write falls between the two.
     machine_disk_track(d->machine, (unsigned)file->disk, file->changes, 0);
-    if (since)
+    if (since && d->is_replica)
+        change_map_collect_blocks(map, since, false, file->changes);
+    else if (since)
         change_map_collect(map, since, file->changes);
     return 0;
 }
@@ -139,8 +143,11 @@ int snapshot_disks_set_points(struct snapshot_disks *d, struct error *err)
         const struct change_map *map = machine_changes_get(d->machine, disk, err);
         if (!map)
             return -err->code;
+        const uint32_t since = change_map_find(map, file->point);
         change_map_point(map, machine_changes_advance(d->machine, disk, !d->buffer_limit),
                          file->point);
+        if (since && d->is_replica)
+            change_map_collect_blocks(map, since, true, NULL);
     }
     return 0;
 }

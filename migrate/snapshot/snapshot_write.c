@@ -293,7 +293,7 @@ static int decide(struct snapshot_writer *s, struct convergence_sample *sample, 
     sample->remaining = snapshot_writer_left(s);
     struct convergence before = s->convergence;
     *enough = convergence_decide(&s->convergence, sample) != CONVERGENCE_ROUND;
-    if (s->convergence.throttle != before.throttle)
+    if (s->convergence.throttle != before.throttle && !s->disks.is_replica)
         machine_throttle(s->machine, s->convergence.throttle);
     if (s->convergence.disk_limit != before.disk_limit)
         loop_call(s->main, snapshot_limit_disks, s);
@@ -444,7 +444,10 @@ static void *snapshot_writer_main(void *opaque)
     s->result.was_running = s->layout.running;
     s->result.disks = &s->disks;
     const char *what = s->disks.buffer_limit ? "backup" : "snapshot";
-    if (s->code == 0)
+    if (s->disks.is_replica) // these are frequent, and their client reports failures
+        log_debug("replica update: machine paused for %llu us",
+                  (unsigned long long)(s->result.paused_ns / NSEC_PER_USEC));
+    else if (s->code == 0)
         log_info("%s: %llu bytes, machine paused for %llu us", what,
                  (unsigned long long)s->result.bytes,
                  (unsigned long long)(s->result.paused_ns / NSEC_PER_USEC));

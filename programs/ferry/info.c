@@ -16,6 +16,7 @@
 #include "host/machines/saved_machine.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/port.h"
@@ -267,6 +268,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     for (i = 0; i < sizeof(lines) / sizeof(lines[0]); i++)
         info_print_line(lines[i][0],
                         info_format_value(json_object_get(machine, lines[i][1]), text));
+    info_print_line("Replica:", json_field_text(json_object_get(machine, "replica"), "summary"));
     info_print_line("Ports:",
                     port_list_format(json_object_get(machine, "ports"), true, text, sizeof(text)));
     info_print_line("CPUs:", info_format_value(json_object_get(machine, "cpus"), text));
@@ -379,6 +381,9 @@ static int info_in_cluster(const char *name, void *common, struct error *err)
     json_object_set(machine, "size", json_object_get(live, "size"));
     json_object_set(machine, "balloon", json_object_get(live, "balloon"));
     vm_report_protection(common, name, machine);
+    json_auto_t *replicas =
+        json_object_get(machine, "replica") ? vm_replica_list(common, name) : NULL;
+    json_object_update(json_object_get(machine, "replica"), json_array_get(replicas, 0));
     info_show(common, machine, live, &now.config, &next.config);
     return 0;
 }

@@ -756,7 +756,8 @@ static int set_run(const struct subcommand *command, int argc, char **argv)
         return STATUS_FAILED;
     int status = options_parse_given(command, argc, argv, &o, &names, o.common.given);
     o.forces_removal = o.added.force && o.removal_count;
-    if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o))
+    if (status == OPTIONS_GO && set_options_are_empty(&o) && !o.restart && !set_options_rule(&o) &&
+        !set_options_replicate(&o))
         status = options_usage_error(command,
                                      "nothing to change. Specify an option, such as --memory 2G");
     if (status == OPTIONS_GO && set_options_have(&o, "timeout") &&

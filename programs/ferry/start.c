@@ -10,6 +10,7 @@
 #include "host/machines/saved_memory.h"
 #include "programs/ferry/access/machine_access.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/guest/run_command.h"
 #include "programs/ferry/start.h"
@@ -18,7 +19,7 @@
 
 struct start_options {
     struct vm_options vm;
-    bool attach, force, at_boot;
+    bool attach, force, at_boot, from_replica, yes;
     int sandbox;
 };
 
@@ -30,6 +31,11 @@ static const struct option_spec options[] = {
     FLAG_OPTION("force", struct start_options, force,
                 "Start even if the machine's disks may be stale or replaced, or if it was migrated "
                 "to another host (make sure it no longer exists there)"),
+    FLAG_OPTION("from-replica", struct start_options, from_replica,
+                "Fail over to the machine's replica, losing any writes that it doesn't have",
+                .scope = OPTION_IN_CLUSTER, .excludes = "force"),
+    FLAG_OPTION("yes", struct start_options, yes, "Don't ask for confirmation with --from-replica",
+                .letter = 'y', .scope = OPTION_IN_CLUSTER),
     FLAG_OPTION("at-boot", struct start_options, at_boot,
                 "Start machines according to their --restart policy, retrying in the background "
                 "for an hour (for use in a boot service)",
@@ -97,10 +103,13 @@ static bool start_finds_guest(const char *runtime_dir, const char *name)
 
 static int start_in_cluster(const struct start_options *o, const char *name, struct error *err)
 {
-    const struct vm_request request = {.method = "vm.start",
-                                       .params =
-                                           o->force ? json_pack("{s:b}", "force", true) : NULL,
-                                       .wait_ns = o->vm.timeout};
+    if (o->from_replica && vm_replica_confirm_start(&o->vm.common, name, o->yes, err))
+        return -err->code;
+    const char *flag = o->from_replica ? "from_replica" : "force";
+    const struct vm_request request = {
+        .method = "vm.start",
+        .params = o->force || o->from_replica ? json_pack("{s:b}", flag, true) : NULL,
+        .wait_ns = o->vm.timeout};
     const int r = vm_operate(&o->vm, name, &request, NULL, err);
     if (!r && !o->vm.no_wait)
         vm_warn_of_small_disks(&o->vm.common, name);

@@ -383,6 +383,7 @@ static int daemon_start_threads(struct host_daemon *daemon, struct error *err)
     daemon->lease.runtime_dir = daemon->agent.local.dir.path;
     daemon->manager.heartbeat = &daemon->lease.link;
     describe_pid_ns(daemon->boot_id, daemon->lease.pid_ns);
+    daemon->agent.local.name = daemon->options.host;
     daemon->agent.local.host = daemon->identity;
     daemon->agent.records = daemon->manager.records = daemon->cleaner.records =
         record_client_of(daemon);

@@ -321,9 +321,20 @@ bool machine_lease_can_lift(const struct machine *machine, uint64_t *revision)
     return false;
 }
 int machine_lease_change(struct machine *machine, const struct machine_lease_name *name,
-                         uint64_t revision, uint64_t deadline_ns, struct error *why)
+                         uint64_t revision, uint64_t deadline_ns, const struct loss_limit *limit,
+                         struct error *why)
 {
     return keep_lease(name, deadline_ns, why);
+}
+const struct loss_limit *machine_lease_loss_limit(const struct machine *machine)
+{
+    static const struct loss_limit none;
+    return &none;
+}
+int machine_lease_confirm(struct machine *machine, const struct machine_lease_name *name,
+                          const char *replica, uint64_t confirmed_ns, struct error *why)
+{
+    return keep_lease(name, confirmed_ns, why);
 }
 int machine_lease_reinstate(struct machine *machine, const struct machine_lease_name *name,
                             uint64_t deadline_ns, uint64_t not_started, struct error *why)

@@ -86,6 +86,10 @@ static json_t *lease_summary(const struct machine *machine)
     uint64_t revision;
     if (lease && machine_lease_can_lift(machine, &revision))
         json_object_set_new(lease, "revision", json_integer((json_int_t)revision));
+    const struct loss_limit *limit = machine_lease_loss_limit(machine);
+    if (lease && limit->replica[0])
+        json_object_update_new(lease, json_pack("{s:s, s:I}", "replica", limit->replica,
+                                                "max_loss_ns", (json_int_t)limit->max_loss_ns));
     if (lease && deadline == LEASE_LOST)
         json_object_set_new(lease, "stopped_ns",
                             json_integer((json_int_t)machine_lease_stopped_at(machine)));
@@ -248,8 +252,11 @@ static void lease_change_machine(struct control *control, struct control_request
     int r = control_read_lease(params, &name, lifts ? NULL : &deadline, &err);
     if (r == 0)
         r = read_count(params, "revision", &revision, &err);
+    struct loss_limit limit = {.max_loss_ns = json_field_number(params, "max_loss_ns"),
+                               .confirmed_ns = json_field_number(params, "confirmed_ns")};
+    snprintf(limit.replica, sizeof(limit.replica), "%s", json_field_text(params, "replica"));
     if (r == 0)
-        r = machine_lease_change(control->machine, &name, revision, deadline, &err);
+        r = machine_lease_change(control->machine, &name, revision, deadline, &limit, &err);
     answer_lease(control, request, r, &err);
 }
 
@@ -261,6 +268,18 @@ static void lease_lift_machine(void *opaque, struct control_request *request, js
 static void lease_limit_machine(void *opaque, struct control_request *request, json_t *params)
 {
     lease_change_machine(opaque, request, params, false);
+}
+
+static void lease_confirm_replica(void *opaque, struct control_request *request, json_t *params)
+{
+    struct control *control = opaque;
+    struct machine_lease_name name;
+    struct error err = {0};
+    int r = control_read_lease(params, &name, NULL, &err);
+    if (r == 0)
+        r = machine_lease_confirm(control->machine, &name, json_field_text(params, "replica"),
+                                  json_field_number(params, "confirmed_ns"), &err);
+    answer_lease(control, request, r, &err);
 }
 
 static void lease_reinstate_machine(void *opaque, struct control_request *request, json_t *params)
@@ -479,6 +498,7 @@ static const struct control_method machine_methods[] = {
     {"lease.renew", lease_renew_machine},
     {"lease.lift", lease_lift_machine},
     {"lease.limit", lease_limit_machine},
+    {"lease.confirm", lease_confirm_replica},
     {"lease.reinstate", lease_reinstate_machine},
     {NULL, NULL},
 };
@@ -581,6 +601,11 @@ int control_create(struct control **out, uv_loop_t *loop, int listen_fd, struct 
     else
         *out = control;
     return r;
+}
+
+void control_defer(struct control *control, const char *const *prefixes)
+{
+    control_server_defer(control->server, prefixes);
 }
 
 void control_add_service(struct control *control, struct control_service *service)

@@ -18,6 +18,8 @@ struct control_service;
 // Adds the methods of another module. `service` must outlive the control, which adds it to its
 // linked list (service->more).
 void control_add_service(struct control *control, struct control_service *service);
+// Like control_server_defer().
+void control_defer(struct control *control, const char *const *prefixes);
 // Sets the reason why the machine does not start yet. `query` returns it, and subscribers get an
 // event. NULL means that the machine no longer waits.
 void control_set_waiting(struct control *control, const char *reason);

@@ -47,6 +47,7 @@ static const char forced_magic[MAGIC_SIZE + 1] = "ferryFU1";
 // No owner ever has these epochs, nor the first one of a generation (disk_epoch_undecided()).
 #define DISOWNED   UINT64_MAX
 #define INCOMPLETE (UINT64_MAX - 1)
+#define REPLICA    (UINT64_MAX - 2)
 
 static uint64_t disk_epoch_undecided(uint64_t epoch)
 {
@@ -208,6 +209,7 @@ static enum disk_copy disk_epoch_copy_of(uint64_t epoch)
 {
     return epoch == DISOWNED                      ? DISK_COPY_OLD
            : epoch == INCOMPLETE                  ? DISK_COPY_INCOMPLETE
+           : epoch == REPLICA                     ? DISK_COPY_REPLICA
            : epoch == disk_epoch_undecided(epoch) ? DISK_COPY_UNDECIDED
                                                   : DISK_COPY_NONE;
 }
@@ -324,6 +326,7 @@ int disk_epoch_mark_copy(int fd, int image_fd, const struct uuid *uuid, enum dis
     static const uint8_t none[RECORD_SIZE];
     uint64_t mark = copy == DISK_COPY_UNDECIDED    ? disk_epoch_undecided(epoch)
                     : copy == DISK_COPY_INCOMPLETE ? INCOMPLETE
+                    : copy == DISK_COPY_REPLICA    ? REPLICA
                                                    : DISOWNED;
     struct record record = {0};
     struct stat image = {0};
@@ -399,7 +402,7 @@ static int disk_epoch_check_record(int found, const struct record *record, const
     if (found > 0 && !uuid_equal(&record->uuid, uuid))
         return error_set(err, EPERM, "disk image '%s' belongs to another machine (%s)", path,
                          uuid_format(&record->uuid, text));
-    if (found > 0 && record->epoch >= INCOMPLETE)
+    if (found > 0 && record->epoch >= REPLICA)
         return error_set(
             err, ESTALE,
             "disk image '%s' is a stale or incomplete copy of a disk that is on another host",

@@ -7,9 +7,9 @@
 // during a write leaves the other slot intact. A slot has magic "ferryEP1", 16 bytes uuid, u64
 // epoch and u32 CRC-32C of these, little-endian. Of the valid slots, the one with the larger epoch
 // counts. Epochs that no owner has mark an image as a copy of the machine's disk: 2^64 - 1 as an
-// old one, 2^64 - 2 as an incomplete one, and multiples of 2^32 as an undecided one
-// (docs/internals/leases.md). Such a mark is followed by u64 epoch, the stamp of the image (u64
-// size, mtime and ctime), and a CRC-32C of the slot up to there.
+// old one, 2^64 - 2 as an incomplete one, 2^64 - 3 as a replica, and multiples of 2^32 as an
+// undecided one (docs/internals/leases.md). Such a mark is followed by u64 epoch, the stamp of the
+// image (u64 size, mtime and ctime), and a CRC-32C of the slot up to there.
 //
 // The label at offset 8192 says which disk the image is: "ferryDL1", 16 bytes UUID, u32 branch, u32
 // flags (1: ferry has made the image) and CRC-32C. An old file doesn't have the label and what
@@ -59,7 +59,8 @@ enum disk_copy {
     // Source and target have the same contents. Only the cluster's record knows which of them has
     // got the machine. A claim ends this, so only that host may try one.
     DISK_COPY_UNDECIDED,
-    DISK_COPY_OLD, // the machine runs elsewhere; no epoch can claim it
+    DISK_COPY_OLD,     // the machine runs elsewhere; no epoch can claim it
+    DISK_COPY_REPLICA, // it receives updates from the disk; no epoch can claim it until a failover
 };
 // Notes that durably, with the caller's epoch, and with the stamp of the image `image_fd`
 // (-1: there is none yet). Returns 0 or -errno.

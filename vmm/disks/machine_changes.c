@@ -105,6 +105,13 @@ uint32_t machine_changes_advance(struct machine *m, unsigned index, bool is_exac
     return change_map_generation(m->changes.disks[index].map);
 }
 
+int machine_changes_follow(struct machine *m, unsigned index, struct error *err)
+{
+    const int r = change_map_follow(m->changes.disks[index].map);
+    return r ? error_set_errno(err, -r, "cannot track writes to '%s'", m->config.disks[index].path)
+             : 0;
+}
+
 enum change_loss machine_changes_loss(const struct machine *m, unsigned index)
 {
     return m->changes.disks[index].loss;

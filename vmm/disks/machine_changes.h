@@ -41,6 +41,8 @@ const struct change_map *machine_changes_get(struct machine *machine, unsigned i
                                              struct error *err);
 // Like change_map_advance(), for a disk that has a map. Returns the new generation.
 uint32_t machine_changes_advance(struct machine *machine, unsigned index, bool is_exact);
+// Like change_map_follow(), for a disk that has a map.
+int machine_changes_follow(struct machine *machine, unsigned index, struct error *err);
 enum change_loss machine_changes_loss(const struct machine *machine, unsigned index);
 void machine_changes_void(struct machine *machine, unsigned index, enum change_loss loss);
 // Limits what change_map_mark() may return for each disk in a second; 0: no limit.

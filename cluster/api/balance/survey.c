@@ -9,6 +9,7 @@
 #include "base/json_fields.h"
 #include "base/log.h"
 #include "base/text/phrases.h"
+#include "base/units.h"
 #include "cluster/api/methods.h"
 #include "cluster/api/slow_result.h"
 #include "cluster/manager/restart.h"
@@ -383,11 +384,16 @@ bool survey_store_needs(const json_t *store, const char *host)
 
 // The fate names only the first obstacle, which isn't always `tie` (NULL: there is none to show).
 static json_t *survey_describe_fate(const struct capacity_fate *fate,
+                                    const struct machine_record *machine,
                                     const struct whereabouts *where, const struct resource *tie)
 {
+    char loss[32];
+    if (!fate->reason[0] && machine->replica[0])
+        return json_sprintf(PHRASE_PROTECTED ", but a failover can lose up to %s of writes",
+                            units_format_duration(machine->max_loss_ns, loss, sizeof(loss)));
     if (!fate->reason[0])
         return json_string(PHRASE_PROTECTED);
-    if (!tie)
+    if (!tie || machine->replica[0])
         return json_sprintf("not %s: %s", PHRASE_PROTECTED, fate->reason);
     const struct tie_text text = whereabouts_explain(where, tie);
     const bool is_named = strcmp(fate->reason, text.why) == 0;
@@ -418,6 +424,7 @@ int survey_add_protection(struct api_call *call, const struct machine_entry *ent
     placement_visit_violations(survey.placement, fate.name, survey_add_violation, violations);
     json_object_set_new(call->result, "violations", violations);
     json_object_set_new(call->result, "protected", json_boolean(!fate.reason[0]));
-    json_object_set_new(call->result, "protection", survey_describe_fate(&fate, &where, tie));
+    json_object_set_new(call->result, "protection",
+                        survey_describe_fate(&fate, &entry->machine, &where, tie));
     return 0;
 }

@@ -54,11 +54,17 @@ static json_t *describe_host_copy(const struct record_change *change)
 static json_t *describe_owner(const struct owner_record *owner)
 {
     const struct migration_record *migration = &owner->migration;
-    return json_pack("{s:s, s:s, s:s, s:I, s:s, s:s}", "event", "owner", "stage",
-                     owner_stage_name(owner->stage), "host", owner->host, "epoch",
-                     (json_int_t)owner->epoch, "migration",
-                     migration->stage ? migration_stage_name(migration->stage) : "", "target",
-                     migration->target);
+    json_t *event = json_pack("{s:s, s:s, s:s, s:I, s:s, s:s}", "event", "owner", "stage",
+                              owner_stage_name(owner->stage), "host", owner->host, "epoch",
+                              (json_int_t)owner->epoch, "migration",
+                              migration->stage ? migration_stage_name(migration->stage) : "",
+                              "target", migration->target);
+    // Only the change that starts the machine from its replica has both of these.
+    if (owner->disks.is_forced && owner->replica.failover_epoch == owner->epoch)
+        json_object_update_new(
+            event, json_pack("{s:I, s:I}", "replica_ms", (json_int_t)owner->replica.failover_ms,
+                             "max_loss_ns", (json_int_t)owner->replica.max_loss_ns));
+    return event;
 }
 
 static json_t *describe_desired(const struct machine_record *machine)

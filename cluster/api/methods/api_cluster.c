@@ -14,6 +14,7 @@
 #include "cluster/api/methods.h"
 #include "cluster/api/methods/api_lease.h"
 #include "cluster/api/methods/api_maintenance.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/named_files.h"
 #include "cluster/api/verdicts/host_verdict.h"
 #include "cluster/api/verdicts/verdicts.h"
@@ -393,6 +394,7 @@ static json_t *warnings_json(struct api_call *call, const json_t *members, const
     api_cluster_warn_of_voters(
         json_object_get(members, "etcd") ?: json_object_get(members, "members"), verdicts, list);
     api_cluster_warn_of_shared_pools(&call->view, list);
+    api_replicas_warn_of_lost_disks(&call->view, list);
     if (!json_object_get(members, "etcd"))
         api_maintenance_check_voters(&call->view, json_object_get(members, "members"), list);
     if (lost)

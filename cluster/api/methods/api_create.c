@@ -3,6 +3,7 @@
 #include <stdlib.h>
 
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
 
@@ -46,7 +47,7 @@ static int api_create_read_request(struct api_call *call, const struct machine_s
         return r;
     if (restart)
         cluster_restart_parse(restart, &machine->restart);
-    if (host && check_host(call, host))
+    if ((host && check_host(call, host)) || api_replicas_read_params(call, machine))
         return -call->err.code;
     snprintf(machine->name, sizeof(machine->name), "%s", name);
     snprintf(machine->host, sizeof(machine->host), "%s", host ? host : "");

@@ -42,6 +42,13 @@ int api_leave_check(struct api_call *call, struct change *change)
             &call->err, EBUSY,
             "host '%s' still has machines. Drain it first: ferry cluster drain %s --wait", name,
             name);
+    for (const struct machine_entry *entry = call->view.machines;
+         entry < call->view.machines + call->view.machine_count; entry++)
+        if (entry->machine.replica[0] && strcmp(entry->owner.replica.host, name) == 0)
+            return error_set(&call->err, EBUSY,
+                             "host '%s' still has the replica of '%s'. Drain the host, or move or "
+                             "remove the replica with `ferry set --replica`",
+                             name, entry->machine.name);
     return host ? api_check_disks(call, host) : 0;
 }
 

@@ -8,6 +8,7 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/api/methods/api_restart.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/verdict.h"
 #include "host/pools/pools.h"
 #include "host/snapshots/snapshots.h"
@@ -44,6 +45,11 @@ static void api_power_request_start(const struct machine_entry *entry, bool forc
     change_put(change, RECORD_OWNER, entry->uuid)->owner = owner;
 }
 
+int api_vm_start_read(struct api_call *call)
+{
+    return json_field_flag(call->params, "from_replica") ? api_read(call) : api_read_tenant(call);
+}
+
 int api_vm_start(struct api_call *call, struct change *change)
 {
     const struct machine_entry *entry = api_power_find(call);
@@ -61,10 +67,14 @@ int api_vm_start(struct api_call *call, struct change *change)
         return api_refuse(call, EBUSY,
                           "'%s' is being restored. Try again when the restore finishes",
                           entry->machine.name);
-    if (entry->machine.desired == DESIRED_RUNNING)
+    const bool from_replica = json_field_flag(call->params, "from_replica");
+    if (entry->machine.desired == DESIRED_RUNNING && !from_replica)
         return 1;
     struct machine_record *machine = api_vm_edit(entry, change);
     machine_record_set_desired(machine, DESIRED_RUNNING);
+    if (from_replica)
+        return api_blame_caller(call,
+                                replica_choose(&call->view, entry, machine, change, &call->err));
     api_power_request_start(entry, force, machine, change);
     return 0;
 }

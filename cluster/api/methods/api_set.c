@@ -11,6 +11,7 @@
 #include "base/retry.h"
 #include "cluster/agent/deadline.h"
 #include "cluster/api/methods.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/methods/api_resize.h"
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/record_rules.h"
@@ -503,6 +504,8 @@ static int fill_rules(struct api_call *call, struct change *change)
         snprintf(after.host, sizeof(after.host), "%s", host);
     if (restart)
         cluster_restart_parse(restart, &after.restart);
+    if (api_replicas_read_params(call, &after))
+        return -call->err.code;
     if (changes) {
         auto_spec struct machine_spec spec = {0};
         machine_spec_parse(&spec, after.next ? after.next : after.config_text, NULL);

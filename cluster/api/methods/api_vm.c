@@ -11,12 +11,14 @@
 #include "cluster/api/audit.h"
 #include "cluster/api/backups/backups.h"
 #include "cluster/api/balance/survey.h"
+#include "cluster/api/methods/api_replicas.h"
 #include "cluster/api/methods/api_waits.h"
 #include "cluster/api/tenant_view.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
@@ -100,6 +102,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
     const struct state_record *state = &entry->state;
     const char *now = machine_state_of(&waits->call->view, entry);
     const char *host = owner->offline ? "" : owner->host;
+    json_t *replica = api_replicas_describe(entry);
     return json_from_fields((struct json_field[]){
         {"name", json_string(machine->name)},
         {"tenant", json_string(machine->tenant)},
@@ -125,6 +128,7 @@ static json_t *machine_json(struct waits *waits, const struct machine_entry *ent
         {"stuck", json_boolean(waits->is_stuck)},
         {"queue_position",
          json_integer(migration_queue_position(&waits->queue, &waits->call->view, entry))},
+        {replica ? "replica" : NULL, replica},
         {NULL, NULL},
     });
 }
@@ -202,7 +206,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
     const struct verdict verdict = waits_judge(waits, entry);
     if (deleted)
         deleted_waits_text(&entry->tombstone, text);
-    row_add_field(rows, wide ? entry->uuid : "", ' ');
+    row_add_field(rows, wide || machine->replica[0] ? entry->uuid : "", ' ');
     row_add_field(rows, deleted ? entry->tombstone.tenant : machine->tenant, ' ');
     row_add_field(rows, deleted ? entry->tombstone.name : machine->name, ' ');
     row_add_field(rows, deleted ? "deleted" : desired_state_name(machine->desired), ' ');
@@ -224,7 +228,7 @@ static void row_add_machine(struct byte_writer *rows, struct waits *waits,
 
 // One page of a list of machines.
 struct page {
-    bool all, more;
+    bool all, more, has_replicas;
     const char *rows;                  // the parameter "rows"; NULL: list JSON objects
     const char *host, *state, *prefix; // filters; NULL matches all machines
     const char *after;
@@ -281,6 +285,7 @@ static json_t *list_page(struct api_call *call, struct page *page, struct waits 
             page->more = true;
             break;
         }
+        page->has_replicas |= entry->machine.replica[0] != 0;
         if (page->rows)
             row_add_machine(rows, waits, entry, wide);
         else
@@ -309,6 +314,8 @@ int api_vm_list(struct api_call *call)
                                  page.rows ? (const char *)rows.data : NULL, "tenant",
                                  call->caller->tenant, "revision", (json_int_t)call->view.revision,
                                  "more", page.more, "last", page.more ? page.last : "");
+    if (page.has_replicas)
+        json_object_set_new(call->result, "has_replicas", json_true());
     byte_writer_free(&rows);
     waits_free(&waits);
     return r;
@@ -355,7 +362,7 @@ int api_vm_show(struct api_call *call)
     const struct machine_entry *entry = r ? NULL : api_search_machine(call, api_text(call, "name"));
     // The position in the queue depends on all machines, and a rule may name any host.
     if (entry &&
-        (waits_may(&call->view, entry) ||
+        (waits_may(&call->view, entry) || entry->machine.replica[0] ||
          (entry->owner.unbounded && entry->owner.disks.protection != DISK_NEVER_PROTECTED) ||
          verdict_of_machine(&call->view, entry).kind == VERDICT_STUCK))
         r = api_read(call);
@@ -444,6 +451,12 @@ int api_vm_delete(struct api_call *call, struct change *change)
                           "count toward any limit");
     if (entry->tombstone.mod)
         return 1;
+    if (keeps_disks && entry->owner.replica.host[0] &&
+        replica_holder_is_lost(&call->view, &entry->owner))
+        return api_refuse(call, EBUSY,
+                          "cannot keep the disks of '%s' because only their replica is available. "
+                          "To use it as the disks, run: ferry start %s --from-replica",
+                          entry->machine.name, entry->machine.name);
     // A tenant's detached disks are always deleted too, because no quota would count them.
     all_disks |= call->caller->tenant[0] != 0;
     change_add_tombstone(change, entry,

@@ -43,6 +43,7 @@ static char *collect(const struct metrics *metrics)
     api_call_open(&call, metrics->api, 3 * NSEC_PER_SEC);
     struct metrics_own own = {
         .host = metrics->api->host,
+        .runtime_dir = metrics->api->dir->path,
         .manages = atomic_load(metrics->manages),
         .starts = atomic_load(&metrics->agent->counters.starts),
         .migrations_done = atomic_load(&metrics->agent->counters.migrations_done),

@@ -31,7 +31,7 @@ uint64_t metrics_certificate_end(const char *path);
 
 // The values that come from this ferryd rather than from a view.
 struct metrics_own {
-    const char *host;
+    const char *host, *runtime_dir;
     bool manages;
     uint64_t starts, migrations_done, migrations_aborted;
     uint64_t host_certificate_ends, ca_certificate_ends; // seconds since 1970; 0: it has none

@@ -4,6 +4,7 @@
 #include <string.h>
 
 #include "base/json_fields.h"
+#include "cluster/api/methods.h"
 #include "cluster/api/metrics/metrics.h"
 #include "cluster/records/host_health.h"
 #include "cluster/records/machine_counts.h"
@@ -181,6 +182,32 @@ static void put_machines(FILE *out, const struct record_view *view)
     }
 }
 
+// Only the host that holds a machine's disks knows the lag.
+static void put_replicas(FILE *out, const struct record_view *view, const struct metrics_own *own)
+{
+    for (int is_lag = 0; is_lag < 2; is_lag++) {
+        const char *series = is_lag ? "ferry_replica_lag_seconds" : "ferry_replica_current";
+        head(out, series, "gauge",
+             is_lag ? "Age of the replica's data, for machines whose disks are on this host."
+                    : "Whether the machine's replica is within its maximum loss.");
+        for (const struct machine_entry *entry = view->machines;
+             entry < view->machines + view->machine_count; entry++) {
+            const enum replica_state state = entry->owner.replica.state;
+            char name[RECORD_NAME_SIZE];
+            if (!entry->machine.replica[0] || !entry->owner.ran)
+                continue;
+            record_name_of(entry->machine.tenant, entry->machine.name, name);
+            json_auto_t *progress =
+                is_lag ? api_replica_progress(own->runtime_dir, entry->uuid) : NULL;
+            if (!is_lag)
+                put_one(out, series, "machine", name,
+                        state == REPLICA_CURRENT || state == REPLICA_EXACT);
+            else if (json_object_get(progress, "lag_ms"))
+                put_one(out, series, "machine", name, json_field_number(progress, "lag_ms") / 1000);
+        }
+    }
+}
+
 static void put_migrations(FILE *out, const struct record_view *view)
 {
     head(out, "ferry_migrations", "gauge", "Migrations by stage.");
@@ -330,6 +357,7 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
         put_hosts(out, view);
         put_states(out, view);
         put_machines(out, view);
+        put_replicas(out, view, own);
         put_migrations(out, view);
     }
     if (own->verdicts)

@@ -23,13 +23,10 @@ static const struct option_spec options[] = {
     {0},
 };
 
-// Asks for confirmation. The caller has printed the consequences. Returns 0, or -errno with a
-// message.
-static int declare_dead_make_sure(const struct declare_options *o, const char *name,
-                                  struct error *err)
+int vm_confirm(bool yes, const char *name, struct error *err)
 {
     char line[128] = "";
-    if (o->yes)
+    if (yes)
         return 0;
     if (!isatty(STDIN_FILENO))
         return error_set(err, EPERM,
@@ -62,7 +59,7 @@ static int declare_machine(const struct subcommand *command, void *values, struc
                 ") without a deadline. If the machine or that host's ferryd is still running, you "
                 "will end up with two instances, and both may write to any unlocked disks.\n",
                 name, output_text_of(machine, "host"), output_number_of(machine, "epoch"));
-        r = declare_dead_make_sure(o, name, err);
+        r = vm_confirm(o->yes, name, err);
     }
     if (!r)
         r = daemon_call(&o->common, "vm.declare_dead", seen_machine(name, machine), NULL, err);
@@ -172,7 +169,7 @@ static int declare_host(const struct subcommand *command, void *values, struct e
     if (!r)
         r = declare_dead_print_host(o, host, err);
     if (!r)
-        r = declare_dead_make_sure(o, name, err);
+        r = vm_confirm(o->yes, name, err);
     if (!r)
         r = daemon_call(&o->common, "cluster.declare_dead",
                         json_pack("{s:s, s:I}", "host", name, "incarnation",
@@ -217,7 +214,7 @@ static int declare_dead_release(const struct subcommand *command, void *values, 
                 hosts[0] ? hosts : "hosts or clusters not listed in the backup");
         r = declare_dead_print_stakes(&o->common, (struct stakes){0}, err);
         if (!r && isatty(STDIN_FILENO))
-            r = declare_dead_make_sure(o, "release", err);
+            r = vm_confirm(o->yes, "release", err);
     }
     return r ? r : daemon_call(&o->common, "cluster.release", NULL, NULL, err);
 }

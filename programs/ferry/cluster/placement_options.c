@@ -67,3 +67,11 @@ int placement_set_balance(void *values, const char *key, const char *text, struc
         return error_set(err, EINVAL, "invalid value '%s': expected on or off", text);
     return placement_set_value(values, key, json_boolean(strcmp(text, "on") == 0), err);
 }
+
+void placement_add_replica(const struct placement_options *o, json_t *params)
+{
+    if (o->replica)
+        json_object_set_new(params, "replica", json_string(o->replica));
+    if (o->max_loss_ns)
+        json_object_set_new(params, "max_loss_ns", json_integer((json_int_t)o->max_loss_ns));
+}

@@ -6,9 +6,14 @@
 #include "programs/ferry/options.h"
 
 struct placement_options {
-    const char *host;    // NULL: not given
-    json_t *constraints; // an object, as `vm.create` has it; NULL: none given
+    const char *host;     // NULL: not given
+    json_t *constraints;  // an object, as `vm.create` has it; NULL: none given
+    const char *replica;  // NULL: not given
+    uint64_t max_loss_ns; // 0: not given
 };
+
+// Adds the options --replica and --max-loss to the parameters of a method.
+void placement_add_replica(const struct placement_options *options, json_t *params);
 
 // The callbacks of the table below. `values` is a struct placement_options.
 int placement_add_word(void *values, const char *list, const char *text, struct error *err);
@@ -41,5 +46,13 @@ int placement_set_balance(void *values, const char *key, const char *text, struc
         KEYED_OPTION("balance", "on|off", placement_set_balance, "balance", type, member,          \
                      "Allow `ferry cluster balance` to migrate the machine (default: on)",         \
                      .scope = OPTION_IN_CLUSTER),                                                  \
+        TEXT_OPTION("replica", "auto|HOST|off", type, member.replica,                              \
+                    "Replicate the local disks to another host. A failover loses the last few "    \
+                    "seconds of writes, even if the guest flushed them",                           \
+                    .scope = OPTION_IN_CLUSTER),                                                   \
+        DURATION_OPTION("max-loss", "TIME", type, member.max_loss_ns,                              \
+                        "Don't fail over automatically if the replica may be further behind than " \
+                        "this (default: 30s)",                                                     \
+                        .scope = OPTION_IN_CLUSTER),                                               \
         TEXT_OPTION("host", "HOST", type, member.host, "Pin the machine to this host",             \
                     .scope = OPTION_IN_CLUSTER)

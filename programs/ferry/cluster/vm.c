@@ -8,11 +8,13 @@
 
 #include "base/cleanup.h"
 #include "base/clock.h"
+#include "base/json_fields.h"
 #include "base/text/message.h"
 #include "cluster/records/records.h"
 #include "programs/ferry/access/daemon_access.h"
 #include "programs/ferry/cluster/cluster_net.h"
 #include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/cluster/vm_replica.h"
 #include "programs/ferry/command.h"
 #include "programs/ferry/commands.h"
 #include "programs/ferry/snapshots/disk_export.h"
@@ -34,15 +36,11 @@ static const struct option_spec list_options[] = {
 };
 
 static const struct table_column columns[] = {
-    {.title = "NAME", .least = 12},
-    {.title = "DESIRED"},
-    {.title = "STATE", .is_state = true},
-    {.title = "HOST", .least = 8},
-    {.title = "CPUS", .right = true},
-    {.title = "MEMORY", .right = true},
-    {.title = "REASON", .optional = true, .least = 20},
-    {.title = "UUID", .wide = true},
-    {0},
+    {.title = "NAME", .least = 12},         {.title = "DESIRED"},
+    {.title = "STATE", .is_state = true},   {.title = "HOST", .least = 8},
+    {.title = "CPUS", .right = true},       {.title = "MEMORY", .right = true},
+    {.title = "REPLICA", .optional = true}, {.title = "REASON", .optional = true, .least = 20},
+    {.title = "UUID", .wide = true},        {0},
 };
 
 // The fields of a row of vm.list.
@@ -59,7 +57,8 @@ enum {
 };
 
 // Prints only the name if `table` is NULL.
-static void vm_add_row(struct table *table, const char *own_tenant, char *line)
+static void vm_add_row(struct table *table, const char *own_tenant, const json_t *replicas,
+                       char *line)
 {
     const char *fields[ROW_WHY + 1];
     for (int i = 0; i < ROW_WHY; i++)
@@ -73,6 +72,8 @@ static void vm_add_row(struct table *table, const char *own_tenant, char *line)
     for (int i = ROW_DESIRED; i <= ROW_CPUS; i++)
         table_add(table, "%s", fields[i]);
     table_add_size(table, strtoull(fields[ROW_MEMORY], NULL, 10));
+    table_add(table, "%s",
+              output_text_of(json_list_find(replicas, "uuid", fields[ROW_UUID]), "summary"));
     table_add(table, "%s", fields[ROW_WHY]);
     table_add(table, "%s", fields[ROW_UUID]);
 }
@@ -81,6 +82,7 @@ struct vm_rows {
     char **lines;
     size_t count;
     bool is_incomplete; // out of memory
+    bool has_replicas;
     char own_tenant[NAME_LIMIT + 1];
 };
 
@@ -88,6 +90,7 @@ static void vm_collect_rows(void *opaque, json_t *answer)
 {
     struct vm_rows *rows = opaque;
     snprintf(rows->own_tenant, sizeof(rows->own_tenant), "%s", output_text_of(answer, "tenant"));
+    rows->has_replicas |= json_field_flag(answer, "has_replicas");
     const char *text = json_string_value(json_object_get(answer, "rows"));
     while (text && *text && !rows->is_incomplete) {
         const size_t length = strcspn(text, "\n");
@@ -118,10 +121,12 @@ static int vm_print_table(const struct vm_options *o, json_t *params, struct err
         r = error_set_errno(err, ENOMEM, "cannot list the machines");
     if (!r) {
         struct table *table = o->quiet ? NULL : table_create(columns, o->common.wide);
+        json_auto_t *replicas =
+            table && rows.has_replicas ? vm_replica_list(&o->common, NULL) : NULL;
         if (rows.count)
             qsort(rows.lines, rows.count, sizeof(*rows.lines), vm_compare_rows);
         for (size_t i = 0; i < rows.count; i++)
-            vm_add_row(table, rows.own_tenant, rows.lines[i]);
+            vm_add_row(table, rows.own_tenant, replicas, rows.lines[i]);
         table_print(table);
     }
     for (size_t i = 0; i < rows.count; i++)

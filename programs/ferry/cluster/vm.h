@@ -82,3 +82,7 @@ int vm_set(const char *name, void *options, struct error *err);
 
 extern const struct subcommand vm_create, vm_declare_dead, vm_delete;
 extern const struct subcommand vm_migrate_command;
+
+// Asks the user to type `name`, unless `yes` is set. The caller has printed the consequences.
+// Returns 0, or -errno with a message.
+int vm_confirm(bool yes, const char *name, struct error *err);

@@ -262,6 +262,7 @@ static int vm_create_machine(struct create_options *o, const char *name, struct 
         json_object_set(params, "placement", o->placement.constraints);
     if (o->placement.host)
         json_object_set_new(params, "host", json_string(o->placement.host));
+    placement_add_replica(&o->placement, params);
     if (o->vm.use_spare_capacity)
         json_object_set_new(params, "use_room", json_true());
     if (o->no_ha)

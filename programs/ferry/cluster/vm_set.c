@@ -282,6 +282,7 @@ static int vm_set_rules(const struct set_options *o, const char *name, struct er
                             json_string(o->placement.host ? o->placement.host : ""));
     if (o->restart)
         json_object_set_new(params, "restart", json_string(vm_restart_policy(o->restart)));
+    placement_add_replica(&o->placement, params);
     return daemon_call(&o->common, "vm.rules", params, &result, err);
 }
 
@@ -316,12 +317,14 @@ static int vm_set_apply(struct vm_change *change, struct error *err)
     for (unsigned i = 0; i < o->edit_count && !r; i++)
         if (o->edits[i].size)
             r = vm_set_resize(change, &o->edits[i], true, err);
-    if (!r && (o->restart || set_options_rule(o)))
+    if (!r && (o->restart || set_options_rule(o) || set_options_replicate(o)))
         r = vm_set_rules(o, change->name, err);
     if (!r && o->restart)
         set_report_add(change->report, SET_NOW, NULL, "restart %s", o->restart);
     if (!r && set_options_rule(o))
         set_report_add(change->report, SET_NOW, NULL, "placement rules");
+    if (!r && set_options_replicate(o))
+        set_report_add(change->report, SET_NOW, NULL, "replication settings");
     if (!r && o->cpu_time)
         r = vm_set_cpu_time(change, err);
     for (unsigned i = 0; i < o->edit_count && !r; i++)

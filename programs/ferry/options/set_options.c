@@ -180,6 +180,11 @@ bool set_options_rule(const struct set_options *o)
     return o->placement.host || o->placement.constraints || o->any_host || o->no_rules;
 }
 
+bool set_options_replicate(const struct set_options *o)
+{
+    return o->placement.replica || o->placement.max_loss_ns;
+}
+
 // ---- the configuration ----
 
 // A machine from an image gets ferry-guest from its seed.

@@ -45,6 +45,8 @@ int set_options_close_port(void *values, const char *text, struct error *err);
 bool set_options_are_empty(const struct set_options *o);
 // Whether the options change placement rules.
 bool set_options_rule(const struct set_options *o);
+// Whether the options change the replica or its maximum loss.
+bool set_options_replicate(const struct set_options *o);
 // Whether the command removes the device with this ID.
 bool set_options_remove(const struct set_options *o, const char *id);
 // Applies the options to a saved configuration, except for CPU time, disk sizes and the restart

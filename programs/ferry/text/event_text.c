@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "base/text/utc.h"
 #include "base/units.h"
 #include "programs/ferry/text/output.h"
 
@@ -121,6 +122,20 @@ static bool write_desired(const char *name, const json_t *event, const json_t *b
                                                 memory != output_number_of(before, "memory")));
 }
 
+static bool write_failover(const char *name, const json_t *event, char *out)
+{
+    const uint64_t max_loss_ns = output_number_of(event, "max_loss_ns");
+    char time[40], loss[32];
+    utc_format(output_number_of(event, "replica_ms") / 1000, "%F %T UTC", time, sizeof(time));
+    const int length =
+        snprintf(out, EVENT_TEXT_SIZE, "%.140s is starting on %.64s from its replica as of %s",
+                 name, output_text_of(event, "host"), time);
+    if (max_loss_ns)
+        snprintf(out + length, EVENT_TEXT_SIZE - (size_t)length, ", losing at most %s of writes",
+                 units_format_duration(max_loss_ns, loss, sizeof(loss)));
+    return true;
+}
+
 // The other steps of a start or a migration say nothing new.
 static bool write_migration(const char *name, const json_t *event, char *out)
 {
@@ -177,7 +192,8 @@ bool event_text_write(struct event_text *text, const json_t *event, char out[EVE
     if (strcmp(kind, "state") == 0)
         return write_state(name, event, output_text_of(before, "desired"), out);
     if (strcmp(kind, "owner") == 0)
-        return write_migration(name, event, out);
+        return json_object_get(event, "replica_ms") ? write_failover(name, event, out)
+                                                    : write_migration(name, event, out);
     if (strcmp(kind, "cleanup") == 0)
         return write_cleanup(name, event, out);
     if (strcmp(kind, "desired") == 0) {

@@ -1,0 +1,239 @@
+// replica.list and vm.replica, and the checks of a machine's replication settings
+#include "cluster/api/methods/api_replicas.h"
+
+#include <inttypes.h>
+#include <stdio.h>
+#include <sys/param.h>
+
+#include "base/json_fields.h"
+#include "base/units.h"
+#include "cluster/agent/deadline.h"
+#include "cluster/api/ask_worker.h"
+#include "cluster/api/reach.h"
+#include "cluster/records/host_health.h"
+#include "cluster/records/networks.h"
+#include "cluster/records/replicas.h"
+#include "cluster/worker/replica/replica_job.h"
+#include "vmm/runtime_dir.h"
+
+// ---- settings ----
+
+int api_replicas_read_params(struct api_call *call, struct machine_record *machine)
+{
+    const char *replica = api_text(call, "replica");
+    if (replica && !name_is_valid(replica))
+        return api_refuse(call, EINVAL, "invalid replica '%s': expected auto, off or a host's name",
+                          replica);
+    if (replica)
+        snprintf(machine->replica, sizeof(machine->replica), "%s",
+                 strcmp(replica, "off") ? replica : "");
+    if (!machine->replica[0] && json_object_get(call->params, "max_loss_ns"))
+        return api_refuse(call, EINVAL, "--max-loss requires a replica. Add --replica auto");
+    machine->max_loss_ns =
+        machine->replica[0]
+            ? api_number(call, "max_loss_ns", machine->max_loss_ns ?: REPLICA_DEFAULT_LOSS_NS)
+            : 0;
+    return 0;
+}
+
+static int api_replicas_check_rules(struct api_call *call, const struct machine_entry *entry,
+                                    const struct machine_record *before, struct error *why)
+{
+    const struct machine_record *machine = &entry->machine;
+    const char *holder = entry->owner.holder.host;
+    char least[32];
+    // A shorter limit would leave too little time to record a lapse before the guest is paused.
+    if (machine->max_loss_ns != before->max_loss_ns &&
+        machine->max_loss_ns < call->view.settings.lease_ns)
+        return error_set(why, EINVAL,
+                         "--max-loss must be at least %s, the length of this cluster's lease",
+                         units_format_duration(call->view.settings.lease_ns, least, sizeof(least)));
+    if (strcmp(machine->replica, holder) == 0 && strcmp(before->replica, holder) != 0)
+        return error_set(why, EINVAL, "host '%s' has the machine's own disks. Choose another host",
+                         holder);
+    if (holder[0] && !machine->host[0] && deadline_machine_is_bound(machine, holder))
+        return error_set(why, EINVAL, "a placement rule pins the machine to host '%s'", holder);
+    const int r = replica_check(&call->view, entry, machine->config_text, why);
+    return r || !machine->next ? r : replica_check(&call->view, entry, machine->next, why);
+}
+
+int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
+                       const struct machine_record *after)
+{
+    struct machine_entry edited = *entry; // borrows the strings
+    struct record_view own;
+    struct error why = {0};
+    edited.machine = *after;
+    int r = api_all_begin(call, &own);
+    if (!r)
+        r = api_check_format(call, FORMAT_REPLICAS, "replication");
+    if (!r && api_replicas_check_rules(call, &edited, &entry->machine, &why)) {
+        const bool is_unrelated = strcmp(entry->machine.replica, after->replica) == 0 &&
+                                  entry->machine.max_loss_ns == after->max_loss_ns;
+        r = is_unrelated ? error_set(&call->err, EINVAL,
+                                     "this change would break the replication of '%s': %s. To stop "
+                                     "replicating, run: ferry set %s --replica off",
+                                     after->name, why.message, after->name)
+                         : error_set(&call->err, EINVAL, "cannot replicate '%s': %s", after->name,
+                                     why.message);
+        api_blame_caller(call, call->caller->tenant[0] && strchr(why.message, '/')
+                                   ? 0
+                                   : r); // host paths are private
+    }
+    api_all_end(call, &own);
+    return r;
+}
+
+// ---- the state ----
+
+json_t *api_replicas_describe(const struct machine_entry *entry)
+{
+    const struct replica_record *replica = &entry->owner.replica;
+    if (!entry->machine.replica[0])
+        return NULL;
+    return json_from_fields(
+        (struct json_field[]){{"setting", json_string(entry->machine.replica)},
+                              {"max_loss_ns", json_integer(entry->machine.max_loss_ns)},
+                              {"host", json_string(replica->host)},
+                              {"state", json_string(replica_state_name(replica->state))},
+                              {"failover_ms", json_integer(replica->failover_ms)},
+                              {0}});
+}
+
+json_t *api_replica_progress(const char *runtime_dir, const char *uuid)
+{
+    json_auto_t *report = replica_job_read_report(runtime_dir, uuid, REPLICA_SENDER);
+    const uint64_t time_ms = json_field_number(report, "time_ms"),
+                   now_ms = clock_realtime_ns() / NSEC_PER_MSEC;
+    if (!report)
+        return NULL;
+    return json_pack("{s:o*, s:O*, s:O*, s:O*}", "lag_ms",
+                     time_ms ? json_integer((json_int_t)(now_ms - MIN(time_ms, now_ms))) : NULL,
+                     "percent", json_object_get(report, "percent"), "sent_bytes",
+                     json_object_get(report, "sent_bytes"), "paused_ns",
+                     json_object_get(report, "paused_ns"));
+}
+
+// Returns a text such as "h2, 3 s", "h2, copying 40%" or "h2, behind 4 min".
+static json_t *api_replicas_summarize(const json_t *replica)
+{
+    const char *host = json_field_text(replica, "host"), *state = json_field_text(replica, "state");
+    const uint64_t seconds = json_field_number(replica, "lag_ms") / 1000;
+    const bool is_current = strcmp(state, "current") == 0;
+    if (!host[0])
+        return json_string("no host yet");
+    if (strcmp(state, "exact") == 0)
+        return json_sprintf("%s, in sync", host);
+    if (json_object_get(replica, "percent"))
+        return json_sprintf("%s, copying %" PRIu64 "%%", host,
+                            json_field_number(replica, "percent"));
+    if (!json_object_get(replica, "lag_ms"))
+        return json_sprintf("%s, %s", host, is_current ? "current" : "behind");
+    const char *behind = is_current ? "" : "behind ";
+    if (seconds < 120)
+        return json_sprintf("%s, %s%" PRIu64 " s", host, behind, seconds);
+    return seconds < 7200 ? json_sprintf("%s, %s%" PRIu64 " min", host, behind, seconds / 60)
+                          : json_sprintf("%s, %s%" PRIu64 " h", host, behind, seconds / 3600);
+}
+
+// Adds the live numbers from one other host. If it doesn't respond, the recorded state has to do.
+static void api_replicas_ask_holder(struct api_call *call, const char *host, json_t *list)
+{
+    json_t *params = json_pack("{s:s}", "live", "here");
+    json_t *replica;
+    size_t i;
+    if (api_text(call, "name"))
+        json_object_set(params, "name", json_object_get(json_array_get(list, 0), "uuid"));
+    reach_host(call, host, "replica.list", params);
+    json_array_foreach (list, i, replica)
+        json_object_update_missing(replica,
+                                   json_list_find(json_object_get(call->result, "replicas"), "uuid",
+                                                  json_field_text(replica, "uuid")));
+    json_decrefp(&call->result);
+    call->err = (struct error){0};
+}
+
+int api_replica_list(struct api_call *call)
+{
+    const char *live = api_text(call, "live") ?: "all", *host;
+    json_auto_t *list = json_array(), *holders = json_object();
+    json_t *replica;
+    size_t i;
+    if (api_text(call, "name") ? api_read_machine_and_hosts(call) : api_read(call))
+        return -call->err.code;
+    const struct machine_entry *only = api_text(call, "name") ? api_find_machine(call) : NULL;
+    if (call->err.code)
+        return -call->err.code;
+    for (i = 0; i < call->view.machine_count; i++) {
+        const struct machine_entry *entry = &call->view.machines[i];
+        if (!entry->machine.replica[0] || (only && entry != only) ||
+            !api_sees(call, entry->machine.tenant))
+            continue;
+        const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
+        replica = api_replicas_describe(entry);
+        json_object_update_new(replica,
+                               json_pack("{s:s, s:s, s:s}", "uuid", entry->uuid, "name",
+                                         entry->machine.name, "tenant", entry->machine.tenant));
+        if (strcmp(entry->owner.holder.host, call->api->host) == 0)
+            json_object_update_new(replica,
+                                   api_replica_progress(call->api->dir->path, entry->uuid));
+        else if (holder && host_health_of(holder).takes_machines && strcmp(live, "all") == 0)
+            json_set_change(holders, holder->name, true);
+        json_array_append_new(list, replica);
+    }
+    json_object_foreach (holders, host, replica)
+        api_replicas_ask_holder(call, host, list);
+    json_array_foreach (list, i, replica)
+        json_object_set_new(replica, "summary", api_replicas_summarize(replica));
+    call->result = json_pack("{s:O}", "replicas", list);
+    return 0;
+}
+
+// Reads the replica itself, since its holder is usually lost when a user asks.
+int api_vm_replica(struct api_call *call)
+{
+    const struct machine_entry *entry =
+        api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
+    struct change unused;
+    change_clear(&unused);
+    if (!entry || api_blame_caller(call, replica_choose(&call->view, entry, &entry->machine,
+                                                        &unused, &call->err)))
+        return -call->err.code;
+    const char *host = entry->owner.replica.host;
+    if (strcmp(host, call->api->host) != 0)
+        return reach_host(call, host, "vm.replica", json_pack("{s:s}", "name", entry->uuid));
+    json_auto_t *facts = networks_facts_of(record_view_host(&call->view, host));
+    const struct machine_record *machine = &entry->machine;
+    const uint32_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
+    json_t *job = replica_describe_job(entry, machine->next ?: machine->config_text, new_disks,
+                                       facts, &call->err);
+    json_auto_t *known =
+        json_pack("{s:s, s:s, s:b}", "host", host, "holder", entry->owner.holder.host, "exact",
+                  entry->owner.replica.state == REPLICA_EXACT);
+    json_object_set_new(job, "runtime_dir", json_string(call->api->dir->path));
+    call->result = job ? api_ask_worker(call, "replica", job, "cannot read the replica") : NULL;
+    json_object_update(call->result, known);
+    return call->result ? 0
+                        : error_prefix(&call->err, "cannot start from the replica on host '%s'",
+                                       call->api->host);
+}
+
+void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings)
+{
+    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count;
+         host++) {
+        json_auto_t *facts =
+            strstr(host->host.facts ?: "", "\"lost_disk\"") ? networks_facts_of(host) : NULL;
+        const json_t *pool;
+        size_t i;
+        json_array_foreach (json_object_get(facts, "pools"), i, pool)
+            if (json_object_get(pool, "lost_disk"))
+                json_array_append_new(
+                    warnings,
+                    json_sprintf("host '%s' still has a disk from before a failover, with writes "
+                                 "and snapshots that didn't reach the replica. "
+                                 "When you no longer need it, run: ferry disk rm --host %s %s:%s",
+                                 host->name, host->name, json_field_text(pool, "name"),
+                                 json_field_text(pool, "lost_disk")));
+    }
+}

@@ -1,0 +1,15 @@
+// The parts of the API's methods that concern replicas.
+#pragma once
+
+#include "cluster/api/methods.h"
+
+// Applies the parameters "replica" and "max_loss_ns" to a machine's record.
+int api_replicas_read_params(struct api_call *call, struct machine_record *machine);
+// Fails unless the machine can be replicated once its record is `after`. `entry` may be blank.
+int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
+                       const struct machine_record *after);
+// Returns a new object with the machine's replication settings and recorded state, or NULL if it
+// isn't replicated.
+json_t *api_replicas_describe(const struct machine_entry *entry);
+// Adds a warning for each host that still has disks from before a failover.
+void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings);

@@ -1,0 +1,50 @@
+#include "cluster/manager/replica_hosts.h"
+
+#include <stdio.h>
+#include <string.h>
+
+#include "cluster/records/own_disks.h"
+#include "cluster/records/pending_cleanup.h"
+#include "cluster/records/replicas.h"
+
+// Catching up after a reboot is much cheaper than making a new replica.
+enum { PATIENCE_MS = 30 * 60 * 1000 };
+
+// Returns false if the replica should stay where it is.
+static bool replica_hosts_choose(const struct manager *manager, const struct record_view *view,
+                                 const struct machine_entry *entry, struct replica_record *chosen)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *current = strcmp(owner->replica.host, owner->holder.host) != 0
+                                           ? record_view_host(view, owner->replica.host)
+                                           : NULL;
+    const char *named = replica_named_host(entry);
+    if (named || !entry->machine.replica[0]) {
+        snprintf(chosen->host, sizeof(chosen->host), "%s", named ?: "");
+        return true;
+    }
+    if (current && current->status.fenced &&
+        view->time_ms < current->status.stopped_ms + PATIENCE_MS)
+        return false;
+    if (manager->place_replica &&
+        manager->place_replica(manager->opaque, view, entry, chosen->host, chosen->reason))
+        return true;
+    return !current;
+}
+
+bool replica_hosts_settle(const struct manager *manager, const struct record_view *view,
+                          const struct machine_entry *entry, struct owner_record *next)
+{
+    const struct replica_record *old = &entry->owner.replica;
+    struct replica_record chosen = {.failover_epoch = old->failover_epoch,
+                                    .failover_ms = old->failover_ms};
+    if (!replica_hosts_choose(manager, view, entry, &chosen) ||
+        (strcmp(chosen.host, old->host) == 0 &&
+         (chosen.host[0] || strcmp(chosen.reason, old->reason) == 0)))
+        return false;
+    *next = entry->owner;
+    next->replica = chosen;
+    next->copied = true;
+    cleanup_hosts_add(view, &next->pending_cleanup, old->host, 0); // which deletes its replica
+    return true;
+}

@@ -1,0 +1,249 @@
+#include "cluster/records/replicas.h"
+
+#include <stdio.h>
+
+#include "base/json_fields.h"
+#include "base/text/phrases.h"
+#include "cluster/records/own_disks.h"
+#include "cluster/records/path_policy.h"
+#include "cluster/worker/replica/replica_files.h"
+
+void replica_lapse(struct replica_record *replica)
+{
+    replica->state = REPLICA_BEHIND;
+    replica->reason[0] = 0;
+}
+
+void replica_follow_holder(struct owner_record *owner, const char *holder)
+{
+    replica_lapse(&owner->replica);
+    if (strcmp(owner->replica.host, holder) == 0)
+        memcpy(owner->replica.host, owner->holder.host, sizeof(owner->replica.host));
+}
+
+// ---- failover ----
+
+bool replica_holder_is_lost(const struct record_view *view, const struct owner_record *owner)
+{
+    const struct host_entry *holder = record_view_host(view, owner->holder.host);
+    return owner->holder.host[0] && (!holder || !holder->status.mod || holder->status.fenced ||
+                                     own_disks_holder_is_replaced(view, owner));
+}
+
+static uint64_t replica_holder_incarnation(const struct record_view *view,
+                                           const struct owner_record *owner)
+{
+    const struct host_entry *holder = record_view_host(view, owner->holder.host);
+    return holder ? holder->status.incarnation : 0;
+}
+
+bool replica_takes_over(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct machine_record *machine = &entry->machine;
+    const struct owner_record *owner = &entry->owner;
+    const struct replica_record *replica = &owner->replica;
+    if (!machine->replica[0] || replica->state == REPLICA_BEHIND || machine->restore[0] ||
+        machine->end.snapshot[0])
+        return false;
+    // A user's decision expires if the machine is stopped, or if the holder returns.
+    if (replica->state == REPLICA_CHOSEN)
+        return replica->chosen_version == machine->desired_version &&
+               replica->holder_incarnation == replica_holder_incarnation(view, owner);
+    return replica_holder_is_lost(view, owner) && !machine->no_ha && !owner->new_disks &&
+           (replica->state == REPLICA_EXACT || replica->max_loss_ns <= machine->max_loss_ns);
+}
+
+int replica_choose(const struct record_view *view, const struct machine_entry *entry,
+                   const struct machine_record *machine, struct change *change, struct error *err)
+{
+    const struct owner_record *owner = &entry->owner;
+    const struct host_entry *host = record_view_host(view, owner->replica.host);
+    const char *name = machine->name;
+    if (!machine->replica[0] || !owner->replica.host[0])
+        return error_set(err, EBUSY, "'%s' has no replica", name);
+    if (owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner))
+        return error_set(err, EBUSY,
+                         "'%s' is still assigned to host '%s', which holds a valid lease. Stop the "
+                         "machine first, or use `ferry migrate` to move it without losing data",
+                         name, owner->host);
+    if (owner->stage != OWNER_NONE && !record_view_owner_has_stopped(view, owner))
+        return error_set(err, EBUSY,
+                         "'%s' may still be running on host '%s'. If you're sure that it has "
+                         "stopped, run: ferry vm declare-dead %s",
+                         name, owner->host, name);
+    if (!host || !host->status.mod || host->status.fenced)
+        return error_set(err, EBUSY, "the replica of '%s' is on host '%s', which is down", name,
+                         owner->replica.host);
+    change_compare(change, RECORD_OWNER, entry->uuid, owner->mod);
+    struct owner_record *next = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
+    *next = *owner;
+    next->replica.state = REPLICA_CHOSEN;
+    next->replica.chosen_version = machine->desired_version;
+    next->replica.holder_incarnation = replica_holder_incarnation(view, owner);
+    return 0;
+}
+
+// ---- the replica's host ----
+
+const char *replica_named_host(const struct machine_entry *entry)
+{
+    const char *named = entry->machine.replica;
+    return named[0] && strcmp(named, REPLICA_AUTO) != 0 &&
+                   strcmp(named, entry->owner.holder.host) != 0
+               ? named
+               : NULL;
+}
+
+bool replica_is_unsettled(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *current = owner->replica.host, *named = replica_named_host(entry);
+    const bool is_wanted = entry->machine.replica[0];
+    if (!is_wanted && !current[0] && !owner->replica.reason[0])
+        return false;
+    // While the holder is lost, the replica may be all that's left.
+    if (!owner->ran || owner->restored || entry->tombstone.mod || owner->stage == OWNER_ASSIGNED ||
+        owner->offline || migration_is_under_way(owner) || replica_holder_is_lost(view, owner) ||
+        replica_takes_over(view, entry))
+        return false;
+    if (!is_wanted || named)
+        return !named || strcmp(named, current) != 0;
+    const struct host_entry *host = record_view_host(view, current);
+    return !host || strcmp(current, owner->holder.host) == 0 || host->status.fenced ||
+           own_disks_are_drained(host);
+}
+
+// ---- requirements ----
+
+static int replica_check_resource(const struct whereabouts *where, const struct resource *one,
+                                  struct error *err)
+{
+    const struct disk_config *disk =
+        one->kind & (RESOURCE_DISK | RESOURCE_ISO) ? &where->spec.config.disks[one->disk] : NULL;
+    if (one->kind & RESOURCES_DATA && one->class != RESOURCE_LOCAL)
+        return error_set(err, EINVAL,
+                         "'%s' isn't in a local directory pool. A replica must include everything "
+                         "that the machine writes to",
+                         one->name);
+    if (one->class == RESOURCE_PINNED)
+        return error_set(err, EINVAL, "the machine is pinned to its host because %s",
+                         whereabouts_explain(where, one).why);
+    if (disk && one->class == RESOURCE_LOCAL && (disk->is_qcow2 || (disk->read_only && disk->base)))
+        return error_set(err, EINVAL,
+                         "'%s' is %s. Convert it to a raw file with `ferry disk export`", one->name,
+                         disk->is_qcow2 ? "a qcow2 image" : "a read-only overlay");
+    return 0;
+}
+
+static int replica_check_hosts(const struct record_view *view, const struct machine_entry *entry,
+                               const struct whereabouts *where, struct error *err)
+{
+    const char *named = replica_named_host(entry);
+    unsigned candidates = 0;
+    for (const struct host_entry *host = view->hosts; host < view->hosts + view->host_count; host++)
+        candidates += host->host.mod && (!named || strcmp(named, host->name) == 0) &&
+                      whereabouts_host_offers(where, host);
+    if (named && !record_view_host(view, named))
+        return error_set(err, EINVAL,
+                         "host '%s' not found. To list hosts, run: ferry cluster hosts", named);
+    if (named && !candidates)
+        return error_set(err, EINVAL,
+                         "host '%s' doesn't have all of the machine's pools and networks (see "
+                         "`ferry cluster storage`)",
+                         named);
+    if (!named && candidates < 2)
+        return error_set(err, EINVAL,
+                         "no second host has all of the machine's pools and networks (see `ferry "
+                         "cluster storage`)");
+    return 0;
+}
+
+int replica_check(const struct record_view *view, const struct machine_entry *entry,
+                  const char *text, struct error *err)
+{
+    const struct machine_record *machine = &entry->machine;
+    auto_whereabouts struct whereabouts where = {0};
+    whereabouts_declared(&where, view, entry, text, NULL);
+    if (machine->host[0])
+        return error_set(err, EINVAL, "the machine is pinned to host '%s' with --host",
+                         machine->host);
+    if (!where.count || where.resources[0].kind != RESOURCE_DISK)
+        return error_set(err, EINVAL, "the machine has no writable disks");
+    for (unsigned i = 0; i < where.count; i++)
+        if (replica_check_resource(&where, &where.resources[i], err))
+            return -EINVAL;
+    return replica_check_hosts(view, entry, &where, err);
+}
+
+struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry)
+{
+    const struct replica_record *replica = &entry->owner.replica;
+    const struct host_entry *host = record_view_host(view, replica->host);
+    if (!entry->machine.replica[0] || !entry->owner.ran || replica_takes_over(view, entry))
+        return (struct verdict){0};
+    if (replica->host[0] && (!host || host->status.fenced))
+        return verdict_make(VERDICT_STUCK,
+                            PHRASE_UNPROTECTED
+                            ", because its replica is on host '%s', which is down",
+                            replica->host);
+    if (replica->state == REPLICA_CURRENT || replica->state == REPLICA_EXACT)
+        return (struct verdict){0};
+    return replica->reason[0]
+               ? verdict_make(VERDICT_STUCK,
+                              PHRASE_UNPROTECTED ", because its replica is behind: %s",
+                              replica->reason)
+               : verdict_make(VERDICT_IN_PROGRESS, PHRASE_REPLICATING);
+}
+
+// ---- jobs ----
+
+json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
+                             uint32_t new_disks, const json_t *facts, struct error *err)
+{
+    auto_spec struct machine_spec named = {0}, spec = {0};
+    json_auto_t *files = json_array(), *contents = json_array();
+    const char *pool = NULL;
+    uint32_t copied = 0;
+    if (machine_spec_parse(&named, text, err) ||
+        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
+        return NULL;
+    const struct machine_config *config = &spec.config;
+    for (unsigned i = 0; i < config->disk_count + 2; i++) {
+        const struct disk_config *disk = i < config->disk_count ? &config->disks[i] : NULL;
+        const char *boot_file = i == config->disk_count ? config->kernel : config->initrd;
+        const char *path = disk ? disk->path : boot_file;
+        const bool is_writable = disk && !disk->read_only;
+        if (!path || !whereabouts_is_local(facts, path) || (is_writable && new_disks >> i & 1))
+            continue;
+        json_array_append_new(contents,
+                              json_sprintf("%u %s", i, disk ? named.config.disks[i].path : ""));
+        if (!is_writable)
+            json_array_append_new(files, json_string(path));
+        else
+            copied |= UINT32_C(1) << i;
+        if (is_writable && !pool)
+            pool = json_field_text(whereabouts_pool_of(facts, path), "path");
+    }
+    // A replica that is missing a disk would be inconsistent.
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && !((copied | new_disks) >> i & 1))
+            pool = NULL;
+    if (!pool) {
+        error_set(err, EINVAL, "not all of the machine's disks are in a local pool");
+        return NULL;
+    }
+    json_t *job = json_from_fields((struct json_field[]){
+        {"machine", json_string(entry->uuid)},
+        {"description", machine_config_to_request(config, err)},
+        {"disk_count", json_integer(config->disk_count)},
+        {"copied", json_integer(copied)},
+        {"new_disks", json_integer(new_disks)},
+        {"files", json_incref(files)},
+        {"contents", json_incref(contents)},
+        {"pool", json_string(pool)},
+        {"directory", json_sprintf("%s/" REPLICA_DIRECTORY "/%s", pool, entry->uuid)},
+        {0}});
+    if (!job && !err->code)
+        error_set(err, ENOMEM, "out of memory");
+    return job;
+}

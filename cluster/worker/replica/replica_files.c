@@ -1,0 +1,582 @@
+#include "cluster/worker/replica/replica_files.h"
+
+#include <fcntl.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/crc32c.h"
+#include "base/files/confined_path.h"
+#include "base/files/file_range.h"
+#include "base/files/free_space.h"
+#include "base/files/json_file.h"
+#include "base/files/replace_file.h"
+#include "base/files/sync_directory.h"
+#include "base/json_fields.h"
+#include "base/retry.h"
+#include "cluster/worker/replica/replica_images.h"
+#include "host/disks/disk_files.h"
+#include "host/disks/managed_disks.h"
+#include "host/images/sparse.h"
+#include "host/pools/pools.h"
+#include "vmm/disks/variables_owner.h"
+
+enum {
+    LOCK_MS = 10000, // for a killed predecessor to exit
+    SPACE_CHECK_BYTES = 1 << 20,
+    VARIABLES_LIMIT = 16 << 20,
+};
+
+uint32_t replica_files_digest(int fd, uint64_t length)
+{
+    uint8_t buffer[64 << 10];
+    uint32_t digest = 0;
+    ssize_t n;
+    for (uint64_t at = 0; at < length && (n = file_range_read(fd, buffer, sizeof(buffer), at)) > 0;
+         at += (uint64_t)n)
+        digest = crc32c(digest, buffer, (size_t)n);
+    return digest;
+}
+
+static int replica_files_fail(int result, struct error *err)
+{
+    if (result == -ENOSPC || result == -EDQUOT)
+        return error_set(err, ENOSPC, "its pool is full");
+    return result ? error_set_errno(err, -result, "cannot write the replica") : 0;
+}
+
+static int replica_files_open_own(const struct replica_files *replica, const char *name)
+{
+    const int fd =
+        openat(replica->directory, name, O_RDWR | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    return fd < 0 ? -errno : fd;
+}
+
+// Replaces the contents of the file `to`, durably. Returns 0 or -errno.
+static int replica_files_copy(int from, int to)
+{
+    struct sparse_writer writer = {.fd = to, .limit = VARIABLES_LIMIT};
+    if (from < 0 || to < 0)
+        return MIN(from, to);
+    const int r = ftruncate(to, 0) != 0 ? -errno : sparse_copy(from, &writer);
+    return r || fsync(to) == 0 ? r : -errno;
+}
+
+// ---- the state ----
+
+static json_t *replica_files_read_state(const char *directory)
+{
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%s/state", directory);
+    json_auto_t *state = json_load_file(path, 0, NULL);
+    return json_field_number(state, "version") == REPLICA_VERSION ? json_incref(state) : NULL;
+}
+
+// Takes ownership of `state`. NULL marks the replica as incomplete. Returns 0 or -errno.
+static int replica_files_save_state(struct replica_files *replica, json_t *state)
+{
+    json_decref(replica->state);
+    replica->state = state;
+    if (!state)
+        return unlinkat(replica->directory, "state", 0) != 0 || fsync(replica->directory) != 0
+                   ? -errno
+                   : 0;
+    json_field_set_number(state, "version", REPLICA_VERSION);
+    auto_free char *text = json_dumps(state, JSON_COMPACT);
+    return text ? replace_file(replica->directory, "state", text, 0600) : -ENOMEM;
+}
+
+// Whether all images of the state are still in place. A migration to this host replaces them, and a
+// user may have deleted one.
+static bool replica_files_match(const json_t *state, const struct uuid *machine,
+                                bool may_be_promoted)
+{
+    const bool is_promoted = may_be_promoted && json_field_flag(state, "promoted");
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(state, "images"), i, image)
+        if (!replica_image_is_marked(image, machine, DISK_COPY_REPLICA) &&
+            !(is_promoted && replica_image_is_marked(image, machine, DISK_COPY_UNDECIDED)))
+            return false;
+    return state;
+}
+
+static int replica_files_drop_stale_state(struct replica_files *replica)
+{
+    return !replica->state || replica_files_match(replica->state, &replica->config.uuid, false)
+               ? 0
+               : replica_files_save_state(replica, NULL);
+}
+
+static int replica_files_delete_image(const char *path, const struct uuid *machine,
+                                      struct error *err)
+{
+    const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    return disk_epoch_find_copy(path, machine) == DISK_COPY_REPLICA
+               ? pool_delete_volume(path, machine, &facts, err)
+               : 0;
+}
+
+// ---- the log ----
+
+// Reads the frame at *at and advances. Returns 1, 0 if the log ends before a whole frame, or
+// -errno.
+static int replica_files_read_log(int log, uint64_t *at, struct replica_frame *frame,
+                                  uint8_t *buffer)
+{
+    ssize_t n = file_range_read(log, buffer, REPLICA_HEADER_SIZE, *at);
+    if (n != REPLICA_HEADER_SIZE)
+        return (int)MIN(n, 0);
+    *frame = replica_frame_decode(buffer);
+    const uint64_t length = replica_frame_payload(frame);
+    if (length > REPLICA_PAYLOAD_LIMIT)
+        return 0;
+    n = file_range_read(log, buffer + REPLICA_HEADER_SIZE, length, *at + REPLICA_HEADER_SIZE);
+    *at += REPLICA_HEADER_SIZE + length;
+    return n < 0 ? (int)n : (uint64_t)n == length;
+}
+
+// Sets *state to the state in the commit record if the log is intact up to there, or else to NULL.
+// That record's `file` is the checksum of all earlier frames and of its own payload.
+static int replica_files_verify_log(int log, uint8_t *buffer, json_t **state)
+{
+    struct replica_frame frame = {0};
+    const uint8_t *payload = buffer + REPLICA_HEADER_SIZE;
+    uint32_t checksum = 0;
+    uint64_t at = 0;
+    int r;
+    while ((r = replica_files_read_log(log, &at, &frame, buffer)) > 0 &&
+           frame.type != REPLICA_COMMIT)
+        checksum = crc32c(checksum, buffer, REPLICA_HEADER_SIZE + replica_frame_payload(&frame));
+    const bool is_intact = r > 0 && crc32c(checksum, payload, frame.length) == frame.file;
+    *state = is_intact ? json_loadb((const char *)payload, frame.length, 0, NULL) : NULL;
+    return MIN(r, 0);
+}
+
+static int replica_files_store(int fd, const struct replica_frame *frame, const uint8_t *payload)
+{
+    return frame->type == REPLICA_ZERO
+               ? file_range_zero(fd, frame->length, frame->offset)
+               : file_range_write(fd, payload, frame->length, frame->offset);
+}
+
+// Writes a verified log to the files of its `state`. Returns 0 or -errno.
+static int replica_files_replay(const struct replica_files *replica, const json_t *state,
+                                uint8_t *buffer)
+{
+    // A receiver may have been killed before it synced the log, which must outlast the replay.
+    int fds[REPLICA_FIRST_FILE], r = fdatasync(replica->log) != 0 ? -errno : 0;
+    struct replica_frame frame;
+    const json_t *image;
+    size_t i;
+    memset(fds, 0xff, sizeof(fds)); // all -1
+    json_array_foreach (json_object_get(state, "images"), i, image) {
+        const int fd =
+            path_open(json_field_text(image, "path"), O_WRONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+        fds[json_field_number(image, "index") % MACHINE_DISKS_LIMIT] = fd;
+        if (!r && (fd < 0 || ftruncate(fd, (off_t)json_field_number(image, "size")) != 0))
+            r = -errno;
+    }
+    fds[REPLICA_VARIABLES] = replica_files_open_own(replica, "variables");
+    if (!r &&
+        ftruncate(fds[REPLICA_VARIABLES], (off_t)json_field_number(state, "variables_size")) != 0)
+        r = -errno;
+    for (uint64_t at = 0; !r;) {
+        if (replica_files_read_log(replica->log, &at, &frame, buffer) <= 0)
+            r = -EIO;
+        else if (frame.type == REPLICA_COMMIT)
+            break;
+        else
+            r = replica_files_store(fds[frame.file % REPLICA_FIRST_FILE], &frame,
+                                    buffer + REPLICA_HEADER_SIZE);
+    }
+    for (i = 0; i < REPLICA_FIRST_FILE; i++) {
+        if (!r && fds[i] >= 0 && fdatasync(fds[i]) != 0)
+            r = -errno;
+        cleanup_close(&fds[i]);
+    }
+    return r;
+}
+
+static void replica_files_end_update(struct replica_files *replica)
+{
+    for (unsigned i = 0; i < REPLICA_FILES_LIMIT; i++) {
+        cleanup_close(&replica->files[i].fd);
+        replica->files[i] = (struct replica_file){.fd = -1};
+    }
+    json_decrefp(&replica->begun);
+    replica->log_length = replica->log_checksum = 0;
+}
+
+int replica_files_apply(struct replica_files *replica, struct error *err)
+{
+    json_auto_t *state = NULL, *before = json_incref(replica->state);
+    const json_t *image;
+    size_t i;
+    replica_files_end_update(replica);
+    if (lseek(replica->log, 0, SEEK_END) == 0)
+        return 0;
+    auto_free uint8_t *buffer = malloc(REPLICA_HEADER_SIZE + REPLICA_PAYLOAD_LIMIT);
+    int r = buffer ? replica_files_verify_log(replica->log, buffer, &state) : -ENOMEM;
+    const bool applies = !r && replica_files_match(state, &replica->config.uuid, false);
+    if (applies)
+        r = replica_files_replay(replica, state, buffer)
+                ?: replica_files_save_state(replica, json_incref(state));
+    else if (!r && state && replica->state) // the update may have been applied in part
+        r = replica_files_save_state(replica, NULL);
+    if (!r && (ftruncate(replica->log, 0) != 0 || fdatasync(replica->log) != 0))
+        r = -errno;
+    json_array_foreach (json_object_get(before, "images"), i,
+                        image) { // of disks that were detached
+        const char *path = json_field_text(image, "path");
+        if (!r && applies && !json_list_find(json_object_get(state, "images"), "path", path))
+            replica_files_delete_image(path, &replica->config.uuid, NULL);
+    }
+    return replica_files_fail(r, err);
+}
+
+// ---- opening ----
+
+// Creates the replica's directory and its parent, which users can't name in a configuration.
+static int replica_files_make_directory(const char *path)
+{
+    auto_free char *parent = strndup(path, (size_t)(basename(path) - 1 - path));
+    int r = parent ? path_make_directory(parent, 0700) : -ENOMEM;
+    if (r && r != -EEXIST)
+        return r;
+    private_directory_mark(parent);
+    r = path_make_directory(path, 0700);
+    return r == -EEXIST ? 0 : r ?: sync_directory_of(path) ?: sync_directory_of(parent);
+}
+
+int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err)
+{
+    const char *path = json_field_text(job, "directory");
+    *replica = (struct replica_files){.job = job};
+    for (unsigned i = 0; i < REPLICA_FILES_LIMIT; i++)
+        replica->files[i].fd = -1;
+    if (machine_config_read(&replica->config, json_object_get(job, "description"), ORIGIN_HOST,
+                            err) ||
+        pool_check_mounted(path, err))
+        return -err->code;
+    const int r = replica_files_make_directory(path);
+    replica->directory = r ?: path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
+    replica->log =
+        replica->directory < 0 ? replica->directory : replica_files_open_own(replica, "log");
+    if (replica->log < 0 || fsync(replica->directory) != 0)
+        return replica_files_fail(replica->log < 0 ? replica->log : -errno, err);
+    struct retry retry = retry_begin(LOCK_MS, 10);
+    while (fcntl(replica->log, F_OFD_SETLK, &(struct flock){.l_type = F_WRLCK}) != 0)
+        if (!retry_pause(&retry))
+            return error_set(err, EBUSY, "another process is still writing to the replica");
+    replica->state = replica_files_read_state(path);
+    return replica_files_apply(replica, err);
+}
+
+// ---- updates ----
+
+// The sender is only trusted with its own machine's files.
+static bool replica_files_is_valid_request(const struct replica_files *replica,
+                                           const json_t *request)
+{
+    uint64_t disks = 0;
+    const json_t *image;
+    size_t i;
+    json_array_foreach (json_object_get(request, "images"), i, image) {
+        const uint64_t index = json_field_number(image, "index");
+        if (index >= replica->config.disk_count || disks >> index & 1)
+            return false;
+        disks |= UINT64_C(1) << index;
+    }
+    return disks && disks == json_field_number(replica->job, "copied") &&
+           json_field_number(request, "variables_size") <= VARIABLES_LIMIT;
+}
+
+// The copies that a migration left are a consistent replica already, so they're protected by the
+// log.
+static int replica_files_adopt_old_copies(struct replica_files *replica)
+{
+    json_auto_t *state = replica_images_describe_old_copies(replica);
+    const char *path = replica->config.firmware_vars;
+    if (!state)
+        return 0;
+    auto_close int from = path ? path_open(path, O_RDONLY | O_CLOEXEC, 0) : -1;
+    auto_close int to = replica_files_open_own(replica, "variables");
+    if (path && replica_files_copy(from, to) != 0)
+        return 0;
+    return replica_files_save_state(replica, json_incref(state));
+}
+
+static int replica_files_open_update(struct replica_files *replica, json_t *missing,
+                                     struct error *err)
+{
+    const json_t *one, *wanted = json_object_get(replica->begun, "files");
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, one) {
+        const uint64_t index = json_field_number(one, "index");
+        const int fd = replica_image_open(replica, one, err);
+        if (fd < 0)
+            return fd;
+        replica->files[index] =
+            (struct replica_file){.fd = fd, .size = json_field_number(one, "size")};
+        if (lseek(fd, 0, SEEK_END) == 0)
+            json_array_append_new(missing, json_integer((json_int_t)index));
+    }
+    json_array_foreach (json_object_get(replica->job, "files"), i, one) {
+        const int fd = replica_image_open_read_only(replica, json_string_value(one),
+                                                    json_array_get(wanted, i), err);
+        if (fd == -ENOENT)
+            continue;
+        if (fd < 0)
+            return fd;
+        replica->files[REPLICA_FIRST_FILE + i] =
+            (struct replica_file){.fd = fd,
+                                  .size = json_field_number(json_array_get(wanted, i), "size"),
+                                  .is_direct = true};
+        json_array_append_new(missing, json_integer((json_int_t)(REPLICA_FIRST_FILE + i)));
+    }
+    replica->files[REPLICA_VARIABLES] =
+        (struct replica_file){.fd = replica_files_open_own(replica, "variables"),
+                              .size = json_field_number(replica->begun, "variables_size")};
+    return replica_files_fail(MIN(replica->files[REPLICA_VARIABLES].fd, 0), err);
+}
+
+int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
+                        struct error *err)
+{
+    json_auto_t *missing = json_array();
+    if (!replica_files_is_valid_request(replica, request))
+        return error_set(err, EPROTO, "the sender's request is invalid");
+    if (replica_files_apply(replica, err)) // drops an unfinished update
+        return -err->code;
+    replica->begun = json_incref(request);
+    // Opening an image may take over another file, after which the state is stale, too.
+    int r = replica_files_drop_stale_state(replica);
+    if (!r && !replica->state)
+        r = replica_files_adopt_old_copies(replica);
+    if (!r && replica_files_open_update(replica, missing, err))
+        return -err->code;
+    r = r ?: replica_files_drop_stale_state(replica);
+    const json_t *images = json_object_get(replica->state, "images");
+    for (unsigned i = 0; i < replica->config.disk_count; i++)
+        replica->files[i].is_direct =
+            !json_list_find(images, "path", replica->config.disks[i].path);
+    *reply = json_pack("{s:O*, s:O}", "state", replica->state, "missing", missing);
+    return replica_files_fail(r, err);
+}
+
+static int replica_files_append(struct replica_files *replica, const struct replica_frame *frame,
+                                const void *payload)
+{
+    uint8_t header[REPLICA_HEADER_SIZE];
+    const uint64_t at = replica->log_length, length = replica_frame_payload(frame);
+    replica_frame_encode(frame, header);
+    replica->log_checksum =
+        crc32c(crc32c(replica->log_checksum, header, sizeof(header)), payload, length);
+    replica->log_length += sizeof(header) + length;
+    return file_range_write(replica->log, header, sizeof(header), at)
+               ?: file_range_write(replica->log, payload, length, at + sizeof(header));
+}
+
+// Keeps the pool's last bytes for its machines, and allocates the frame's blocks now, so that
+// applying a confirmed update can't run out of space.
+static int replica_files_reserve(struct replica_files *replica, int fd,
+                                 const struct replica_frame *frame)
+{
+    replica->unchecked_bytes += frame->length;
+    if (replica->unchecked_bytes >= SPACE_CHECK_BYTES) {
+        replica->unchecked_bytes = 0;
+        if (free_space_check(fd, 2 * SPACE_CHECK_BYTES) ||
+            free_space_check(replica->log, 2 * SPACE_CHECK_BYTES))
+            return -ENOSPC;
+    }
+    const bool has_failed =
+        fallocate(fd, FALLOC_FL_KEEP_SIZE, (off_t)frame->offset, (off_t)frame->length) != 0;
+    return has_failed && errno != EOPNOTSUPP ? -errno : 0;
+}
+
+int replica_files_write(struct replica_files *replica, const struct replica_frame *frame,
+                        const uint8_t *payload, struct error *err)
+{
+    const struct replica_file *file = &replica->files[frame->file % REPLICA_FILES_LIMIT];
+    if (frame->file >= REPLICA_FILES_LIMIT || file->fd < 0 || !frame->length ||
+        frame->offset > file->size || frame->length > file->size - frame->offset)
+        return error_set(err, EPROTO, "the sender's data is out of range");
+    int r = frame->type == REPLICA_DATA ? replica_files_reserve(replica, file->fd, frame) : 0;
+    if (!r)
+        r = file->is_direct ? replica_files_store(file->fd, frame, payload)
+                            : replica_files_append(replica, frame, payload);
+    return replica_files_fail(r, err);
+}
+
+// Finishes the files that bypassed the log. Returns 0 or -errno.
+static int replica_files_sync_direct(const struct replica_files *replica)
+{
+    const json_t *paths = json_object_get(replica->job, "files");
+    int r = 0;
+    for (unsigned i = 0; i < REPLICA_FILES_LIMIT && !r; i++) {
+        const struct replica_file *file = &replica->files[i];
+        if (file->fd < 0 || !file->is_direct)
+            continue;
+        if (ftruncate(file->fd, (off_t)file->size) != 0 || fsync(file->fd) != 0)
+            r = -errno;
+        else if (i >= REPLICA_FIRST_FILE)
+            r = disk_files_link(file->fd,
+                                json_string_value(json_array_get(paths, i - REPLICA_FIRST_FILE)));
+    }
+    return r;
+}
+
+int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
+                         struct error *err)
+{
+    json_auto_t *images = json_array();
+    const json_t *image;
+    size_t i;
+    if (!replica->begun)
+        return error_set(err, EPROTO, "the sender didn't start an update");
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
+        const uint64_t index = json_field_number(image, "index");
+        const char *point =
+            json_string_value(json_array_get(json_object_get(request, "points"), i));
+        json_array_append_new(images,
+                              json_pack("{s:I, s:s, s:s, s:I, s:s*}", "index", (json_int_t)index,
+                                        "path", replica->config.disks[index].path, "uuid",
+                                        json_field_text(image, "uuid"), "size",
+                                        (json_int_t)replica->files[index].size, "point", point));
+    }
+    json_auto_t *state = json_from_fields((struct json_field[]){
+        {"images", json_array_size(images) == i ? json_incref(images) : NULL},
+        {"epoch", json_integer(json_field_number(replica->job, "epoch"))},
+        {"time_ms", json_integer(json_field_number(request, "time_ms"))},
+        {"variables", json_integer(json_field_number(request, "variables"))},
+        {"variables_size", json_integer(replica->files[REPLICA_VARIABLES].size)},
+        {0}});
+    auto_free char *text = json_dumps(state, JSON_COMPACT);
+    int r = text && strlen(text) <= REPLICA_PAYLOAD_LIMIT ? replica_files_sync_direct(replica)
+                                                          : -ENOMEM;
+    if (r)
+        return replica_files_fail(r, err);
+    const struct replica_frame frame = {.type = REPLICA_COMMIT,
+                                        .file = crc32c(replica->log_checksum, text, strlen(text)),
+                                        .length = strlen(text)};
+    r = replica_files_append(replica, &frame, text);
+    if (!r && fdatasync(replica->log) != 0)
+        r = -errno;
+    *reply = json_pack("{s:O}", "state", state);
+    return replica_files_fail(r, err);
+}
+
+// ---- the time of an idle replica ----
+
+static void replica_files_time_path(const json_t *job, char path[PATH_MAX])
+{
+    snprintf(path, PATH_MAX, "%s/" REPLICA_DIRECTORY "/%s.time",
+             json_field_text(job, "runtime_dir"), basename(json_field_text(job, "directory")));
+}
+
+// The file has the time of the state that it's about, and then the later time.
+void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms)
+{
+    const uint64_t times[] = {json_field_number(replica->state, "time_ms"), time_ms};
+    char path[PATH_MAX];
+    replica_files_time_path(replica->job, path);
+    auto_close int fd = path_open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    file_range_write(fd, times, sizeof(times), 0);
+}
+
+static uint64_t replica_files_find_time(const json_t *job, const json_t *state)
+{
+    uint64_t times[2];
+    char path[PATH_MAX];
+    replica_files_time_path(job, path);
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+    const uint64_t saved = json_field_number(state, "time_ms");
+    return file_range_read_all(fd, times, sizeof(times), 0) == 0 && times[0] == saved ? times[1]
+                                                                                      : saved;
+}
+
+// ---- failover ----
+
+static int replica_files_check_complete(const json_t *state, const struct machine_config *config,
+                                        const json_t *job, struct error *err)
+{
+    if (!replica_files_match(state, &config->uuid, true))
+        return error_set(err, ENOENT, "the replica is incomplete");
+    if (json_field_number(state, "epoch") < json_field_number(job, "least_epoch"))
+        return error_set(err, ESTALE,
+                         "the replica is older than the cluster expected. To use it "
+                         "anyway, run `ferry start --from-replica`");
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (json_field_number(job, "copied") >> i & 1 &&
+            !json_list_find(json_object_get(state, "images"), "path", config->disks[i].path))
+            return error_set(err, ENOENT,
+                             "the replica doesn't include disk%u yet. To start without that disk, "
+                             "remove it with `ferry set`",
+                             config->disks[i].number);
+    return 0;
+}
+
+int replica_files_describe(json_t *job, json_t **result, struct error *err)
+{
+    auto_config struct machine_config config = {0};
+    json_auto_t *state = replica_files_read_state(json_field_text(job, "directory"));
+    if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err) ||
+        replica_files_check_complete(state, &config, job, err))
+        return -err->code;
+    *result = json_pack("{s:I}", "time_ms", (json_int_t)replica_files_find_time(job, state));
+    return 0;
+}
+
+static int replica_files_install_variables(const struct replica_files *replica, struct error *err)
+{
+    const char *path = replica->config.firmware_vars;
+    auto_close int from = replica_files_open_own(replica, "variables");
+    if (!path || lseek(from, 0, SEEK_END) == 0)
+        return 0;
+    // A file outside the machine's own directory might be another machine's.
+    if (pool_storage_length(path) + 1 == (size_t)(basename(path) - path)) {
+        if (variables_owner_admit(path, &replica->config.uuid, err))
+            return -err->code;
+        auto_close int owner = variables_owner_open(path);
+        variables_owner_claim(owner, &replica->config.uuid);
+    }
+    auto_close int to = path_open(path, O_WRONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
+    return replica_files_fail(replica_files_copy(from, to) ?: sync_directory_of(path), err);
+}
+
+int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *err)
+{
+    struct replica_files replica;
+    const json_t *image;
+    size_t i;
+    if (replica_files_open(&replica, job, err) ||
+        replica_files_check_complete(replica.state, &replica.config, job, err))
+        return -err->code;
+    *time_ms = replica_files_find_time(job, replica.state);
+    json_object_set_new(replica.state, "promoted", json_true());
+    int r = replica_files_fail(replica_files_save_state(&replica, json_incref(replica.state)), err);
+    r = r ?: replica_files_install_variables(&replica, err);
+    json_array_foreach (json_object_get(replica.state, "images"), i, image)
+        r = r
+                ?: managed_disk_mark(json_field_text(image, "path"), &replica.config.uuid,
+                                     DISK_COPY_UNDECIDED, json_field_number(job, "epoch"), err);
+    return r;
+}
+
+int replica_files_remove(const char *directory, const struct uuid *machine, const json_t *paths,
+                         struct error *err)
+{
+    if (access(directory, F_OK) != 0)
+        return 0;
+    json_auto_t *state = replica_files_read_state(directory);
+    const json_t *one;
+    size_t i;
+    int r = 0;
+    json_array_foreach (json_object_get(state, "images"), i, one)
+        r = r ?: replica_files_delete_image(json_field_text(one, "path"), machine, err);
+    json_array_foreach (paths, i, one)
+        r = r ?: replica_files_delete_image(json_string_value(one), machine, err);
+    return r ?: disk_files_delete_directory(directory, "state", NULL, err);
+}

@@ -1,0 +1,69 @@
+// A machine's replica on the host that keeps it (docs/internals/replication.md).
+//
+// The images are flat files at the disks' own paths, marked as DISK_COPY_REPLICA. The replica's
+// directory has "state", which describes them, "variables", and "log". An update is appended to the
+// log, and only applied once its commit record is on stable storage. So after any crash, replaying
+// the log leaves all images at the same point in time. Without a state, the replica is incomplete.
+//
+// Storage can hang, so only workers call these functions. They return 0, or -errno with a message.
+#pragma once
+
+#include "cluster/worker/replica/replica_protocol.h"
+
+#define REPLICA_DIRECTORY ".replicas" // in a pool; has a subdirectory for each machine's UUID
+
+struct replica_files {
+    const json_t *job;
+    struct machine_config config;
+    int directory, log; // the log is locked
+    json_t *state;      // NULL: the replica is incomplete
+    // The current update:
+    json_t *begun; // its request
+    struct replica_file {
+        int fd; // -1: not part of the update
+        uint64_t size;
+        bool is_direct; // the state doesn't include it, so it's written without the log
+    } files[REPLICA_FILES_LIMIT];
+    uint64_t log_length, unchecked_bytes;
+    uint32_t log_checksum;
+};
+
+// Locks the replica of a job (replica_job.h), and completes or drops an interrupted update. The job
+// must outlive `replica`, whose resources are only released when the process exits.
+int replica_files_open(struct replica_files *replica, const json_t *job, struct error *err);
+
+// Starts an update. The request is {images, files, variables_size}, where `images` has
+// {index, size, uuid, branch} for each disk, and `files` has {size, digest} for each read-only
+// file. Takes over old copies of the disks, and moves diverged ones aside. Writes nothing if the
+// replica is already set up. *reply returns {state, missing}: the state, if any, and the `file`
+// numbers that have no contents yet.
+int replica_files_begin(struct replica_files *replica, json_t *request, json_t **reply,
+                        struct error *err);
+// Stores a REPLICA_DATA or REPLICA_ZERO frame.
+int replica_files_write(struct replica_files *replica, const struct replica_frame *frame,
+                        const uint8_t *payload, struct error *err);
+// Makes the update durable. The request is {time_ms, points, variables}: the time of the disks'
+// state, a point for each of the update's images, and the digest of the UEFI variables. *reply
+// returns {state}.
+int replica_files_commit(struct replica_files *replica, const json_t *request, json_t **reply,
+                         struct error *err);
+// Writes a committed update to the images, and empties the log.
+int replica_files_apply(struct replica_files *replica, struct error *err);
+
+// Returns the CRC-32C of the first `length` bytes of a file, or of as many as can be read.
+uint32_t replica_files_digest(int fd, uint64_t length);
+// Read-only files are told apart by their size, and by the digest of this many bytes.
+enum { REPLICA_DIGEST_LENGTH = 1 << 20 };
+
+// Turns the replica into disks that a forced start can claim. The job needs "description",
+// "copied", "directory", "epoch" (for the disks' marks), and "least_epoch" (of the replica's
+// state). May be repeated. *time_ms returns the time of that state.
+int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *err);
+// Returns {time_ms} for the job's "directory", or fails if there's no complete replica.
+int replica_files_describe(json_t *job, json_t **result, struct error *err);
+// Records that the state was still exact at this time, without writing to the pool.
+void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms);
+// Deletes the replica's directory, if there is one, and those of its images that are still marked
+// as a replica. `paths` lists further images, and may be NULL.
+int replica_files_remove(const char *directory, const struct uuid *machine, const json_t *paths,
+                         struct error *err);

@@ -1,0 +1,215 @@
+#include "cluster/worker/replica/replica_images.h"
+
+#include <fcntl.h>
+#include <inttypes.h>
+#include <sys/param.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/confined_path.h"
+#include "base/files/free_space.h"
+#include "base/files/sync_directory.h"
+#include "base/json_fields.h"
+#include "devices/block/block_image.h"
+#include "devices/block/block_overlay.h"
+#include "host/disks/disk_files_managed.h"
+#include "host/disks/managed_disks.h"
+#include "host/images/sparse.h"
+#include "host/pools/pools.h"
+
+// What is at the path of one of the machine's disks.
+struct found_image {
+    const struct disk_config *disk;
+    struct disk_label label; // of the holder's disk
+    struct disk_evidence evidence;
+    enum disk_state state;
+    bool exists, is_own; // `is_own`: its epoch file names this machine
+    struct stat status;
+};
+
+static void replica_image_examine(const struct replica_files *replica, const json_t *image,
+                                  struct found_image *found)
+{
+    struct disk_expectation expected;
+    *found = (struct found_image){
+        .disk = &replica->config.disks[json_field_number(image, "index")],
+        .label = {.branch = (uint32_t)json_field_number(image, "branch"), .made_by_ferry = true}};
+    uuid_parse(json_field_text(image, "uuid"), &found->label.uuid);
+    disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
+    expected.record.list = (struct recorded_disks){
+        .count = 1, .disks = {{found->disk->number, found->label.branch, found->label.uuid}}};
+    disk_epoch_examine(found->disk->path, &found->evidence);
+    found->state = disk_evidence_judge_copy(&found->evidence, &expected, found->disk->number).state;
+    found->exists = lstat(found->disk->path, &found->status) == 0;
+    found->is_own = found->evidence.status == DISK_EVIDENCE_CLAIMED &&
+                    uuid_equal(&found->evidence.machine, &replica->config.uuid);
+}
+
+// Whether the file can be overwritten in place, and then be used without any other file.
+static bool replica_image_is_plain(const struct found_image *found)
+{
+    return found->exists && S_ISREG(found->status.st_mode) && found->status.st_nlink == 1 &&
+           !block_overlay_has_map(found->disk->path);
+}
+
+bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy)
+{
+    const char *path = json_field_text(image, "path");
+    struct disk_evidence found;
+    char uuid[UUID_TEXT_SIZE];
+    disk_epoch_examine(path, &found);
+    return found.copy == copy && uuid_equal(&found.machine, machine) && access(path, F_OK) == 0 &&
+           strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
+}
+
+json_t *replica_images_describe_old_copies(const struct replica_files *replica)
+{
+    json_auto_t *images = json_array();
+    const json_t *image;
+    uint64_t epoch = 0, time_ms = 0;
+    size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
+        struct found_image found;
+        replica_image_examine(replica, image, &found);
+        if (found.state != DISK_STATE_OLD || found.evidence.copy != DISK_COPY_OLD ||
+            !replica_image_is_plain(&found) || (i && found.evidence.epoch != epoch))
+            return NULL;
+        epoch = found.evidence.epoch;
+        time_ms = MAX(time_ms, (uint64_t)found.status.st_mtime * 1000);
+        json_array_append_new(images, json_pack("{s:s, s:s}", "path", found.disk->path, "uuid",
+                                                json_field_text(image, "uuid")));
+    }
+    return json_pack("{s:O, s:I, s:I}", "images", images, "epoch", (json_int_t)epoch, "time_ms",
+                     (json_int_t)time_ms);
+}
+
+// ---- taking over a path ----
+
+// Renames a disk that has writes which its successor lacks. The epoch file goes last, so an
+// interrupted call is repeated.
+static int replica_image_move_aside(const char *path, const char *lost, struct error *err)
+{
+    static const char *const suffixes[] = {"", ".map", ".epoch"};
+    int r = 0;
+    for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]) && !r; i++) {
+        char from[PATH_MAX + 8], to[PATH_MAX + 8];
+        snprintf(from, sizeof(from), "%s%s", path, suffixes[i]);
+        snprintf(to, sizeof(to), "%s%s", lost, suffixes[i]);
+        if (access(from, F_OK) == 0)
+            r = disk_files_move(from, to, err);
+    }
+    return r;
+}
+
+// Creates an empty image the way its pool would, so that deleting the machine finds it.
+static int replica_image_create(const char *path, const struct uuid *machine, struct error *err)
+{
+    struct pool directory = {.type = &pool_type_dir};
+    const char *name = basename(path);
+    snprintf(directory.path, sizeof(directory.path), "%.*s", (int)(name - 1 - path), path);
+    return pool_type_dir.create(&directory, name, 0,
+                                pool_volume_is_generated(name) ? machine : NULL, err);
+}
+
+// Starts the image from a local file, so that only the differences have to be sent. This is only an
+// optimization: whatever it leaves behind is compared with the disk.
+static void replica_image_seed(const char *path, const char *lost)
+{
+    auto_close int from = path_open(lost, O_RDONLY | O_CLOEXEC, 0);
+    auto_close int to = path_open(path, O_WRONLY | O_CLOEXEC, 0);
+    if (from >= 0 && to >= 0 && !block_overlay_has_map(lost) &&
+        free_space_check(to, disk_files_measure_copy(lost)) == 0)
+        sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
+}
+
+static int replica_image_check_takeover(const struct found_image *found, uint64_t epoch,
+                                        struct error *err)
+{
+    const char *name = basename(found->disk->path);
+    if (!found->exists)
+        return 0;
+    if (!found->is_own)
+        return error_set(err, EEXIST, "'%s' already exists and isn't this machine's. Rename it",
+                         name);
+    // A file from the sender's epoch or a later one may be the disk itself.
+    if (found->evidence.copy != DISK_COPY_OLD && found->evidence.copy != DISK_COPY_REPLICA &&
+        found->evidence.epoch >= epoch)
+        return error_set(err, EEXIST,
+                         "'%s' is at least as new as the machine's disk. If the pool is shared, "
+                         "don't mark it 'local'",
+                         name);
+    return pool_check_not_base(found->disk->path, true, err);
+}
+
+// Makes the file at the disk's path a replica, without losing any data that exists only there.
+static int replica_image_take_over(const struct replica_files *replica, const json_t *image,
+                                   struct error *err)
+{
+    const struct uuid *machine = &replica->config.uuid;
+    const uint64_t epoch = json_field_number(replica->job, "epoch");
+    const char *path = replica->config.disks[json_field_number(image, "index")].path;
+    struct found_image found;
+    char lost[PATH_MAX];
+    auto_close int lock = -1;
+    if (managed_disk_examine_locked(path, &lock, &found.evidence, err))
+        return -err->code;
+    replica_image_examine(replica, image, &found);
+    snprintf(lost, sizeof(lost), "%s" POOL_LOST_INFIX "%" PRIu64, path, found.evidence.epoch);
+    const bool is_spare = found.state == DISK_STATE_OLD || found.state == DISK_STATE_INCOMPLETE ||
+                          found.evidence.copy == DISK_COPY_REPLICA;
+    const bool is_lost = found.is_own && !is_spare && (found.exists || access(lost, F_OK) == 0);
+    const struct disk_facts spare = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    int r = replica_image_check_takeover(&found, epoch, err);
+    r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
+    if (!r && is_lost)
+        r = replica_image_move_aside(path, lost, err);
+    else if (!r && !replica_image_is_plain(&found))
+        r = disk_files_delete(path, &spare, err);
+    r = r ?: pool_check_mounted(path, err) ?: pool_make_directory_of(path, machine, err);
+    r = r ?: managed_disk_mark(path, machine, DISK_COPY_REPLICA, epoch, err);
+    r = r ?: disk_epoch_write_label(path, &found.label, err);
+    r = r ?: replica_image_create(path, machine, err);
+    if (!r && is_lost)
+        replica_image_seed(path, lost);
+    return r;
+}
+
+int replica_image_open(const struct replica_files *replica, const json_t *image, struct error *err)
+{
+    struct found_image found;
+    replica_image_examine(replica, image, &found);
+    const char *path = found.disk->path;
+    const bool is_ready = found.exists && found.is_own &&
+                          found.evidence.copy == DISK_COPY_REPLICA &&
+                          uuid_equal(&found.evidence.label.uuid, &found.label.uuid) &&
+                          found.evidence.label.branch == found.label.branch;
+    if (!is_ready && replica_image_take_over(replica, image, err))
+        return -err->code;
+    const int fd = path_open(path, O_RDWR | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "cannot open '%s'", path);
+    if (block_image_claim(fd, path, false, err) == 0)
+        return fd;
+    close(fd);
+    return -err->code;
+}
+
+int replica_image_open_read_only(const struct replica_files *replica, const char *path,
+                                 const json_t *wanted, struct error *err)
+{
+    auto_close int existing = path_open(path, O_RDONLY | O_CLOEXEC | O_NOCTTY, 0);
+    if (existing >= 0 &&
+        (uint64_t)lseek(existing, 0, SEEK_END) == json_field_number(wanted, "size") &&
+        replica_files_digest(existing, REPLICA_DIGEST_LENGTH) ==
+            json_field_number(wanted, "digest"))
+        return -ENOENT;
+    if (existing != -ENOENT)
+        return error_set(err, EEXIST, "'%s' already exists with different contents. Rename it",
+                         basename(path));
+    if (pool_make_directory_of(path, &replica->config.uuid, err))
+        return -EIO;
+    const int fd = disk_files_create_unnamed(path);
+    return fd < 0 ? error_set(err, EIO, "cannot create '%s': %s", path, strerror(-fd)) : fd;
+}

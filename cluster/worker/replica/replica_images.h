@@ -1,0 +1,18 @@
+// Prepares the files that a replica writes to. Only replica_files.c uses this.
+#pragma once
+
+#include "cluster/worker/replica/replica_files.h"
+#include "vmm/disks/disk_epoch.h"
+
+// Whether an entry of a state's "images" describes a file that has this mark.
+bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
+// If a migration left a whole, unchanged copy of each disk in the update, returns a new state that
+// describes those copies. Otherwise returns NULL.
+json_t *replica_images_describe_old_copies(const struct replica_files *replica);
+// Opens and locks the image for an entry of the update's "images", after making sure that the file
+// at its path belongs to the replica. Returns a descriptor, or -errno with a message.
+int replica_image_open(const struct replica_files *replica, const json_t *image, struct error *err);
+// Returns a new unnamed file if the read-only file at `path` is missing, and -ENOENT if it matches
+// `wanted`, an entry of the update's "files". Otherwise returns another -errno with a message.
+int replica_image_open_read_only(const struct replica_files *replica, const char *path,
+                                 const json_t *wanted, struct error *err);

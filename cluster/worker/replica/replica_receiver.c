@@ -1,0 +1,193 @@
+#include "cluster/worker/replica/replica_receiver.h"
+
+#include <fcntl.h>
+#include <signal.h>
+#include <sys/param.h>
+#include <sys/prctl.h>
+#include <sys/wait.h>
+#include <unistd.h>
+
+#include "base/cleanup.h"
+#include "base/clock.h"
+#include "base/files/file_range.h"
+#include "base/json_fields.h"
+#include "base/wait_ready.h"
+#include "cluster/worker/replica/replica_files.h"
+#include "cluster/worker/replica/replica_job.h"
+#include "migrate/channel.h"
+#include "migrate/disk_fingerprint.h"
+
+enum {
+    RECEIVERS_LIMIT = 1024,
+    HELLO_SECONDS = 10,
+    JOB_CHECK_SECONDS = 10,
+    BLOCKS_IN_FRAME = REPLICA_PAYLOAD_LIMIT / DIRTY_BLOCK_SIZE,
+};
+
+struct replica_receiver {
+    struct replica_link link;
+    struct replica_job job;
+    struct replica_files replica;
+    uint8_t key[MIGRATE_COMPARE_KEY_SIZE];
+};
+
+static json_t *replica_receiver_parse(const struct replica_receiver *receiver,
+                                      const struct replica_frame *frame)
+{
+    return json_loadb((const char *)receiver->link.payload, replica_frame_payload(frame), 0, NULL);
+}
+
+// Authenticates the sender, and opens its replica.
+static int replica_receiver_admit(struct replica_receiver *receiver, const json_t *listener,
+                                  struct error *err)
+{
+    struct replica_link *link = &receiver->link;
+    struct replica_frame frame;
+    struct uuid machine;
+    char name[UUID_TEXT_SIZE];
+    if (replica_link_receive(link, &frame, clock_monotonic_ns() + HELLO_SECONDS * NSEC_PER_SEC,
+                             err))
+        return -err->code;
+    json_auto_t *hello =
+        frame.type == REPLICA_HELLO ? replica_receiver_parse(receiver, &frame) : NULL;
+    if (json_field_number(hello, "version") != REPLICA_VERSION ||
+        uuid_parse(json_field_text(hello, "machine"), &machine) != 0)
+        return error_set(err, EPROTO, "it only supports version %d of the replication protocol",
+                         REPLICA_VERSION);
+    replica_job_open(&receiver->job, json_field_text(listener, "runtime_dir"),
+                     uuid_format(&machine, name), REPLICA_RECEIVER);
+    const json_t *job = receiver->job.request;
+    if (replica_link_check_peer(link, job, err))
+        return -err->code;
+    if (!json_equal(json_object_get(job, "epoch"), json_object_get(hello, "epoch")) ||
+        !json_equal(json_object_get(job, "contents"), json_object_get(hello, "contents")) ||
+        !replica_job_claim(&receiver->job, true))
+        return error_set(err, EAGAIN, "its ferryd isn't ready for this replica");
+    if (replica_files_open(&receiver->replica, job, err))
+        return -err->code;
+    replica_link_queue_json(link, REPLICA_REPLY, json_object());
+    return 0;
+}
+
+static int replica_receiver_compare(struct replica_receiver *receiver,
+                                    const struct replica_frame *frame, struct error *err)
+{
+    uint8_t fingerprints[BLOCKS_IN_FRAME][MIGRATE_FINGERPRINT_SIZE],
+        *blocks = receiver->link.payload;
+    if (frame->file >= MACHINE_DISKS_LIMIT || frame->length > REPLICA_PAYLOAD_LIMIT)
+        return error_set(err, EPROTO, "the sender's request is invalid");
+    const uint64_t count = howmany(frame->length, DIRTY_BLOCK_SIZE);
+    const ssize_t n = file_range_read(receiver->replica.files[frame->file].fd, blocks,
+                                      frame->length, frame->offset);
+    if (n < 0)
+        return error_set_errno(err, (int)-n, "cannot read the replica");
+    memset(blocks + n, 0, count * DIRTY_BLOCK_SIZE - (size_t)n);
+    for (uint64_t i = 0; i < count; i++)
+        disk_fingerprint(receiver->key, blocks + i * DIRTY_BLOCK_SIZE, fingerprints[i]);
+    replica_link_queue(&receiver->link,
+                       (struct replica_frame){.type = REPLICA_FINGERPRINTS,
+                                              .length = count * MIGRATE_FINGERPRINT_SIZE},
+                       fingerprints);
+    return 0;
+}
+
+static int replica_receiver_answer(struct replica_receiver *receiver,
+                                   const struct replica_frame *frame, struct error *err)
+{
+    json_auto_t *request = replica_receiver_parse(receiver, frame), *reply = NULL;
+    if (!replica_job_is_current(&receiver->job))
+        return error_set(err, ECANCELED, "it no longer expects this replica");
+    if (frame->type == REPLICA_BEGIN
+            ? replica_files_begin(&receiver->replica, request, &reply, err)
+            : replica_files_commit(&receiver->replica, request, &reply, err))
+        return -err->code;
+    replica_link_queue_json(&receiver->link, REPLICA_REPLY, json_incref(reply));
+    if (frame->type == REPLICA_BEGIN)
+        return 0;
+    const int r = replica_link_flush(&receiver->link, err); // the log already makes the update safe
+    return replica_files_apply(&receiver->replica, err) ?: r;
+}
+
+static int replica_receiver_handle(struct replica_receiver *receiver,
+                                   const struct replica_frame *frame, struct error *err)
+{
+    switch (frame->type) {
+    case REPLICA_BEGIN:
+    case REPLICA_COMMIT:
+        return replica_receiver_answer(receiver, frame, err);
+    case REPLICA_DATA:
+    case REPLICA_ZERO:
+        return replica_files_write(&receiver->replica, frame, receiver->link.payload, err);
+    case REPLICA_KEY:
+        memcpy(receiver->key, receiver->link.payload, sizeof(receiver->key));
+        return 0;
+    case REPLICA_COMPARE:
+        return replica_receiver_compare(receiver, frame, err);
+    case REPLICA_UNCHANGED:
+        replica_files_note_time(&receiver->replica, frame->offset);
+        return 0;
+    default:
+        return error_set(err, EPROTO, "the sender's request is invalid");
+    }
+}
+
+static void replica_receiver_serve(int fd, const json_t *listener)
+{
+    static struct replica_receiver receiver;
+    struct replica_link *link = &receiver.link;
+    struct replica_frame frame;
+    struct error err = {0};
+    link->stream.fd = fd;
+    if (replica_link_secure(link, listener, true, &err))
+        return;
+    const bool is_admitted = replica_receiver_admit(&receiver, listener, &err) == 0;
+    while (is_admitted && replica_link_receive(link, &frame, UINT64_MAX, &err) == 0 &&
+           replica_receiver_handle(&receiver, &frame, &err) == 0)
+        continue;
+    if (is_admitted) // frees the space of an unfinished update
+        replica_files_apply(&receiver.replica, &(struct error){0});
+    replica_link_queue_json(link, REPLICA_REPLY, json_pack("{s:s}", "error", err.message));
+    // Closing a socket with unread data would discard the error before the sender sees it.
+    const uint64_t deadline_ns = clock_monotonic_ns() + HELLO_SECONDS * NSEC_PER_SEC;
+    while (replica_link_receive(link, &frame, deadline_ns, &err) == 0 &&
+           clock_monotonic_ns() < deadline_ns)
+        continue;
+}
+
+// Returns the number of receivers that it started.
+static unsigned replica_receiver_accept(int listener, const json_t *job)
+{
+    auto_close int fd = accept4(listener, NULL, NULL, SOCK_CLOEXEC | SOCK_NONBLOCK);
+    const pid_t pid = fd < 0 ? -1 : fork();
+    if (pid != 0)
+        return pid > 0;
+    close(listener);
+    replica_receiver_serve(fd, job);
+    _exit(0);
+}
+
+int replica_receiver_listen(json_t *request, struct error *err)
+{
+    struct replica_job job;
+    struct channel_address address;
+    prctl(PR_SET_NAME, "ferry-replica");
+    signal(SIGPIPE, SIG_IGN);
+    if (replica_job_open(&job, json_field_text(request, "runtime_dir"), REPLICA_LISTENER, "") ||
+        !replica_job_claim(&job, false))
+        return 0;
+    auto_close int listener =
+        channel_address_parse(json_field_text(job.request, "listen"), true, &address, err)
+            ?: channel_listen(&address, err);
+    if (listener < 0)
+        return listener;
+    fcntl(listener, F_SETFL, O_NONBLOCK);
+    replica_job_report(&job, json_pack("{s:i}", "port", channel_address_port(&address)));
+    for (unsigned receivers = 0; replica_job_is_current(&job);) {
+        while (waitpid(-1, NULL, receivers < RECEIVERS_LIMIT ? WNOHANG : 0) > 0)
+            receivers--;
+        if (wait_ready(listener, POLLIN, clock_monotonic_ns() + JOB_CHECK_SECONDS * NSEC_PER_SEC) ==
+            0)
+            receivers += replica_receiver_accept(listener, job.request);
+    }
+    return 0;
+}

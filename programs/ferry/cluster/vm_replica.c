@@ -1,0 +1,42 @@
+#include "programs/ferry/cluster/vm_replica.h"
+
+#include <stdio.h>
+
+#include "base/json_fields.h"
+#include "base/text/utc.h"
+#include "programs/ferry/access/daemon_access.h"
+#include "programs/ferry/cluster/vm.h"
+#include "programs/ferry/text/output.h"
+
+enum { LIVE_MS = 2000 };
+
+json_t *vm_replica_list(const struct common_options *common, const char *name)
+{
+    json_auto_t *result = NULL, *params = json_pack("{s:s*}", "name", name);
+    if (daemon_call_for(common, LIVE_MS, "replica.list", json_copy(params), &result,
+                        &(struct error){0})) {
+        json_object_set_new(params, "live", json_string("here"));
+        daemon_call(common, "replica.list", json_incref(params), &result, &(struct error){0});
+    }
+    return json_incref(json_object_get(result, "replicas"));
+}
+
+int vm_replica_confirm_start(const struct common_options *common, const char *name, bool yes,
+                             struct error *err)
+{
+    json_auto_t *replica = NULL;
+    char time[40];
+    if (daemon_call(common, "vm.replica", json_pack("{s:s}", "name", name), &replica, err))
+        return -err->code;
+    utc_format(json_field_number(replica, "time_ms") / 1000, "%F %T UTC", time, sizeof(time));
+    fprintf(stderr, "The replica on host '%s' has the disks of '%s' as of %s. ",
+            output_text_of(replica, "host"), name, time);
+    fputs(json_field_flag(replica, "exact")
+              ? "The machine hasn't run since then, but its snapshots aren't replicated.\n"
+              : "The machine will lose everything that it wrote after that time, and its "
+                "snapshots.\n",
+          stderr);
+    fprintf(stderr, "Any disks that remain on host '%s' are kept until you delete them.\n",
+            output_text_of(replica, "holder"));
+    return vm_confirm(yes, name, err);
+}
