@@ -498,7 +498,6 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
     slot->report.settled = slot->report.settled && records == slot->records;
     slot->records = records;
     local_query(&driver->local, slot->uuid, &slot->report);
-    replica_driver_report(driver, slot);
     agent_slot_explain_silence(slot);
     agent_slot_explain_storage(slot, host_storage_missing_file(&driver->storage, slot->uuid));
     hung_starts_check(driver, slot);
@@ -521,6 +520,7 @@ static void agent_driver_step_machine(struct agent_driver *driver, struct agent_
         host_lease_self(driver->lease, &self, trouble);
         entry = record_view_machine(&driver->view, slot->uuid);
         driver->view.time_ms = record_client_time_ms(&driver->records);
+        replica_driver_report(driver, slot);
         action = agent_machine_step(&self, &driver->view, entry, &slot->report.view, &slot->machine,
                                     clock_boottime_ns(), &change);
         if (action == AGENT_COMMIT && !agent_driver_commit(driver, slot, &change))

@@ -186,13 +186,16 @@ void replica_driver_report(struct agent_driver *driver, struct agent_slot *slot)
 {
     const struct machine_entry *entry = record_view_machine(&driver->view, slot->uuid);
     struct replica_progress *progress = &slot->report.view.replica;
-    *progress = (struct replica_progress){0};
+    *progress = (struct replica_progress){.promoted_ms = progress->promoted_ms};
     if (!slot->sends_replica || !entry)
         return;
     json_auto_t *report =
         replica_job_read_report(driver->local.dir.path, slot->uuid, REPLICA_SENDER);
     const uint64_t now = clock_boottime_ns(), failing_ns = json_field_number(report, "failing_ns");
-    progress->confirmed_ns = json_field_number(report, "confirmed_ns");
+    // If the machine has just stopped, the job for its process has missed the last writes.
+    if (entry->owner.stage == OWNER_STARTED ||
+        !json_object_get(json_object_get(report, "key"), "lease"))
+        progress->confirmed_ns = json_field_number(report, "confirmed_ns");
     // Brief failures are normal, for example until the other host has seen the same records.
     const bool is_failing =
         failing_ns && now > failing_ns + MIN(entry->machine.max_loss_ns / 3, 10 * NSEC_PER_SEC);

@@ -32,5 +32,5 @@ runs_on() { machine_runs_with "$1" ".host == \"$2\"" 3; } # NAME HOST
 
 # Prints a field from the guest's last line that has the key.
 records_field() { # NAME KEY FIELD
-    on 3 vm logs "$1" | grep "^records $2=" | tail -n 1 | sed -n "s/.* $3=\([0-9]*\).*/\1/p" | grep .
+    on 3 vm logs "$1" | grep " records $2=" | tail -n 1 | sed -n "s/.* $3=\([0-9]*\).*/\1/p" | grep .
 }

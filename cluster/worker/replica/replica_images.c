@@ -89,10 +89,16 @@ json_t *replica_images_describe_old_copies(const struct replica_files *replica)
 
 // Renames a disk that has writes which its successor lacks. The epoch file goes last, so an
 // interrupted call is repeated.
-static int replica_image_move_aside(const char *path, const char *lost, struct error *err)
+static int replica_image_move_aside(const struct found_image *found, const char *lost,
+                                    struct error *err)
 {
     static const char *const suffixes[] = {"", ".map", ".epoch"};
-    int r = 0;
+    const char *path = found->disk->path;
+    struct disk_label label = found->evidence.label;
+    label.made_by_ferry = true; // the pool's marker only covers the old name
+    int r = pool_was_made_for(path, &found->evidence.machine)
+                ? disk_epoch_write_label(path, &label, err)
+                : 0;
     for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]) && !r; i++) {
         char from[PATH_MAX + 8], to[PATH_MAX + 8];
         snprintf(from, sizeof(from), "%s%s", path, suffixes[i]);
@@ -164,7 +170,7 @@ static int replica_image_take_over(const struct replica_files *replica, const js
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
-        r = replica_image_move_aside(path, lost, err);
+        r = replica_image_move_aside(&found, lost, err);
     else if (!r && !replica_image_is_plain(&found))
         r = disk_files_delete(path, &spare, err);
     r = r ?: pool_check_mounted(path, err) ?: pool_make_directory_of(path, machine, err);

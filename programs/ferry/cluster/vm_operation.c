@@ -68,11 +68,13 @@ static int vm_check_state(void *opaque, const json_t *machine, struct error *err
         return error_is(err, "not-found") ? -ENOENT : 1;
     const char *state = output_text_of(machine, "state");
     const char *why = output_text_of(machine, "waits");
+    const bool is_stuck = strcmp(output_text_of(machine, "verdict"), "stuck") == 0;
+    const bool lacks_host =
+        strcmp(state, "lost") == 0 || (strcmp(state, "pending") == 0 && is_stuck);
+    if (lacks_host && json_object_get(machine, "replica")) // placement can't suggest the replica
+        why = output_text_of(machine, "verdict_reason");
     why = why[0] ? why : output_text_of(machine, "reason");
     error_set(err, EAGAIN, "%s%s%s", state, why[0] ? ": " : "", why);
-    const bool lacks_host =
-        strcmp(state, "lost") == 0 ||
-        (strcmp(state, "pending") == 0 && strcmp(output_text_of(machine, "verdict"), "stuck") == 0);
     if (why[0] && (lacks_host || json_is_true(json_object_get(machine, "stuck"))))
         vm_show_obstacle(awaited, err);
     else
