@@ -21,13 +21,14 @@ cluster-tests: $(CLUSTER_TEST_PROGRAMS) $(B)/ferry $(B)/ferryd
 
 # Three hosts in namespaces, a machine that migrates, a host that is lost; ends by itself. In the lab where KVM is missing.
 # STAND_IN=HOST runs it with the stand-in for KVM, as that recorded host.
+DEMOS = tests/cluster/demo.sh && tests/cluster/replica_demo.sh
 demo: setup-demo
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd $(B)/guest/testguest.elf cluster-tests
-	@if [ -n "$(STAND_IN)" ] || scripts/kvm-can test-guest; then exec tests/cluster/demo.sh; fi; \
+	@if [ -n "$(STAND_IN)" ] || scripts/kvm-can test-guest; then exec sh -c "$(DEMOS)"; fi; \
 	if [ -t 0 ] && [ -t 1 ]; then terminal=--shell; fi; \
 	echo "KVM isn't usable on this host, so the demo will run in the lab, an emulated KVM host. This takes a few minutes."; \
 	echo "For a faster demo that uses the test suite's KVM stand-in, run: make demo STAND_IN=generic"; \
-	scripts/setup lab && exec scripts/lab $$terminal --memory 4G -- tests/cluster/demo.sh
+	scripts/setup lab && exec scripts/lab $$terminal --memory 4G -- sh -c "$(DEMOS)"
 
 demo-images: setup-demo
 	@$(MAKE) $(PARALLEL) $(B)/ferry $(B)/ferryd

@@ -12,4 +12,6 @@ check "a lost host's machines run elsewhere" shows "All four machines are runnin
 invariant "nothing ran twice" shows "none ever ran in two places"
 check "the table follows" shows "^counter  *running  *running  *h3"
 check "it ends well" shows "^Finished in [0-9]"
+says "the second part survives the loss of either host" 0 "*running on h2*running on h1*never ran in two places*" \
+    tests/cluster/replica_demo.sh
 finish

@@ -34,3 +34,19 @@ runs_on() { machine_runs_with "$1" ".host == \"$2\"" 3; } # NAME HOST
 records_field() { # NAME KEY FIELD
     on 3 vm logs "$1" | grep " records $2=" | tail -n 1 | sed -n "s/.* $3=\([0-9]*\).*/\1/p" | grep .
 }
+
+# Succeeds if the disks of a stopped machine are identical on both hosts.
+replica_matches() { # NAME
+    local disk
+    for disk in $(machine_field "$1" 'description.disks[] | select(.read_only | not) | .path[4:]' 3); do
+        cmp "$work/ssd1/$disk" "$work/ssd2/$disk" || return
+    done
+    [ -n "$disk" ]
+}
+
+# Succeeds once the machine's current process has found a consistent prefix of at least NUMBER records.
+found_records() { # NAME NUMBER
+    local found
+    found=$(on 3 vm logs "$1" | sed -n 's/.* records found=\([0-9]*\) .* consistent=1.*/\1/p' | tail -n 1)
+    [ "$found" -ge "$2" ]
+}

@@ -397,8 +397,11 @@ static json_t *survey_describe_fate(const struct capacity_fate *fate,
         return json_sprintf("not %s: %s", PHRASE_PROTECTED, fate->reason);
     const struct tie_text text = whereabouts_explain(where, tie);
     const bool is_named = strcmp(fate->reason, text.why) == 0;
-    return json_sprintf("not %s: %s%s%s. To fix this, %s", PHRASE_PROTECTED, fate->reason,
-                        is_named ? "" : ", and ", is_named ? "" : text.why, text.fix);
+    const bool can_replicate = tie->kind == RESOURCE_DISK && tie->class == RESOURCE_LOCAL;
+    return json_sprintf("not %s: %s%s%s. To fix this, %s%s", PHRASE_PROTECTED, fate->reason,
+                        is_named ? "" : ", and ", is_named ? "" : text.why,
+                        can_replicate ? "replicate it with `ferry set --replica auto`, or " : "",
+                        text.fix);
 }
 
 int survey_add_protection(struct api_call *call, const struct machine_entry *entry)

@@ -1,0 +1,76 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Failover to a replica: when it's automatic, when a person has to decide, and what happens to the old host's disks.
+security=
+. tests/lib/hosts.sh
+. tests/lib/replicas.sh
+lease_seconds=6 lease_times="--lease 6s --deadline 5s --stop 500ms --renew 400ms" # long enough for a busy computer
+echo --metrics 10.77.0.1:9100 >>"$work/facts1"
+require "two hosts and a witness form a cluster" replica_hosts_start
+is_fenced() { status_warns "host 'h$1'.*lost its lease" 3; }
+lost_disks() { (cd "$work/ssd$1" && ls -d ./*.lost-*[0-9] 2>/dev/null) | sed 's,^\./,,'; }
+has_written() { [ "$(records_field db wrote wrote)" -gt "$1" ]; }
+
+require "a replicated machine runs" create_writer db "" --replica auto --max-loss 9s
+require "its replica becomes current" await replica_is db current h2
+says "the list shows the lag" 0 "*REPLICA*h2, * s*" on 3 vm ls
+says "ferry info names the possible loss" 0 "*can lose up to 9s*" on 3 info db
+says "so do the metrics" 0 "*ferry_replica_lag_seconds{*" hub curl -s http://10.77.0.1:9100/metrics
+says "a running machine can't start from its replica" 1 "*holds a valid lease*" on 3 start db --from-replica --yes
+
+# ---- an automatic failover ----
+await has_written 100
+await replica_is db current h2
+power_off 1
+(cd "$work/ssd1" && cat db-???????? | cksum) >"$work/sum"
+require "the machine fails over" await runs_on db h2
+invariant "with a consistent prefix of its records" await found_records db 1
+check "the status says that it's now unprotected" await status_warns "'db'.*can't fail over" 3
+host_boot 1
+require "the old host takes over the replica" await replica_is db current h1
+invariant "and keeps its old disks unchanged" test "$(cd "$work/ssd1" && lost_disks 1 | xargs cat | cksum)" = "$(cat "$work/sum")"
+check "which the status reports" await status_warns "ferry disk rm --host h1 ssd:db-.*lost" 3
+on 3 prune --yes >/dev/null 2>&1
+check "prune leaves them" test "$(lost_disks 1 | wc -l)" = 2
+for disk in $(lost_disks 1); do quiet on 3 disk rm --host h1 "ssd:$disk"; done
+check "a person deletes them" test -z "$(lost_disks 1)"
+
+# ---- a replica that is behind ----
+cut 1 2 && cut 2 1
+require "an unreachable replica leaves the machine unprotected" await replica_is db behind h1
+check "but its guest keeps writing" await has_written $(($(records_field db wrote wrote) + 100))
+power_off 2
+heal
+require "its host is lost" await is_fenced 2
+says "the replica can't start while the old process may be running" 1 "*may still be running*declare-dead*" \
+    on 3 start db --from-replica --yes
+check "a person declares it dead" quiet on 3 vm declare-dead db --yes
+says "a plain start doesn't use the replica" 1 "*--from-replica*" on 3 start db --timeout 2s
+says "a manual failover shows the loss, and asks" 1 "*as of 2*will lose*--yes*" on 3 start db --from-replica
+invariant "nothing has started so far" machine_is db pending 3
+host_boot 2
+require "if the old host returns first, it runs the machine" await runs_on db h2
+invariant "with all of its records" test -z "$(lost_disks 2)"
+require "the replica catches up" await replica_is db current h1
+
+cut 1 2 && cut 2 1
+await replica_is db behind h1
+power_off 2
+heal
+await is_fenced 2
+quiet on 3 vm declare-dead db --yes
+check "a person accepts the loss" quiet on 3 start db --from-replica --yes
+check "and the machine starts from the replica" await runs_on db h1
+invariant "which is consistent" await found_records db 1
+host_boot 2
+require "the roles have swapped again" await replica_is db current h2
+
+# ---- a stopped machine ----
+quiet on 3 stop db
+require "a stopped machine gets a last update" await replica_is db exact h2
+invariant "after which both copies are identical" await replica_matches db
+power_off 1
+await is_fenced 1
+check "so a plain start can use the replica" eval 'quiet on 3 start db && runs_on db h2'
+invariant "no machine ran twice" check_traces
+finish

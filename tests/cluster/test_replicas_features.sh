@@ -1,0 +1,90 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# Replication together with the other features. Each combination works, or is rejected before anything changes.
+security=
+. tests/lib/hosts.sh
+. tests/lib/replicas.sh
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+mkdir "$work/nfs"
+for i in 1 2; do echo "--host-pool nfs=$work/nfs" >>"$work/facts$i"; done
+require "two hosts and a witness form a cluster" replica_hosts_start
+files_on() { find "$work/ssd$1" -type f ! -name '.ferry*' ! -name '*.elf'; }
+is_exact() { quiet on 3 stop "$1" && await replica_is "$1" exact "$2" && await replica_matches "$1"; } # NAME HOST
+restarts() { quiet on 3 start "$1" && await replica_is "$1" current "$2"; }                            # NAME HOST
+
+# ---- what is rejected ----
+rejected() { on 1 vm create bad --stopped --kernel "$guest" --replica auto "$@"; }
+says "a disk in a shared pool" 1 "*isn't in a local directory pool*" rejected --disk ssd:1M --disk nfs:1M
+says "a machine without disks" 1 "*no writable disks*" rejected
+says "a pinned machine" 1 "*pinned*" rejected --disk ssd:1M --host h1
+says "a limit that can't be kept" 1 "*at least 8s*" rejected --disk ssd:1M --max-loss 7s
+quiet on 1 cluster tenant set acme --disk 3M
+says "a tenant's disks count twice" 1 "*quota*this machine: 4 MiB*" rejected --disk ssd:2M --tenant acme
+
+require "a replicated machine runs" create_writer db "" --replica h2 --max-loss 12s
+await replica_is db current h2
+says "it can't get a shared disk later" 1 "*would break the replication*" on 3 set db --disk nfs:1M
+says "or be pinned" 1 "*would break the replication*" on 3 set db --host h1
+check "and neither has changed it" test "$(machine_field db 'description.disks | length')$(ls "$work/nfs")" = 2
+
+# ---- operations that hold the machine ----
+snapshots() { for n in 1 2 3 4 5 6 7 8; do quiet on 3 snapshot db "s$n" && quiet on 3 set db --cpu-weight "10$n" || return; done; }
+check "snapshots and settings wait for updates" snapshots
+check "a restore is replicated" eval 'quiet on 3 restore db s1 --yes && await replica_is db current h2 && is_exact db h2'
+restarts db h2
+echo "a very secret password" >"$work/password"
+tests/lib/restic_repository.py "$work/nas" "$(cat "$work/password")"
+backs_up() { on 1 backup db --to "$work/nas" --password-file "$work/password" && on 1 backup verify db; }
+check "backups work" eval 'backs_up && backs_up'
+check "a clone has no replica" eval 'quiet on 3 clone db --name twin && test "$(machine_field twin replica)" = null'
+quiet on 3 vm kill twin && quiet on 3 vm rm twin --wait
+check "a new disk is included" eval 'quiet on 3 set db --disk ssd:1M && await replica_is db current h2 && is_exact db h2'
+restarts db h2
+
+# ---- migrations ----
+check "a migration swaps the roles" eval 'quiet on 3 migrate db --to h2 && await replica_is db current h1'
+check "so does a drain" eval 'quiet on 3 cluster drain h2 && await runs_on db h1 && await replica_is db current h2'
+quiet on 3 cluster undrain h2
+invariant "the replica is still correct" is_exact db h2
+check "an offline migration swaps them too" eval 'quiet on 3 migrate db --offline --to h2 && await replica_is db exact h1'
+restarts db h1
+
+# ---- daemons ----
+replica_time() { jq .time_ms "$work"/ssd1/.replicas/*/state; }
+ferryd_kill 1
+before=$(replica_time)
+check "updates continue without the receiver's ferryd" await eval '[ "$(replica_time)" -gt $((before + 2000)) ]'
+ferryd_start 1
+await hosts_alive 2
+
+# ---- a failover keeps the backups going ----
+await replica_is db current h1
+power_off 2
+require "the machine fails over" await runs_on db h1
+check "and can still be backed up" backs_up
+host_boot 2
+await replica_is db current h2
+rm "$work"/ssd2/*.lost-*
+check "a disk grows" eval 'quiet on 3 set db --disk disk2,size=2M && is_exact db h2'
+
+# ---- the end of a replica ----
+has_replica_files() { files_on 2 | grep -v '\.ferry-' | grep -q .; }
+restarts db h2
+check "--replica off deletes the replica" eval 'quiet on 3 set db --replica off && await not has_replica_files'
+says "and the note suggests it again" 0 "*--replica auto*" on 3 info db
+quiet on 3 stop db
+check "a stopped machine can get one" eval 'quiet on 3 set db --replica auto && await replica_is db exact h2 && replica_matches db'
+check "deleting the machine deletes both copies" eval 'quiet on 3 vm rm db --yes --wait && await not has_replica_files && test -z "$(files_on 1)"'
+
+# ---- an overlay ----
+head -c 2M /dev/urandom >"$work/raw"
+printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none # passes for a disk
+"$ferry" image import "$work/raw" --name base --image-dir "$work/images1" --quiet >/dev/null
+require "a machine starts from an image" await quiet on 1 vm create web --wait --image base --kernel "$guest" --append test=idle \
+    --memory 32M --pool ssd --replica h2
+await replica_is web current h2
+power_off 1
+require "it fails over to a host that doesn't have the image" await runs_on web h2
+invariant "with the image's contents" cmp -n 2M "$work/raw" "$work"/ssd2/web-*/disk
+invariant "no machine ran twice" check_traces
+finish
