@@ -22,6 +22,7 @@
 # test[migration]: check kvm namespaces -- docs/guide/migration.md
 # test[monitoring]: check kvm namespaces -- docs/guide/monitoring.md
 # test[networks]: check kvm namespaces -- docs/guide/networks.md
+# test[replication]: check kvm namespaces leases LEASE=short -- docs/guide/replication.md
 # test[resizing]: check kvm namespaces -- docs/guide/resizing.md
 # test[screen]: check kvm namespaces -- docs/guide/screen.md
 # test[shared-folders]: check kvm namespaces GUESTS=debian -- docs/guide/shared-folders.md

@@ -21,6 +21,7 @@ const ELSEWHERE = {
     'vm.template': 'only hosts may call it',
     'vm.check_restart': 'vm.restart and vm.restore check the same',
     'vm.kill': 'the page calls vm.stop with a timeout of 0',
+    'vm.replica': 'the page shows the command for a manual failover',
     'vm.clone': 'for scripts, as `ferry clone`',
     'vm.prune_templates': 'the last step of `ferry clone`',
     'backup.list': 'the page shows the newest backup, without reading the repository',
@@ -154,6 +155,10 @@ await check('a machine without a screen gets one, and says what waits for its ne
     obstacles.push(...(await axeFinds(page, 'next start', 'main')));
     await use('Restart now', 'Restart');
     same(await use('Remove screen', 'Remove'), 'ferry vm set cache --no-screen');
+});
+await check('the lag of a replica is there', async () => {
+    await openMachine('database');
+    await page.getByText('alpha, 3 s').waitFor();
 });
 await check('a machine shows its addresses, and what slows it down', async () => {
     await openMachine('web');

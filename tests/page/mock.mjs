@@ -101,6 +101,7 @@ const tenant = process.env.LONG ? long('shop') : '';
 names.forEach((name) => create(long(name), { tenant }));
 for (let i = names.length; i < Number(process.argv[3] || 0); i++) create(`node-${String(i).padStart(5, '0')}`, { memory: GIB / 4, cpus: 1 });
 machineOf('cache').description.screen = false;
+machineOf('database').replica = { setting: 'auto', max_loss_ns: 30e9, host: hosts[0].name, state: 'current', failover_ms: 0 };
 Object.assign(machineOf('wiki'), { state: 'stopped', desired: 'stopped', host: '' });
 Object.assign(machineOf('search'), { state: 'pending', host: '', reason: why('no host has 128 GiB of free memory'), memory: 128 * GIB });
 Object.assign(machineOf('build'), { state: 'failed', reason: why('the kernel image images:vmlinuz is missing') });
@@ -417,6 +418,7 @@ function answer(method, [first, name, what], body, search) {
     if (first === 'audit') return audit(search);
     if (first === 'networks') return ofNetworks(name, what);
     if (first === 'tenants') return { tenants };
+    if (first === 'replicas') return { replicas: [machineOf(search.get('name'))].map(({ replica }) => ({ ...replica, lag_ms: 3000, summary: `${replica.host}, 3 s` })) };
     if (first === 'backup-repositories') return { repositories: [{ location: '/mnt/nas', tenant: '' }] };
     if (first === 'backup-schedules') return { schedules: [{ machine: '', location: '/mnt/nas', every_ms: 86400000 }] };
     if (first === 'events') return { events: log, revision, more: false };

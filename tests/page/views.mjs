@@ -121,6 +121,19 @@ await check('a machine that has failed shows its last output, without control se
     expect(text.includes('\n[  OK  ] Reached target Multi-User System.\nChecking the disk: 100 %\n'), text);
 });
 
+await check('a replicated machine shows its replica, and the lag is kept up to date', async () => {
+    await browser.go(admin, 'machines/database');
+    await admin.getByText('alpha, 3 s').waitFor();
+    await admin.route('**/replicas?*', (route) => route.fulfill({ json: { replicas: [{ summary: 'alpha, behind 4 min' }] } }));
+    await admin.getByText('alpha, behind 4 min').waitFor();
+});
+await check('and other machines have no such line', async () => {
+    await browser.go(admin, 'machines/mail');
+    await admin.getByRole('heading', { name: 'mail' }).waitFor();
+    await admin.getByText('Restart policy').waitFor();
+    expect(!(await admin.getByText('Replica', { exact: true }).count()), 'it has one');
+});
+
 await check('a certificate that expires soon is a problem', async () => {
     const overview = await browser.open();
     await browser.go(overview, '');

@@ -20,6 +20,30 @@ tests:
               description: >-
                 For details, run: ferry cluster status
 
+  - name: one replica remains behind, one catches up, and one only looks behind to an outdated ferryd
+    interval: 1m
+    input_series:
+      - series: 'ferry_replica_current{machine="db", instance="a"}'
+        values: "1 0x15"
+      - series: 'ferry_replica_current{machine="web", instance="a"}'
+        values: "0x7 1x8"
+      - series: 'ferry_replica_current{machine="mail", instance="a"}'
+        values: "1x16"
+      - series: 'ferry_replica_current{machine="mail", instance="b"}'
+        values: "0x16"
+    alert_rule_test:
+      - alertname: FerryReplicaBehind
+        eval_time: 7m
+      - alertname: FerryReplicaBehind
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: warning, machine: db}
+            exp_annotations:
+              summary: The replica of machine db is behind
+              description: >-
+                The machine can't fail over automatically until its replica catches up.
+                For the lag and the reason, run: ferry info db
+
   - name: a host is lost, as two ferryds see it
     interval: 30s
     input_series:

@@ -38,6 +38,8 @@ def check_names(text):
     for line in text.splitlines():
         if match := SAMPLE.match(line):
             labels.setdefault(match[1], set()).update(re.findall(r"(\w+)=\"", match[2] or ""))
+        elif line.startswith("# TYPE "):  # some metrics, such as those of replicas, have no samples until a feature is used
+            labels.setdefault(line.split()[2], set())
     used = RULES.read_text() + "\n".join(queries())
     missing = set(re.findall(r"\bferry_\w+", used)) - set(labels)
     report(not missing, "ferryd has each metric that the rules and the dashboard name", "\n".join(sorted(missing)))

@@ -122,6 +122,17 @@ groups:
             If this host fails, {{ $value }} of its machines can't be restarted elsewhere.
             To see which ones and why, run: ferry cluster status
 
+      - alert: FerryReplicaBehind
+        expr: max by (machine) (ferry_replica_current) == 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The replica of machine {{ $labels.machine }} is behind
+          description: >-
+            The machine can't fail over automatically until its replica catches up.
+            For the lag and the reason, run: ferry info {{ $labels.machine }}
+
       - alert: FerryHostOverloaded
         expr: max by (host) (ferry_host_overloaded) == 1
         for: 15m

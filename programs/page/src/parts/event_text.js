@@ -1,4 +1,5 @@
 // Events in words.
+import { time } from '../format.js';
 import { tone } from './ui.js';
 
 const MIGRATION = {
@@ -10,6 +11,7 @@ const MIGRATION = {
 };
 
 function owner(event) {
+    if (event.replica_ms) return `started on ${event.host} from its replica as of ${time(event.replica_ms)}`;
     if (event.migration) return (MIGRATION[event.migration] || (() => `migration: ${event.migration}`))(event);
     if (event.stage === 'assigned') return `assigned to ${event.host}`;
     if (event.stage === 'started') return `started on ${event.host} (epoch ${event.epoch})`;

@@ -1,6 +1,6 @@
 // One machine: what it does and why, and everything that one can do with it.
 import { html, useEffect, useMemo, useState } from '../html.js';
-import { get, path } from '../http.js';
+import { get, path, query } from '../http.js';
 import { cluster, machines } from '../live.js';
 import { bytes, many, sentence } from '../format.js';
 import { to, toMachine, useRoute } from '../router.js';
@@ -13,7 +13,7 @@ import { fullName } from '../parts/names.js';
 import { Screen } from '../parts/screen.js';
 import { Snapshots } from '../parts/snapshots.js';
 import { Action, Card, Empty, Facts, Icon, Loading, Page, Problem } from '../parts/ui.js';
-import { useAnswer } from '../parts/use.js';
+import { useAnswer, useRepeated } from '../parts/use.js';
 import { CpuTime } from '../parts/cpu_time.js';
 import { LastOutput } from '../parts/last_output.js';
 import { MachineActions, RESTARTS, balloon, declareDead, hasProcess, restart, rules, setScreen } from '../parts/machine_actions.js';
@@ -76,6 +76,16 @@ function Login({ machine, seed }) {
     return html`${seed.user}, via the <a href=${toMachine(machine, 'console')}>console</a>${seed.keys?.length > 0 && html`<div>or <code>${ferry('vm', 'ssh', fullName(machine))}</code></div>`}`;
 }
 
+const REPLICA_MS = 4000;
+
+// No event announces a new lag, so this polls. If that fails, it shows only the host rather than an outdated lag.
+function Replica({ machine }) {
+    const [summary, setSummary] = useState(null);
+    const read = () => get(path('replicas') + query({ name: machine.uuid })).then(({ replicas }) => setSummary(replicas[0]?.summary), () => setSummary(null));
+    useRepeated(read, REPLICA_MS, [machine.uuid, machine.replica.state]);
+    return summary || machine.replica.host || 'no host yet';
+}
+
 const willHaveScreen = ({ next, description }) => Boolean((next || description)?.screen);
 
 function About({ machine, protection }) {
@@ -96,6 +106,7 @@ function About({ machine, protection }) {
             ['NICs', devices(description.nets?.filter((net) => net.kind !== 'none').length)],
             ['Restart policy', RESTARTS[machine.restart]],
             ['Failover', protection && sentence(protection)],
+            ['Replica', machine.replica && html`<${Replica} machine=${machine} />`],
             ['Restarts', machine.restarts || undefined],
             ['Priority', machine.placement?.priority || undefined],
             ['Tenant', machine.tenant],
