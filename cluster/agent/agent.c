@@ -616,7 +616,8 @@ static enum agent_action step_started(struct step *s)
             return agent_commit_migration(s, MIGRATION_NONE); // now the source may drop its copy
         // Lift a replica's limit in time, even during a shutdown, and before a migration stops the
         // updates.
-        if (agent_replica_limits_process(s) && (action = agent_step_deadline(s)) != AGENT_WAIT)
+        action = agent_replica_limits_process(s) ? agent_step_deadline(s) : AGENT_WAIT;
+        if (action != AGENT_WAIT)
             return action;
         // Record this before a migration, too. Otherwise another start would create new disks.
         if (s->local->ran &&

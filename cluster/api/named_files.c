@@ -39,7 +39,11 @@ static int named_file_find(struct file_search *search, const struct resource *fi
                            struct error *err)
 {
     const bool was_absent = file->kind == RESOURCE_DISK && search->absent >> file->disk & 1;
-    if (search->is_fixed && named_file_probe(search, search->host, file) != FILE_MISSING)
+    // Replication copies read-only files, so a replicated machine can use any host's copy.
+    const bool takes_any = search->entry->machine.replica[0] && !(file->kind & RESOURCES_DATA);
+    const bool had_host = search->host[0];
+    if ((search->is_fixed || (takes_any && had_host)) &&
+        named_file_probe(search, search->host, file) != FILE_MISSING)
         return 0;
     for (size_t i = 0; i < search->call.view.host_count; i++) {
         const struct host_entry *host = &search->call.view.hosts[i];
@@ -57,6 +61,10 @@ static int named_file_find(struct file_search *search, const struct resource *fi
                 err, EBUSY,
                 "the file may be on host '%s', which can't be checked right now (%s). " CHOOSE_HOST,
                 host->name, search->call.err.message);
+        if (takes_any && !had_host && strcmp(host->name, search->entry->machine.replica) != 0) {
+            search->host = host->name;
+            return 0;
+        }
         if (search->host[0] && strcmp(search->host, host->name) != 0)
             return error_set(err, EINVAL,
                              "the machine's files were found on both '%s' and '%s'. " CHOOSE_HOST,

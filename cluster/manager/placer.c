@@ -306,7 +306,10 @@ static void placer_add_replica(struct placement_machine *machine, const struct r
         return;
     if (replica_takes_over(view, entry))
         machine->disks_on = replica->host;
-    if (replica->state == REPLICA_BEHIND)
+    const struct host_entry *host = record_view_host(view, replica->host);
+    if (host && host->status.fenced)
+        machine->storage.tie = "the host of its replica is down";
+    else if (replica->state == REPLICA_BEHIND)
         machine->storage.tie = "its replica isn't up to date yet";
     else
         machine->storage.replica_on = replica->host;

@@ -38,6 +38,7 @@ check "a person deletes them" test -z "$(lost_disks 1)"
 # ---- a replica that is behind ----
 cut 1 2 && cut 2 1
 require "an unreachable replica leaves the machine unprotected" await replica_is db behind h1
+check "the status says why" await status_warns "'db'.*behind: .*host 'h1'" 3
 check "but its guest keeps writing" await has_written $(($(records_field db wrote wrote) + 100))
 power_off 2
 heal

@@ -82,6 +82,8 @@ printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none # p
 "$ferry" image import "$work/raw" --name base --image-dir "$work/images1" --quiet >/dev/null
 require "a machine starts from an image" await quiet on 1 vm create web --wait --image base --kernel "$guest" --append test=idle \
     --memory 32M --pool ssd --replica h2
+says "another one can use the kernel that both hosts now have" 0 "*" on 1 vm create other --stopped --kernel "$guest" \
+    --disk ssd:1M --replica auto
 await replica_is web current h2
 power_off 1
 require "it fails over to a host that doesn't have the image" await runs_on web h2

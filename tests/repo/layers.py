@@ -160,6 +160,7 @@ FORKS = {
     "programs/ferry/stop.c": (1, "the command itself, for one machine"),
     "programs/ferry/snapshots/snapshots.c": (1, "the command continues in the background"),
     "cluster/worker/cluster_snapshots.c": (1, "the worker continues in the background"),
+    "cluster/worker/replica/replica_receiver.c": (1, "a single-threaded listener starts a receiver for each connection"),
     "programs/ferry-machine/machine_launch.c": (1, "becomes the machine"),
     "programs/ferry-machine/machine_program_run.c": (1, "becomes the machine"),
     "programs/ferry-machine/receiver_command.c": (2, "becomes the machine"),
@@ -192,6 +193,8 @@ REMOVES_FILES = {
     "programs/ferry/screen.c": "a socket",
     "host/machines/forwarding.c": "the sockets of killed helpers",
     "cluster/worker/cluster_templates.c": "templates, on which no disk depends",
+    "cluster/worker/replica/replica_files.c": "the state of a replica",
+    "cluster/worker/replica/replica_job.c": "jobs and their reports",
     "host/backups/backup_timer.c": "its systemd units",
     "cluster/agent/outbound.c": "a socket",
     "cluster/agent/host_networks.c": "records of networks",
@@ -285,6 +288,7 @@ MACHINE_FILE_FOLDERS = ("cluster/worker/", "devices/block/", "host/backups/", "h
 OPENS_OTHER_PATHS = {
     "cluster/worker/cluster_disk.c": "the image store",
     "cluster/worker/cluster_storage.c": "a storage directory, only for its marker",
+    "cluster/worker/replica/replica_job.c": "the runtime directory",
     "devices/block/block_image.c": "/proc",
     "host/backups/backup_schedules.c": "the data directory",
     "host/backups/backup_target.c": "a password file",
@@ -504,7 +508,7 @@ SLEEPS = [
     "programs/ferry/access/daemon_access.c", "programs/ferry/backups/in_cluster.c",
     "programs/ferry/stats.c", "programs/ferry/text/start_phases.c", "programs/ferry/top.c", "programs/libvirt/domains/transient.c",
     "programs/libvirt/server.c", "vmm/disks/change_file.c", "vmm/helpers/helper_rbd.c", "vmm/screen/vnc_login.c",
-    "host/networks/network_watcher.c", "host/networks/port_relay.c",
+    "cluster/worker/replica/replica_sender.c", "host/networks/network_watcher.c", "host/networks/port_relay.c",
     # They limit the number of attempts, because one attempt can take long.
     "host/backups/repository.c", "host/backups/restic/storage_rest.c", "host/images/download.c",
     "programs/ferry/access/machine_link.c", "programs/libvirt/domains/domain.c",

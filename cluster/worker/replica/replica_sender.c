@@ -13,6 +13,7 @@
 #include "base/files/confined_path.h"
 #include "base/files/file_range.h"
 #include "base/json_fields.h"
+#include "base/wait_ready.h"
 #include "cluster/worker/replica/replica_files.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "cluster/worker/snapshot_op.h"
@@ -21,7 +22,7 @@
 #include "host/machines/machine_client.h"
 #include "migrate/disk_fingerprint.h"
 
-enum { CONNECT_SECONDS = 3, COMPARE_SECONDS = 120, FLUSH_BYTES = 256 << 10 };
+enum { CONNECT_SECONDS = 3, FLUSH_BYTES = 256 << 10 };
 #define BUFFER_BYTES (UINT64_C(1) << 30) // other operations wait while the machine fills the buffer
 
 // A time at which the disks had the contents that the replica is about to get.
@@ -68,16 +69,29 @@ static bool replica_sender_copies(const struct replica_sender *s, unsigned disk)
 
 // ---- the connection ----
 
+// The receiver may have to write a whole disk before it replies, so a long silence is only
+// reported. TCP detects a host that has failed.
+static int replica_sender_receive(struct replica_sender *s, struct replica_frame *frame,
+                                  struct error *err)
+{
+    const uint64_t began_ns = clock_boottime_ns();
+    if (replica_link_flush(&s->link, err))
+        return -err->code;
+    if (wait_ready(s->link.stream.fd, POLLIN, clock_monotonic_ns() + NSEC_PER_SEC) != 0) {
+        error_set(&s->problem, ETIMEDOUT, "host '%s' or its storage is slow to respond",
+                  json_field_text(s->job.request, "replica"));
+        s->failing_ns = s->failing_ns ?: began_ns;
+        replica_sender_report(s);
+    }
+    return replica_link_receive(&s->link, frame, UINT64_MAX, err);
+}
+
 // Waits for a frame of this type. *reply returns its JSON, unless `reply` is NULL.
 static int replica_sender_await(struct replica_sender *s, enum replica_frame_type type,
                                 json_t **reply, struct error *err)
 {
-    struct replica_frame frame;
-    // Other replies may have to wait for a whole disk to be written.
-    const uint64_t deadline_ns = type == REPLICA_FINGERPRINTS
-                                     ? clock_monotonic_ns() + COMPARE_SECONDS * NSEC_PER_SEC
-                                     : UINT64_MAX;
-    int r = replica_link_receive(&s->link, &frame, deadline_ns, err);
+    struct replica_frame frame = {0};
+    int r = replica_sender_receive(s, &frame, err);
     json_auto_t *json = !r && frame.type == REPLICA_REPLY
                             ? json_loadb((const char *)s->link.payload, frame.length, 0, NULL)
                             : NULL;
