@@ -260,7 +260,7 @@ static void info_print(const json_t *machine, const struct machine_config *now)
                                            {"Host:", "host"},         {"Failover:", "protection"},
                                            {"Image:", "image"},       {"Restart:", "restart"},
                                            {"Address:", "addresses"}};
-    char text[TEXT_SIZE];
+    char text[TEXT_SIZE], size[32];
     const json_t *item;
     size_t i;
     info_print_line("Name:", json_field_text(machine, "name"));
@@ -275,10 +275,12 @@ static void info_print(const json_t *machine, const struct machine_config *now)
     if (!cpu_settings_are_default(&now->cpu_time))
         info_print_line("CPU time:", info_format_value(json_object_get(machine, "cpu_time"), text));
     info_print_line("Memory:", units_format_size(now->memory, text, sizeof(text)));
-    const uint64_t target = json_field_number(json_object_get(machine, "balloon"), "target_bytes");
+    const json_t *balloon = json_object_get(machine, "balloon");
+    const uint64_t target = json_field_number(balloon, "target_bytes");
     if (target && target < now->memory)
-        printf("%-10s guest limited to %s\n",
-               "Balloon:", units_format_size(target, text, sizeof(text)));
+        printf("%-10s guest has %s (target: %s)\n", "Balloon:",
+               units_format_size(json_field_number(balloon, "current_bytes"), text, sizeof(text)),
+               units_format_size(target, size, sizeof(size)));
     info_print_size(json_object_get(machine, "size"));
     info_print_line("Nested:", json_field_flag(machine, "nested") ? "yes" : "");
     info_print_line("Shares:", info_format_shares(now, text));
