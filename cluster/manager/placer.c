@@ -259,11 +259,14 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
                                                 const struct constraints *constraints)
 {
     struct machine_record restarted = entry->machine;
-    // A failover skips deferred growth, but with --keep-room even a requested restart must not
-    // consume the spare capacity.
-    if (machine_record_takes_next(&restarted, entry->owner.ran) ||
-        view->settings.keep_spare_capacity)
+    if (machine_record_takes_next(&restarted, entry->owner.ran))
         machine_record_advance(&restarted);
+    // A failover keeps the machine's size, but with --keep-room even a requested restart must not
+    // consume the spare capacity.
+    if (view->settings.keep_spare_capacity) {
+        restarted.cpus = MAX(restarted.cpus, restarted.next_cpus);
+        restarted.memory = MAX(restarted.memory, restarted.next_memory);
+    }
     return (struct placement_traits){
         .should_run = restarted.desired == DESIRED_RUNNING && !entry->tombstone.mod &&
                       !owner_is_transferred(&entry->owner),
@@ -285,11 +288,12 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
 }
 
 // While its guest shuts down, a machine keeps capacity for its next start, on the host that was
-// tried.
+// tried. A restore that resumes keeps the size, and one that only replaces the disks starts
+// nothing.
 static void placer_reserve_restart(struct placement_machine *machine,
                                    const struct machine_record *record)
 {
-    if (!record->end.host[0] || record->restore_mode == RESTORE_AND_CONTINUE)
+    if (!record->end.host[0] || record->restore_mode != RESTORE_AND_START)
         return;
     machine->cpus = MAX(machine->cpus, record->next_cpus);
     machine->memory = MAX(machine->memory, record->next_memory);
@@ -386,7 +390,8 @@ static int placer_add_machine(struct placement *placement, const struct record_v
     const bool starts = !placed || owner->stage == OWNER_ASSIGNED;
     if (starts && machine_record_takes_next(&wanted, owner->ran))
         machine_record_advance(&wanted);
-    const bool only_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
+    const bool moves_disks = (leaves || owner->offline) && wanted.desired == DESIRED_STOPPED;
+    const bool only_disks = moves_disks || (starts && wanted.restore_mode == RESTORE_AND_STOP);
     if (only_disks)
         wanted.memory = wanted.cpus = 0;
     bool would_migrate = leaves || (placed && (owner->stage == OWNER_STARTED || owner->offline));

@@ -128,8 +128,9 @@ bool machine_record_takes_next(const struct machine_record *machine, bool has_ru
         return false;
     if (machine->restore[0])
         return has_run; // a new clone resumes from its template's memory
-    const bool grows = machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
-    return !grows || !has_run || machine_record_ends_guest(machine);
+    const bool resizes =
+        machine->next_cpus != machine->cpus || machine->next_memory != machine->memory;
+    return !resizes || !has_run || machine_record_ends_guest(machine);
 }
 
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so

@@ -802,9 +802,9 @@ static inline bool machine_record_ends_guest(const struct machine_record *machin
     return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
 }
 // Whether the machine has pending changes, and its next start applies them. They stay pending if
-// that start resumes from saved memory. They also stay pending if they include growth and nobody
-// requested the start, as after a crash, because no capacity is reserved for that growth.
-// `has_run` is `ran` in the owner record.
+// that start resumes from saved memory. They also stay pending if they change the size and nobody
+// requested the start, as after a crash: no capacity is reserved for growth, and the guest may not
+// survive a shrink. `has_run` is `ran` in the owner record.
 bool machine_record_takes_next(const struct machine_record *machine, bool has_run);
 // Returns owner_record.new_disks for the next start: one bit for each disk that the machine hasn't
 // run with. `new_disks` is that of the current configuration.

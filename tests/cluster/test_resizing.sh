@@ -116,12 +116,41 @@ check "and still keeps its size" await machine_runs_with big ".epoch > $epoch an
 check "until a user restarts it" eval 'quiet on 1 restart big --timeout 0s && reserves big 1 416'
 remove big
 
+# ---- machines that wait for a host ----
+host_boot 3
+for name in lean eager; do
+    require "$name runs on a third host" await create $name idle --memory 100M --disk data:1M --host h3
+    quiet on 1 set $name --any-host
+done
+quiet on 1 snapshot eager before
+require "both have deferred growth" eval 'quiet on 1 set lean --cpus 2 && quiet on 1 set eager --memory 400M'
+require "the other hosts fill up" eval 'quiet on 1 cluster undrain h2 && create full1 idle --memory 200M --host h1 &&
+    create full2 idle --memory 440M --host h2 && create rest idle --memory 240M --host h1'
+power_off 3
+is_waiting() { on 1 vm show "$1" --format json | jq -e '.reason | test("no host")'; }
+require "so neither can fail over" eval 'await is_waiting lean && await is_waiting eager'
+check "a waiting machine is resized to fit" quiet on 1 set lean --memory 32M
+check "and starts with all of its changes" await eval 'machine_runs_off lean h3 1 && reserves lean 2 32'
+says "a restart with growth that doesn't fit is rejected" 1 "*cannot restart 'eager'*no host*" \
+    timeout 10 "$ferry" restart eager --runtime-dir "$work/run1"
+check "its CPU weight can be saved" quiet on 1 set eager --cpu-weight 200
+check "other growth that doesn't fit is saved" quiet on 1 set eager --memory 416M
+remove rest
+check "and neither keeps the machine down" await eval 'machine_runs_off eager h3 1 && reserves eager 1 100'
+check "restoring its disks needs no capacity" quiet timeout 30 "$ferry" restore eager before --yes --disks-only --runtime-dir "$work/run1"
+for name in lean eager full1 full2; do remove $name; done
+
 echo '{"balloon": true}' >"$work/balloon.json"
 require "a guest has a balloon" create soft "balloon size=64M" --file "$work/balloon.json" --memory 128M --max-memory 256M
 shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
 check "which shrinks it below its boot size" await shrinks_now
 check "but releases nothing" reserves soft 1 128
 says "ferry info shows the balloon" 0 "*Balloon:*96 MiB*" on 1 info soft
+says "the guest can't shrink to any size" 1 "*requested 16 MiB*" on 1 set soft --memory 16M --timeout 1s
+epoch=$(machine_field soft epoch)
+require "it crashes" crash soft
+check "and restarts with the size that it had" await machine_runs_with soft ".epoch > $epoch and .memory == 128 * 1048576"
+says "while the shrink remains pending" 0 "*Pending changes*16 MiB*" on 1 info soft
 
 require "a guest panics" quiet on 1 vm create broken --kernel "$guest" --append "test=crash mode=panic" --memory 32M --on-panic pause
 reports_panic() { on 1 cluster status | grep -q "broken.*panicked"; }

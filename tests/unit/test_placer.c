@@ -189,6 +189,43 @@ START_TEST(test_the_next_sizes_count_from_the_next_start_on)
 }
 END_TEST
 
+START_TEST(test_only_a_requested_start_changes_the_size)
+{
+    struct machine_record shrinks = {.desired = DESIRED_RUNNING,
+                                     .memory = 2000,
+                                     .next_memory = 600,
+                                     .next_cpus = 1,
+                                     .next = (char *)(uintptr_t)"{}"};
+    const struct owner_record lost = {STARTED, .incarnation = 1, .ran = true};
+    set_machine("new", &shrinks, &lost);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_MEMORY);
+    shrinks.end.is_requested = true;
+    set_machine("new", &shrinks, &lost);
+    ck_assert_int_eq(reason_at("new", "b"), PLACEMENT_FITS);
+}
+END_TEST
+
+// A failover would ignore the shrink, so the spare capacity must cover the current size.
+START_TEST(test_a_pending_shrink_frees_no_spare_capacity)
+{
+    const struct machine_record shrinks = {.desired = DESIRED_RUNNING,
+                                           .next_memory = 100,
+                                           .next_cpus = 1,
+                                           .next = (char *)(uintptr_t)"{}"},
+                                other = {.desired = DESIRED_RUNNING};
+    struct owner_record runs = {STARTED, .incarnation = 2, .ran = true};
+    struct capacity_fate fate;
+    view.settings.keep_spare_capacity = true;
+    set_machine("new", &shrinks, &runs);
+    strcpy(runs.host, "b");
+    set_machine("old", &other, &runs);
+    set_host("c", NULL, true, false);
+    reason_at("new", "b");
+    ck_assert_int_eq(capacity_simulate_fate(placement, "new", &fate), 0);
+    ck_assert_str_ne(fate.reason, "");
+}
+END_TEST
+
 START_TEST(test_hosts_that_take_no_machine)
 {
     const struct machine_record none = {0};
@@ -290,8 +327,11 @@ static const char *fate_of_new(void)
 START_TEST(test_a_failover_needs_the_pending_resources)
 {
     static char now[] = "{\"kernel\":\"/boot/k\"}", next[] = "{\"kernel\":\"data:k\"}";
-    const struct machine_record machine = {
-        .desired = DESIRED_RUNNING, .config_text = now, .next = next};
+    const struct machine_record machine = {.desired = DESIRED_RUNNING,
+                                           .config_text = now,
+                                           .next = next,
+                                           .next_cpus = 1,
+                                           .next_memory = 600};
     set_host("a", SHARED_POOL, false, false);
     set_machine("new", &machine, &(struct owner_record){STARTED, .incarnation = 2, .ran = true});
     ck_assert_ptr_nonnull(strstr(fate_of_new(), "'data:k' is in a pool that no other host"));
@@ -602,6 +642,8 @@ int main(void)
     tcase_add_loop_test(tc, test_machines_cannot_share_ports_or_taps, 0,
                         sizeof(claims) / sizeof(claims[0]));
     tcase_add_test(tc, test_the_next_sizes_count_from_the_next_start_on);
+    tcase_add_test(tc, test_only_a_requested_start_changes_the_size);
+    tcase_add_test(tc, test_a_pending_shrink_frees_no_spare_capacity);
     tcase_add_test(tc, test_hosts_that_take_no_machine);
     tcase_add_test(tc, test_a_machine_is_bound_to_a_host);
     tcase_add_test(tc, test_only_a_drain_or_an_operator_moves_a_pinned_machine);

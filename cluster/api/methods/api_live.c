@@ -60,7 +60,8 @@ int api_vm_forward(struct api_call *call)
 int api_vm_cpu(struct api_call *call)
 {
     const struct machine_entry *entry = live_find_machine(call);
-    bool runs = entry && entry->owner.stage == OWNER_STARTED && !entry->owner.offline;
+    bool runs = entry && entry->owner.stage == OWNER_STARTED && !entry->owner.offline &&
+                !record_view_owner_has_stopped(&call->view, &entry->owner);
     int r = entry ? 0 : -call->err.code;
     if (runs)
         r = call_machine(call, "cpu",

@@ -69,6 +69,17 @@ static int restart_check_placement(struct api_call *call, const struct machine_e
     return r;
 }
 
+int api_restart_check_growth(struct api_call *call, const struct machine_entry *entry,
+                             struct error *obstacle)
+{
+    const struct machine_record *machine = &entry->machine;
+    const bool grows = machine->next_cpus > machine->cpus || machine->next_memory > machine->memory;
+    char host[NAME_LIMIT + 1];
+    if (!grows || machine->desired == DESIRED_STOPPED)
+        return 0;
+    return restart_check_placement(call, entry, host, obstacle);
+}
+
 int api_restart_still_fits(struct api_call *call, const struct machine_entry *entry,
                            const char *host, struct change *change, enum placement_reason *obstacle)
 {
@@ -203,7 +214,7 @@ int api_restart_try(struct api_call *call, const struct machine_entry *entry,
         return 0;
     }
     if (!restart_has_guest(&call->view, entry))
-        return 0;
+        return api_restart_check_growth(call, entry, &trial->obstacle);
     const bool chooses_host = !trial->host[0];
     const int r =
         chooses_host ? restart_check_placement(call, entry, trial->host, &trial->obstacle) : 0;

@@ -187,6 +187,26 @@ static bool equal(const char *a, const char *b)
     return a && b ? strcmp(a, b) == 0 : a == b;
 }
 
+// Only a requested start changes a machine's size, so resizing a machine that's waiting for a host
+// counts as such a request. Growth that fits nowhere doesn't, because it would keep the machine
+// down.
+static int api_set_request_restart(struct api_call *call, const struct machine_entry *entry,
+                                   struct machine_record *after)
+{
+    const config_members changed = config_members_in(json_object_get(call->params, "next"));
+    const bool has_no_process = entry->owner.stage == OWNER_NONE ||
+                                record_view_owner_has_stopped(&call->view, &entry->owner);
+    if (!has_no_process || after->desired == DESIRED_STOPPED || !after->next ||
+        !(changed & (CONFIG_CPUS | CONFIG_MEMORY)))
+        return 0;
+    struct machine_entry resized = *entry; // borrows the strings
+    struct error obstacle = {0};
+    resized.machine = *after;
+    const int r = api_restart_check_growth(call, &resized, &obstacle);
+    after->end.is_requested |= !obstacle.code;
+    return r;
+}
+
 // Fills in call->changed, whose texts the change borrows.
 static int change_record(struct api_call *call, const struct machine_entry *entry,
                          const struct machine_spec *now, const struct machine_spec *next,
@@ -224,15 +244,19 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     after.next_cpus = later ? next->config.cpus : 0;
     after.next_memory = later ? next->config.memory : 0;
     uint32_t new_disks = machine_record_new_disks(&after, entry->owner.new_disks);
-    // A machine that's waiting for a host is treated like a running one if the changes need more.
+    if (api_set_request_restart(call, entry, &after))
+        return -call->err.code;
     const bool stopped =
         entry->owner.stage == OWNER_NONE && (after.desired == DESIRED_STOPPED || !later ||
                                              machine_record_takes_next(&after, entry->owner.ran));
     if (stopped)
         machine_record_advance(&after);
+    if (entry->owner.stage == OWNER_NONE) // no agent has to act on the request
+        after.end = before->end;
     // The previous attempt, whose outcome was unknown, may have made the change.
     if (equal(after.config_text, before->config_text) && equal(after.next, before->next) &&
-        after.shrink_cpus == before->shrink_cpus && after.shrink_memory == before->shrink_memory)
+        after.shrink_cpus == before->shrink_cpus && after.shrink_memory == before->shrink_memory &&
+        after.end.is_requested == before->end.is_requested)
         return 1;
     int r = api_set_check(call, entry, now, next);
     if (!r && later)
