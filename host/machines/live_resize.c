@@ -126,11 +126,10 @@ static int live_resize_check_available(struct size_change *memory, struct contro
     }
     const json_t *statistics = json_object_get(*balloon, "statistics");
     const uint64_t available = json_field_number(statistics, "available_bytes");
-    const uint64_t inflated =
-        json_field_number(*balloon, "size_bytes") - json_field_number(*balloon, "current_bytes");
+    // An unfinished shrink may have made progress since `memory->previous` was read.
+    const uint64_t current = json_field_number(*balloon, "current_bytes");
     char size[32];
-    if (!json_object_get(statistics, "available_bytes") ||
-        memory->wanted + inflated + available >= memory->previous)
+    if (!json_object_get(statistics, "available_bytes") || memory->wanted + available >= current)
         return 0;
     memory->target = 0;
     error_set(&memory->deferred, ENOSPC,
