@@ -36,11 +36,32 @@ online_cpus() {
 
 # Only movable memory can be unplugged reliably, but too much of it starves the kernel. Linux's memory hotplug guide considers
 # up to 4:1 safe, whereas the default of 3:1 falls just short for a guest that grows to four times its boot size.
+#
+# Each new block also takes 1/64 of its size from the kernel's zones, for metadata. The ratio only allows as much movable memory
+# as half of their available pages can describe, so a nearly full guest receives some kernel memory instead of running out.
+set_movable_ratio() {
+    kernel=0 movable=0 available=0
+    while read -r key value third fourth; do
+        [ "$key" != Node ] || zone=$fourth
+        case $zone/$key in
+        Movable/present) movable=$((movable + value)) ;;
+        Movable/*) ;;
+        */present) kernel=$((kernel + value)) ;;
+        */pages) available=$((available + third)) ;; # "pages free N"
+        */nr_zone_*active_file) available=$((available + value)) ;;
+        */high) available=$((available - value)) ;;
+        esac
+    done </proc/zoneinfo
+    [ $available -gt 0 ] || available=0
+    ratio=$(((movable + 32 * available) * 100 / kernel))
+    echo $((ratio < 401 ? ratio : 401)) >$policy/auto_movable_ratio
+}
+
 online_memory() {
     [ -e /sys/bus/virtio/drivers/virtio_mem ] && read -r block_size <$system/memory/block_size_bytes || exit
     case $command_line in
     *memory_hotplug.*) ;; # the administrator chose a policy
-    *) contains $policy/online_policy contig-zones && echo 401 >$policy/auto_movable_ratio && echo auto-movable >$policy/online_policy ;;
+    *) set_movable_ratio && echo auto-movable >$policy/online_policy ;;
     esac
     contains $system/memory/auto_online_blocks offline && echo online >$system/memory/auto_online_blocks
     bring_online $system/memory/memory[0-9]*
