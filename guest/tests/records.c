@@ -125,7 +125,7 @@ bool test_records(void)
         }
         time_ns = time_now_ns() - origin_ns;
         records_write(++number, time_ns, flushes);
-        if (time_ns - reported_ns >= REPORT_NS || number == last) {
+        if (!errors && (time_ns - reported_ns >= REPORT_NS || number == last)) {
             console_line("records wrote=%lu time_ms=%lu", number, time_ns / 1000000);
             reported_ns = time_ns;
         }

@@ -67,7 +67,10 @@ class Hosts:
             self.sh(f"facts {host} {options}")
         if prepare:
             prepare(self)
-        self.sh(f"hosts_start {count} {count - 1 + count % 2}", must=f"{count} hosts form a cluster")
+        self.start()
+
+    def start(self):
+        self.sh(f"hosts_start {self.count} {self.count - 1 + self.count % 2}", must=f"{self.count} hosts form a cluster")
 
     def __enter__(self):
         return self

@@ -11,7 +11,7 @@
 #   facts I OPTION...   options that describe host I to its ferryd at each start
 #   $shared              the directory of the pool "shared", which all hosts have. It holds $guest, and disks that must fail over
 #   use_own_pool DIR     omits that pool and moves $guest to DIR, for tests that need their own pool to be the default
-#   $work/privateI       if this directory exists, host I mounts it on $work/private
+#   $work/privateI       if this directory or file system image exists, host I mounts it on $work/private
 #   FERRY_TEST_STORE=etcd  the cluster keeps its data in three members of etcd, at the hub (etcd_start, etcd_kill I,
 #                        etcd_signal NAME I); etcd_leader is the number of the leading one
 #   FERRY_TEST_ETCD=SUITE  they are of the version in this suite of Debian, instead of the installed one
@@ -204,8 +204,9 @@ host_boot() {
     boot=$(cat "$work/boot$one" 2>/dev/null || echo 0)
     echo $((boot + 1)) >"$work/boot$one"
     host_processes "$one" || return
-    if [ -d "$work/private$one" ]; then
-        nsenter --target "$(cat "$work/init$one")" --pid --mount mount --bind "$work/private$one" "$work/private" || return
+    if [ -e "$work/private$one" ]; then
+        [ -d "$work/private$one" ] && how=bind || how=loop
+        nsenter --target "$(cat "$work/init$one")" --pid --mount mount -o $how "$work/private$one" "$work/private" || return
     fi
     ferryd_start "$one" "$@"
 }

@@ -40,6 +40,17 @@ def path_in(pid, path):
     return pathlib.Path(f"/proc/{pid}/root{path}")
 
 
+def cut_power(mount_point):
+    """Makes an ext4 or XFS file system lose whatever isn't durable yet."""
+    directory = os.open(mount_point, os.O_RDONLY)
+    fcntl.ioctl(directory, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_JOURNAL))
+    os.close(directory)
+
+
+def await_unmounted(image):
+    wait_until(lambda: not subprocess.check_output(["/sbin/losetup", "-j", image]), "a free loop device")
+
+
 class Host:
     """The host's programs see its files at `home`, and the test sees them at `outside(path)`.
     With a `file_system` such as xfs, the files are on a loop device, and the host can lose its power.
@@ -125,12 +136,10 @@ class Host:
         """Kills all processes. A file system on a loop device loses whatever isn't durable yet."""
         self.signal_all(signal.SIGSTOP)
         if self.file_system in ("ext4", "xfs"):
-            directory = os.open(self.outside(self.home), os.O_RDONLY)
-            fcntl.ioctl(directory, FS_IOC_SHUTDOWN, struct.pack("I", WITHOUT_JOURNAL))
-            os.close(directory)
+            cut_power(self.outside(self.home))
         wait_until(lambda: not self.signal_all(signal.SIGKILL), f"the end of all processes of {self}")
         self.mount_id = None  # another mount may get that ID
         self.init.communicate()
         if self.file_system:
-            wait_until(lambda: not subprocess.check_output(["/sbin/losetup", "-j", self.storage]), "a free loop device")
+            await_unmounted(self.storage)
         shutil.rmtree(self.runtime, ignore_errors=True)
