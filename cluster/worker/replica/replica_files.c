@@ -518,10 +518,23 @@ static int replica_files_check_complete(const json_t *state, const struct machin
     return 0;
 }
 
+// Returns the state that a failover would find, which may still be in the log.
+static json_t *replica_files_read_latest_state(const char *directory)
+{
+    char path[PATH_MAX];
+    json_t *state = NULL;
+    snprintf(path, sizeof(path), "%s/log", directory);
+    auto_close int log = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW, 0);
+    auto_free uint8_t *buffer = malloc(REPLICA_HEADER_SIZE + REPLICA_PAYLOAD_LIMIT);
+    if (log >= 0 && buffer)
+        replica_files_verify_log(log, buffer, &state);
+    return state ?: replica_files_read_state(directory);
+}
+
 int replica_files_describe(json_t *job, json_t **result, struct error *err)
 {
     auto_config struct machine_config config = {0};
-    json_auto_t *state = replica_files_read_state(json_field_text(job, "directory"));
+    json_auto_t *state = replica_files_read_latest_state(json_field_text(job, "directory"));
     if (machine_config_read(&config, json_object_get(job, "description"), ORIGIN_HOST, err) ||
         replica_files_check_complete(state, &config, job, err))
         return -err->code;
