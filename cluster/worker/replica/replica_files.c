@@ -109,11 +109,15 @@ static int replica_files_drop_stale_state(struct replica_files *replica)
                : replica_files_save_state(replica, NULL);
 }
 
+// A user's file that has served as an image remains as an old copy.
 static int replica_files_delete_image(const char *path, const struct uuid *machine,
                                       struct error *err)
 {
     const struct disk_facts facts = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
-    return disk_epoch_find_copy(path, machine) == DISK_COPY_REPLICA
+    struct disk_evidence found;
+    disk_epoch_examine(path, &found);
+    return disk_epoch_find_copy(path, machine) == DISK_COPY_REPLICA &&
+                   (found.label.made_by_ferry || access(path, F_OK) != 0)
                ? pool_delete_volume(path, machine, &facts, err)
                : 0;
 }

@@ -33,9 +33,9 @@ static void replica_image_examine(const struct replica_files *replica, const jso
                                   struct found_image *found)
 {
     struct disk_expectation expected;
-    *found = (struct found_image){
-        .disk = &replica->config.disks[json_field_number(image, "index")],
-        .label = {.branch = (uint32_t)json_field_number(image, "branch"), .made_by_ferry = true}};
+    *found =
+        (struct found_image){.disk = &replica->config.disks[json_field_number(image, "index")],
+                             .label = {.branch = (uint32_t)json_field_number(image, "branch")}};
     uuid_parse(json_field_text(image, "uuid"), &found->label.uuid);
     disk_expectation_from_json(&expected, json_object_get(replica->job, "expected"));
     expected.record.list = (struct recorded_disks){
@@ -146,6 +146,10 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
                          "'%s' is at least as new as the machine's disk. If the pool is shared, "
                          "don't mark it 'local'",
                          name);
+    if (!found->label.made_by_ferry && !replica_image_is_plain(found))
+        return error_set(err, EEXIST,
+                         "'%s' wasn't created by ferry, and is linked or an overlay. Rename it",
+                         name);
     return pool_check_not_base(found->disk->path, true, err);
 }
 
@@ -167,6 +171,8 @@ static int replica_image_take_over(const struct replica_files *replica, const js
                           found.evidence.copy == DISK_COPY_REPLICA;
     const bool is_lost = found.is_own && !is_spare && (found.exists || access(lost, F_OK) == 0);
     const struct disk_facts spare = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
+    found.label.made_by_ferry = !found.exists || is_lost || pool_was_made_for(path, machine) ||
+                                disk_evidence_is_made_by_ferry(&found.evidence);
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
