@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # test: check kvm namespaces leases -- --steps 20 --shrink 0 --without restore_cluster,leave,reboot,fail_return
+# test[replica]: check kvm namespaces -- --shrink 0 --without restore_cluster,leave,reboot --replay create:1,replicate:1,replicate:2,add_file:2,migrate:1,replicate:1
 # test[long]: soak kvm namespaces leases limit=3600 -- --seed 100 --runs 8 --steps 60
 """The model of a cluster's disks: the commands that touch a disk, in random order, on two hosts. The rules:
 
@@ -428,6 +429,56 @@ class World:
             self.has_migrated(machine)
         elif not machine.runs:
             wait_until("the source has ended", lambda: not self.hosts.machine_pids(machine.host, machine.uuid))
+
+    def await_replica(self, machine, state):
+        wait_until(f"the replica of {machine} is {state}", lambda: self.hosts.show(machine.name)["replica"]["state"] == state)
+
+    def fail_over(self, machine, dice):
+        """Starts a stopped machine from its replica, and deletes the disks that this leaves behind."""
+        left = {self.file_of(disk.path, machine.host): bytes(disk.data) for disk in machine.disks.values()}
+        host = machine.host
+        self.ferry("start", machine, "--from-replica", "--yes")
+        self.await_boot(machine)
+        if machine.host == host:
+            raise Wrong("--from-replica has started the machine's own disks")
+        self.write_all(machine, dice)
+        self.await_replica(machine, "current")
+        for file, data in left.items():
+            lost = [path for path in file.parent.glob(f"{file.name}.lost-*") if path.suffix.startswith(".lost-")]
+            if [path.read_bytes() for path in lost] != [data]:
+                raise Wrong(f"the disk {file} wasn't kept after the failover")
+            self.delete_file(lost[0])
+
+    @operation(2)
+    def replicate(self, dice):
+        """Keeps a replica for a while, which takes the place of any old copies."""
+        machine = self.pick(dice, runs=True)
+        command = ("set", machine, "--replica", "auto", "--max-loss", "1m")
+        if not all(disk.is_local for disk in machine.disks.values()):
+            self.ferry(*command, refusal="isn't in a local directory pool")
+            return
+        if self.is_blocked(machine) or any(file.stat().st_nlink > 1 for file in self.copies_of(machine).values()):
+            raise Inapplicable
+        self.ferry(*command)
+        self.await_replica(machine, "current")
+        self.write_all(machine, dice)
+        self.halt(machine)
+        self.await_replica(machine, "exact")
+        wait_until("the replica has the model's contents", lambda: all(
+            self.file_of(disk.path, 3 - machine.host).read_bytes() == disk.data for disk in machine.disks.values()))
+        if dice.chance(0.5) and not machine.snapshots and not any(disk in self.users.values() for disk in machine.disks.values()):
+            self.fail_over(machine, dice)
+        self.ferry("set", machine, "--replica", "off")
+        self.boot(machine)
+        self.await_deletion("the replica is deleted", f"own{3 - machine.host}/.replicas/{machine.uuid}")
+        for disk in machine.disks.values():
+            file = self.file_of(disk.path, 3 - machine.host)
+            if file in self.users:
+                self.kept[file] = bytes(disk.data)
+            elif file.exists():
+                raise Wrong(f"the replica's image {file} is left")
+            else:
+                self.forget(file)
 
     def empty(self, host):
         leaving = [machine for machine in self.machines if machine.host == host]
