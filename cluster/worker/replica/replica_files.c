@@ -576,9 +576,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *er
     int r = replica_files_fail(replica_files_save_state(&replica, json_incref(replica.state)), err);
     r = r ?: replica_files_install_variables(&replica, err);
     json_array_foreach (json_object_get(replica.state, "images"), i, image)
-        r = r
-                ?: managed_disk_mark(json_field_text(image, "path"), &replica.config.uuid,
-                                     DISK_COPY_UNDECIDED, json_field_number(job, "epoch"), err);
+        r = r ?: replica_image_promote(&replica, image, err);
     return r;
 }
 

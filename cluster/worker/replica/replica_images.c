@@ -47,11 +47,16 @@ static void replica_image_examine(const struct replica_files *replica, const jso
                     uuid_equal(&found->evidence.machine, &replica->config.uuid);
 }
 
+static bool replica_image_needs_base(const char *path)
+{
+    return block_overlay_has_map(path) && block_overlay_find_kind(path, NULL) != BLOCK_OVERLAY_COPY;
+}
+
 // Whether the file can be overwritten in place, and then be used without any other file.
 static bool replica_image_is_plain(const struct found_image *found)
 {
     return found->exists && S_ISREG(found->status.st_mode) && found->status.st_nlink == 1 &&
-           !block_overlay_has_map(found->disk->path);
+           !replica_image_needs_base(found->disk->path);
 }
 
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy)
@@ -125,7 +130,7 @@ static void replica_image_seed(const char *path, const char *lost)
 {
     auto_close int from = path_open(lost, O_RDONLY | O_CLOEXEC, 0);
     auto_close int to = path_open(path, O_WRONLY | O_CLOEXEC, 0);
-    if (from >= 0 && to >= 0 && !block_overlay_has_map(lost) &&
+    if (from >= 0 && to >= 0 && !replica_image_needs_base(lost) &&
         free_space_check(to, disk_files_measure_copy(lost)) == 0)
         sparse_copy(from, &(struct sparse_writer){.fd = to, .limit = UINT64_MAX});
 }
@@ -206,6 +211,24 @@ int replica_image_open(const struct replica_files *replica, const json_t *image,
         return fd;
     close(fd);
     return -err->code;
+}
+
+int replica_image_promote(const struct replica_files *replica, const json_t *image,
+                          struct error *err)
+{
+    const char *path = json_field_text(image, "path");
+    auto_close int fd = path_open(path, O_RDONLY | O_CLOEXEC | O_NOFOLLOW | O_NOCTTY, 0);
+    if (fd < 0)
+        return error_set_errno(err, -fd, "cannot open '%s'", path);
+    // If the configuration names a base, a map has to record that the image doesn't need it.
+    for (unsigned i = 0; i < replica->config.disk_count; i++) {
+        const struct disk_config *disk = &replica->config.disks[i];
+        if (disk->base && strcmp(disk->path, path) == 0 &&
+            block_overlay_create_map(path, fd, (uint64_t)lseek(fd, 0, SEEK_END), NULL, NULL, err))
+            return -err->code;
+    }
+    return managed_disk_mark(path, &replica->config.uuid, DISK_COPY_UNDECIDED,
+                             json_field_number(replica->job, "epoch"), err);
 }
 
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,

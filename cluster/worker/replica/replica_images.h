@@ -16,3 +16,7 @@ int replica_image_open(const struct replica_files *replica, const json_t *image,
 // `wanted`, an entry of the update's "files". Otherwise returns another -errno with a message.
 int replica_image_open_read_only(const struct replica_files *replica, const char *path,
                                  const json_t *wanted, struct error *err);
+// Turns one image of the replica's state into a disk that a forced start can claim. May be
+// repeated. Returns 0 or -errno with a message.
+int replica_image_promote(const struct replica_files *replica, const json_t *image,
+                          struct error *err);
