@@ -6,7 +6,7 @@
 # test[sched]: soak kvm alone -- sched*
 # test[migrate]: soak kvm cpu namespaces -- migrate*
 # test[disks]: soak kvm cpu -- snapshot* clone* backup*
-# test[cluster]: soak kvm alone namespaces limit=1800 -- cluster* placement simulator
+# test[cluster]: soak kvm alone namespaces limit=1800 -- cluster* replica* placement simulator
 # test[store]: soak cpu namespaces -- store* web*
 # Runs the benchmark cases that match the arguments in quick mode, which only checks that they still work.
 . tests/lib/test.sh
