@@ -136,7 +136,9 @@ enum agent_action agent_step_stopped_replica(struct step *s)
 bool agent_starts_from_replica(const struct machine_entry *entry, const char *host)
 {
     const struct owner_record *owner = &entry->owner;
-    return owner->stage == OWNER_ASSIGNED && !owner->offline && entry->machine.replica[0] &&
+    // If a user has just turned replication off, the state still shows why this host was chosen.
+    return owner->stage == OWNER_ASSIGNED && !owner->offline &&
+           (entry->machine.replica[0] || owner->replica.state != REPLICA_BEHIND) &&
            strcmp(owner->host, host) == 0 && strcmp(owner->replica.host, host) == 0 &&
            strcmp(owner->holder.host, host) != 0;
 }
