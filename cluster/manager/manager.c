@@ -531,7 +531,10 @@ static void place_machine(struct manager *manager, struct record_view *view,
     owner->stage = OWNER_ASSIGNED;
     snprintf(owner->host, sizeof(owner->host), "%s", host);
     owner->incarnation = target->status.incarnation;
-    if (!replica_takes_over(view, entry))
+    // The holder may be lost without being fenced yet, so an exact replica counts until the start.
+    const bool stays_exact = owner->replica.state == REPLICA_EXACT && !entry->machine.restore[0] &&
+                             strcmp(host, owner->holder.host) == 0;
+    if (!stays_exact && !replica_takes_over(view, entry))
         replica_lapse(&owner->replica);
     show_owner(changes, entry, owner);
 }
