@@ -135,10 +135,14 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
 }
 
 // The old copy from a completed migration is kept, because it speeds up a migration back to this
-// host.
-bool disk_evidence_is_stale_copy(const struct disk_evidence *found, const struct disk_facts *facts)
+// host. So is a replica that a canceled failover left undecided, since its receiver takes it back.
+bool disk_evidence_is_stale_copy(const struct disk_evidence *found,
+                                 const struct disk_expectation *expected,
+                                 const struct disk_facts *facts)
 {
-    return found->copy != DISK_COPY_OLD && !disk_rules_refuse_deletion(facts);
+    const bool may_be_replica = expected->is_replica && found->copy == DISK_COPY_UNDECIDED &&
+                                found->epoch < expected->record.epoch;
+    return found->copy != DISK_COPY_OLD && !may_be_replica && !disk_rules_refuse_deletion(facts);
 }
 
 // ---- deleted machines ----

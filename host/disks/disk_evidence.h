@@ -53,7 +53,9 @@ struct disk_facts disk_evidence_judge_copy(const struct disk_evidence *found,
                                            const struct disk_expectation *expected,
                                            unsigned number);
 // Whether the agent deletes this copy without a user's request.
-bool disk_evidence_is_stale_copy(const struct disk_evidence *found, const struct disk_facts *facts);
+bool disk_evidence_is_stale_copy(const struct disk_evidence *found,
+                                 const struct disk_expectation *expected,
+                                 const struct disk_facts *facts);
 // Returns the state of a file that is at the last disk path of a deleted machine, on any host.
 enum disk_state disk_evidence_judge_deleted(const struct disk_evidence *found,
                                             const struct disk_expectation *expected);

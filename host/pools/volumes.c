@@ -145,7 +145,7 @@ static int volumes_remove_stale_copy(const char *path, unsigned number,
         return r;
     struct disk_facts facts = disk_evidence_judge_copy(&found, expected, number);
     facts.made_by_ferry |= pool_was_made_for(path, &expected->machine);
-    return disk_evidence_is_stale_copy(&found, &facts)
+    return disk_evidence_is_stale_copy(&found, expected, &facts)
                ? pool_delete_volume(path, &expected->machine, &facts, err)
                : 0;
 }

@@ -226,9 +226,12 @@ START_TEST(the_agent_deletes_only_copies_of_failed_migrations)
     const struct disk_facts unfinished = {.state = DISK_STATE_INCOMPLETE, .made_by_ferry = true};
     const struct disk_evidence undecided = {.copy = DISK_COPY_UNDECIDED},
                                old = {.copy = DISK_COPY_OLD};
-    ck_assert(disk_evidence_is_stale_copy(&undecided, &unfinished));
-    ck_assert(!disk_evidence_is_stale_copy(&old, &unfinished));
-    ck_assert(!disk_evidence_is_stale_copy(&undecided, &(struct disk_facts){0}));
+    const struct disk_expectation other = {.record.epoch = 2},
+                                  replica = {.record.epoch = 2, .is_replica = true};
+    ck_assert(disk_evidence_is_stale_copy(&undecided, &other, &unfinished));
+    ck_assert(!disk_evidence_is_stale_copy(&undecided, &replica, &unfinished));
+    ck_assert(!disk_evidence_is_stale_copy(&old, &other, &unfinished));
+    ck_assert(!disk_evidence_is_stale_copy(&undecided, &other, &(struct disk_facts){0}));
 }
 END_TEST
 

@@ -92,7 +92,7 @@ static int replica_files_save_state(struct replica_files *replica, json_t *state
 static bool replica_files_match(const json_t *state, const struct uuid *machine,
                                 bool may_be_promoted)
 {
-    const bool is_promoted = may_be_promoted && json_field_flag(state, "promoted");
+    const bool is_promoted = may_be_promoted && json_field_number(state, "promoted");
     const json_t *image;
     size_t i;
     json_array_foreach (json_object_get(state, "images"), i, image)
@@ -297,6 +297,34 @@ static bool replica_files_is_valid_request(const struct replica_files *replica,
            json_field_number(request, "variables_size") <= VARIABLES_LIMIT;
 }
 
+// Takes back images that were promoted for a failover which didn't take place. Only a later epoch
+// of the holder proves that, and until then a start may still claim them.
+static int replica_files_demote(struct replica_files *replica, struct error *err)
+{
+    const uint64_t promoted = json_field_number(replica->state, "promoted"),
+                   epoch = json_field_number(replica->job, "epoch");
+    const json_t *image, *images = json_object_get(replica->state, "images");
+    size_t i;
+    if (!promoted || !replica_files_match(replica->state, &replica->config.uuid, true))
+        return 0;
+    if (epoch <= promoted)
+        return error_set(err, EAGAIN,
+                         "it prepared the replica for a failover, so updates only resume when the "
+                         "machine starts");
+    json_array_foreach (images, i, image) {
+        const char *path = json_field_text(image, "path");
+        struct disk_evidence found;
+        disk_epoch_examine(path, &found);
+        // Any other image has changed since the promotion, which makes the state stale.
+        if (found.copy == DISK_COPY_UNDECIDED && found.epoch <= promoted &&
+            disk_rules_state_of_copy(found.change) == DISK_STATE_OLD &&
+            managed_disk_mark(path, &replica->config.uuid, DISK_COPY_REPLICA, epoch, err))
+            return -err->code;
+    }
+    json_object_del(replica->state, "promoted");
+    return replica_files_fail(replica_files_save_state(replica, json_incref(replica->state)), err);
+}
+
 // The copies that a migration left are a consistent replica already, so they're protected by the
 // log.
 static int replica_files_adopt_old_copies(struct replica_files *replica)
@@ -352,7 +380,8 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
     json_auto_t *missing = json_array();
     if (!replica_files_is_valid_request(replica, request))
         return error_set(err, EPROTO, "the sender's request is invalid");
-    if (replica_files_apply(replica, err)) // drops an unfinished update
+    if (replica_files_apply(replica, err) || // drops an unfinished update
+        replica_files_demote(replica, err))
         return -err->code;
     replica->begun = json_incref(request);
     // Opening an image may take over another file, after which the state is stale, too.
@@ -572,7 +601,7 @@ int replica_files_promote(const json_t *job, uint64_t *time_ms, struct error *er
         replica_files_check_complete(replica.state, &replica.config, job, err))
         return -err->code;
     *time_ms = replica_files_find_time(job, replica.state);
-    json_object_set_new(replica.state, "promoted", json_true());
+    json_field_set_number(replica.state, "promoted", json_field_number(job, "epoch"));
     int r = replica_files_fail(replica_files_save_state(&replica, json_incref(replica.state)), err);
     r = r ?: replica_files_install_variables(&replica, err);
     json_array_foreach (json_object_get(replica.state, "images"), i, image)

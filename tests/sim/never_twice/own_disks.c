@@ -151,7 +151,8 @@ void own_disks_tidy(struct host *host, int machine, const struct machine_entry *
     if (copy->is_tidying && sim_random_chance(&world->disks, 300000)) {
         struct disk_facts facts = disk_evidence_judge_copy(&copy->evidence, &copy->expected, 0);
         if (copy->exists)
-            judge_deletion(world, m, copy, disk_evidence_is_stale_copy(&copy->evidence, &facts));
+            judge_deletion(world, m, copy,
+                           disk_evidence_is_stale_copy(&copy->evidence, &copy->expected, &facts));
         copy->is_tidying = false;
     } else if (!copy->is_tidying && entry && local->process == LOCAL_NONE &&
                own_disks_may_be_left_on(&host->agent.view, entry, host->name) &&
