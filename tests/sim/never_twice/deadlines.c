@@ -27,8 +27,24 @@ static void deadlines_change_rule(void *owner, uint64_t argument)
 
 void deadlines_begin(struct world *world)
 {
-    for (int i = 0; world->lifts && i < world->machine_count; i++)
+    for (int i = 0; world->lifts && !world->replicas && i < world->machine_count; i++)
         sim_events_add(&world->events, 5 * SIM_SECOND, deadlines_change_rule, world, (uint64_t)i);
+}
+
+// What machine_lease_set_limit() does. Returns false if the process rejects the limit.
+static bool deadlines_set_limit(struct process *process, const struct deadline_call *call)
+{
+    const struct loss_limit *limit = &call->limit;
+    const uint64_t deadline = loss_limit_apply(limit, call->deadline);
+    if (call->revision == process->lease_revision && !process->unbounded)
+        return true;
+    if (deadline <= host_clock(&process->world->hosts[process->host]) ||
+        (!process->unbounded && loss_limit_apply(limit, process->deadline) != process->deadline))
+        return false;
+    process->limit = *limit;
+    if (process->unbounded && limit->replica[0])
+        process->deadline = deadline;
+    return true;
 }
 
 // What machine_lease_change() does.
@@ -45,6 +61,10 @@ static void deadlines_call_arrives(void *owner, uint64_t argument)
     process_renew(process, lifts ? 0 : call->deadline); // the last deadline may have passed
     if (process->phase != PROCESS_RUNNING && process->phase != PROCESS_IN_DOUBT)
         return;
+    if (lifts)
+        process->limit = (struct loss_limit){0};
+    else if (!deadlines_set_limit(process, call))
+        return;
     world_trace(process->world, "m%d: its deadline is %s", process->machine,
                 lifts ? "lifted" : "back");
     process->world->limited += process->unbounded && !lifts;
@@ -53,17 +73,31 @@ static void deadlines_call_arrives(void *owner, uint64_t argument)
     process_rearm(process);
 }
 
-void deadlines_call(struct process *process, uint64_t revision, bool lifts)
+void deadlines_call(struct process *process, const struct machine_entry *entry,
+                    const struct local_view *local, enum agent_action action)
 {
     struct world *world = process->world;
     unsigned slot = process->call_count++ % DEADLINE_CALLS;
     bool slow = world->faulty && sim_random_chance(&world->plans, 300000);
-    process->calls[slot] =
-        (struct deadline_call){process->epoch, revision,
-                               lifts ? FOREVER : world->hosts[process->host].agent.self.deadline};
+    struct deadline_call *call = &process->calls[slot];
+    *call = (struct deadline_call){
+        .epoch = process->epoch,
+        .revision = entry->owner.mod,
+        .deadline =
+            action == AGENT_LIFT ? FOREVER : world->hosts[process->host].agent.self.deadline,
+        .limit = {.max_loss_ns = entry->machine.max_loss_ns,
+                  .confirmed_ns = local->replica.confirmed_ns}};
+    if (action == AGENT_LIMIT_LOSS)
+        strcpy(call->limit.replica, entry->owner.replica.host);
     sim_events_add(&world->events,
                    sim_random_between(&world->plans, 50, slow ? 5 * SIM_SECOND : 1000),
                    deadlines_call_arrives, process, slot);
+}
+
+void deadlines_confirm(struct process *process, const char *replica, uint64_t confirmed_ns)
+{
+    loss_limit_confirm(&process->limit, replica, confirmed_ns);
+    process_renew(process, process->granted);
 }
 
 void deadlines_judge(const struct process *process)

@@ -4,7 +4,7 @@
 #include <stdlib.h>
 #include <string.h>
 
-#include "world.h"
+#include "replicas.h"
 
 static uint64_t argument_of(const struct host *host, const struct part *part)
 {
@@ -183,7 +183,7 @@ static void agent_dies(void *owner, uint64_t argument)
 }
 
 static void act(struct host *host, int machine, enum agent_action action, int index,
-                const struct machine_entry *entry)
+                const struct machine_entry *entry, const struct local_view *local)
 {
     struct world *world = host->world;
     struct sim_agent *agent = &host->agent;
@@ -205,6 +205,8 @@ static void act(struct host *host, int machine, enum agent_action action, int in
         break;
     case AGENT_CONTINUE:
         process_continue(process, memory->to_start);
+        if (world->replicas) // ferryd always polls between an action and the machine's next step
+            replica_jobs_poll(host);
         agent_machine_started(memory, host_clock(host));
         break;
     case AGENT_SPAWN_INCOMING:
@@ -221,7 +223,11 @@ static void act(struct host *host, int machine, enum agent_action action, int in
         break;
     case AGENT_LIFT:
     case AGENT_LIMIT:
-        deadlines_call(process, entry->owner.mod, action == AGENT_LIFT);
+    case AGENT_LIMIT_LOSS:
+        deadlines_call(process, entry, local, action);
+        break;
+    case AGENT_PREPARE:
+        replica_jobs_prepare(host, machine, entry);
         break;
     case AGENT_SHUT_DOWN:
         harm_judge_end(process, entry);
@@ -258,7 +264,10 @@ static void step_machines(struct host *host)
         // The agent removes the files of a deleted machine.
         if (!entry && index < 0)
             continue;
-        own_disks_tidy(host, m, entry, &local);
+        if (world->replicas)
+            replica_jobs_report(host, m, entry, &local);
+        else
+            own_disks_tidy(host, m, entry, &local);
         local.is_bound =
             local.has_own_disks || (entry && strcmp(entry->machine.host, host->name) == 0);
         agent->view.time_ms = host_time_ms(host);
@@ -268,7 +277,7 @@ static void step_machines(struct host *host)
         if (action == AGENT_COMMIT)
             send_change(host, REQUEST_AGENT, &agent->part, &change, m);
         else if (action != AGENT_WAIT)
-            act(host, m, action, index, entry);
+            act(host, m, action, index, entry, &local);
     }
     heartbeat_set_targets(host);
 }
@@ -298,6 +307,8 @@ static void agent_sees(struct host *host, struct request *request)
     agent->branch = request->branch;
     agent->starts_until = agent->read_at + agent->view.settings.deadline_ns;
     heartbeat_set_view(host);
+    if (agent->registered && host->world->replicas)
+        replica_jobs_poll(host);
     if (agent->registered)
         step_machines(host);
 }
@@ -398,7 +409,7 @@ static bool pid_ns(void *opaque, const struct record_view *view,
     unsigned least = UINT32_MAX;
     bool runs =
         machine->owner.stage == OWNER_STARTED && !record_view_owner_is_over(view, &machine->owner);
-    const char *home = runs ? NULL : own_disks_home(opaque, machine);
+    const char *home = runs ? NULL : own_disks_home(opaque, view, machine);
     if (!home)
         home = losses_home(opaque);
     for (size_t i = 0; i < view->host_count; i++) {
@@ -517,6 +528,7 @@ void manager_begin(struct host *host)
         host->world->events.now + sim_random_between(&host->world->random, 0, 20 * SIM_SECOND);
     manager_init(&manager->core, host->world->sick ? sick_hosts_place : pid_ns, host->world);
     manager->core.fits = host->world->sick ? sick_hosts_fits : NULL;
+    manager->core.place_replica = replica_plans_place;
     manager->core.boot_id = host->boot_id;
     manager->core.lock_id = host->lock_id;
     if (!host->world->brakes)
@@ -557,6 +569,8 @@ void host_power_off(struct host *host)
 {
     struct world *world = host->world;
     host->up = false;
+    if (world->replicas)
+        replica_jobs_lose_power(host);
     heartbeat_end(host);
     memset(host->heartbeat.promises, 0, sizeof(host->heartbeat.promises));
     agent_kill(host);

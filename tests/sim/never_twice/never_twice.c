@@ -3,6 +3,9 @@
 // test[losses]: quick background -- --losses --seeds 600
 // test[between]: quick background -- --between --seeds 1000
 // test[sick]: quick background -- --sick --seeds 200
+// test[replicas]: quick background -- --replicas --seeds 400
+// test[replicas-old-reads]: check background -- --replicas --old-reads --seeds 400
+// test[replicas-long]: soak background -- --replicas --from 1000000 --seeds 20000
 // test[sick-long]: soak background -- --sick --from 1000000 --seeds 50000
 // test[long]: soak background -- --from 1000000 --seeds 50000
 
@@ -12,15 +15,18 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/param.h>
 #include <time.h>
 
 #include "between.h"
+#include "replicas.h"
 #include "tests/sim/tap.h"
-#include "world.h"
 
 // Some rules matter only in runs of one kind, and other seeds would be played in vain.
 static bool seed_suits_mutant(uint64_t seed, enum mutant mutant)
 {
+    if (strcmp(mutant_texts[mutant].part ?: "", "cluster") != 0)
+        return true;
     if (mutant >= MUTANT_CONFIRMED_BY_MAJORITY && mutant <= MUTANT_RETURNS_AS_KNOWN)
         return seed_has_failsafe(seed);
     if (mutant >= MUTANT_BOOT_IGNORES_PROMISES && mutant <= MUTANT_COPY_RETURNS_AS_KNOWN)
@@ -49,12 +55,13 @@ static bool play_mutant(struct world *world, enum mutant mutant, uint64_t seed)
 static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
 {
     const enum mutant only = active_mutant;
+    const char *part = world->replicates ? "replication" : "cluster";
     struct tap tap = {0};
     for (int i = 1; i < MUTANT_COUNT; i++) {
         uint64_t tried = 0;
-        if (strcmp(mutant_texts[i].part, "cluster") != 0 || (only && i != (int)only))
+        if (strcmp(mutant_texts[i].part, part) != 0 || (only && i != (int)only))
             continue;
-        world->loses = i >= MUTANT_LOSS_FORGOTTEN;
+        world->loses = i >= MUTANT_LOSS_FORGOTTEN && !world->replicates;
         while (tried < seeds && !play_mutant(world, (enum mutant)i, from + step * tried))
             tried++;
         if (!tap_ok(&tap, tried < seeds, "%s (%s) is caught after %lu seeds", mutant_texts[i].name,
@@ -69,11 +76,45 @@ static int play_mutants(struct world *world, uint64_t from, uint64_t step, uint6
 
 static const char *option_of(const struct world *world)
 {
+    if (world->replicates)
+        return world->old_reads ? " --replicas --old-reads" : " --replicas";
     if (world->sick)
         return " --sick";
     if (world->loses)
         return " --losses";
     return world->old_reads ? " --old-reads" : "";
+}
+
+static void add_replica_counts(struct replica_counts *sum, const struct replica_counts *run)
+{
+    sum->automatic += run->automatic;
+    sum->exact += run->exact;
+    sum->chosen += run->chosen;
+    sum->lossy += run->lossy;
+    sum->returns += run->returns;
+    sum->lapses += run->lapses;
+    sum->limit_pauses += run->limit_pauses;
+    sum->swaps += run->swaps;
+    sum->moved_aside += run->moved_aside;
+    sum->outdated += run->outdated;
+    sum->worst_percent = MAX(sum->worst_percent, run->worst_percent);
+}
+
+// Checks that enough has happened in the runs with replicas.
+static int judge_replica_counts(struct tap *tap, const struct replica_counts *sum, uint64_t seeds)
+{
+    tap_ok(tap, sum->lossy > seeds / 8 && sum->exact > seeds / 20 && sum->chosen > seeds / 10,
+           "%lu automatic failovers (%lu of stopped machines, %lu that lost up to %u%% of "
+           "--max-loss), and %lu with --from-replica",
+           sum->automatic, sum->exact, sum->lossy, sum->worst_percent, sum->chosen);
+    tap_ok(tap,
+           sum->returns > seeds / 50 && sum->lapses > seeds / 4 && sum->limit_pauses > seeds / 20 &&
+               sum->swaps > seeds / 10 && sum->moved_aside > seeds / 2,
+           "%lu canceled failovers, %lu lapses, %lu pauses at the limit, %lu migrations to the "
+           "replica, %lu disks moved aside, %lu starts from older disks after a restore",
+           sum->returns, sum->lapses, sum->limit_pauses, sum->swaps, sum->moved_aside,
+           sum->outdated);
+    return tap_end(tap);
 }
 
 static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_t seeds)
@@ -85,8 +126,11 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
     uint64_t copies_deleted = 0, copies_kept = 0;
     uint64_t balanced = 0, sick_starts = 0, left_sick = 0;
     uint64_t without_ferryd = 0, revoked = 0, new_times = 0, held_back = 0;
+    struct replica_counts replicas = {0};
     for (uint64_t seed = from; seed < from + step * seeds && failed < 5; seed += step) {
         world_run(world, seed, false);
+        if (world->replicas)
+            add_replica_counts(&replicas, &world->replicas->counts);
         without_ferryd += world->without_ferryd;
         held_back += world->held_copy_back;
         revoked += world->revoked;
@@ -120,6 +164,8 @@ static int play_seeds(struct world *world, uint64_t from, uint64_t step, uint64_
         }
     }
     tap_ok(&tap, !failed, "%lu seeds: no machine twice, all wanted ones in the end", seeds);
+    if (world->replicates)
+        return judge_replica_counts(&tap, &replicas, seeds);
     tap_ok(&tap, held_back <= 1 + seeds * step / 100,
            "in %lu runs, a copy of the only unfenced member was held back", held_back);
     if (world->sick) {
@@ -174,15 +220,21 @@ static int play_one(struct world *world, uint64_t seed)
 int main(int argc, char **argv)
 {
     static const struct option options[] = {
-        {"seeds", required_argument, NULL, 's'}, {"from", required_argument, NULL, 'f'},
-        {"step", required_argument, NULL, 't'},  {"seed", required_argument, NULL, 'o'},
-        {"mutants", no_argument, NULL, 'm'},     {"old-reads", no_argument, NULL, 'r'},
-        {"losses", no_argument, NULL, 'l'},      {"sick", no_argument, NULL, 'i'},
-        {"between", no_argument, NULL, 'b'},     {NULL, 0, NULL, 0},
+        {"seeds", required_argument, NULL, 's'},
+        {"from", required_argument, NULL, 'f'},
+        {"step", required_argument, NULL, 't'},
+        {"seed", required_argument, NULL, 'o'},
+        {"mutants", no_argument, NULL, 'm'},
+        {"old-reads", no_argument, NULL, 'r'},
+        {"losses", no_argument, NULL, 'l'},
+        {"sick", no_argument, NULL, 'i'},
+        {"between", no_argument, NULL, 'b'},
+        {"replicas", no_argument, NULL, 'p'},
+        {NULL, 0, NULL, 0},
     };
     uint64_t seeds = 200, from = 1, step = 1, one = 0;
     bool single = false, all_mutants = false, old_reads = false, loses = false, between = false;
-    bool sick = false;
+    bool sick = false, replicates = false;
     int option;
     while ((option = getopt_long(argc, argv, "", options, NULL)) != -1) {
         switch (option) {
@@ -211,12 +263,15 @@ int main(int argc, char **argv)
         case 'i':
             sick = true;
             break;
+        case 'p':
+            replicates = true;
+            break;
         case 'l':
             loses = true;
             break;
         default:
             fprintf(stderr, "usage: never_twice [--old-reads] [--losses] [--sick] [--between] "
-                            "[--seeds N] [--from N] "
+                            "[--replicas] [--seeds N] [--from N] "
                             "[--step N] | --seed N | --mutants\n");
             return 2;
         }
@@ -229,6 +284,7 @@ int main(int argc, char **argv)
     world->old_reads = old_reads;
     world->loses = loses;
     world->sick = sick;
+    world->replicates = replicates;
     sim_events_init(&world->events);
     int status = single ? play_one(world, one) : 0;
     if (!single && !all_mutants)

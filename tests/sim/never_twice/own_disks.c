@@ -6,6 +6,7 @@
 #include <string.h>
 
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "world.h"
 
 static const struct owner_record *owner_of(const struct record_view *view,
@@ -15,10 +16,13 @@ static const struct owner_record *owner_of(const struct record_view *view,
     return entry && entry->owner.mod ? &entry->owner : NULL;
 }
 
-const char *own_disks_home(const struct world *world, const struct machine_entry *entry)
+const char *own_disks_home(const struct world *world, const struct record_view *view,
+                           const struct machine_entry *entry)
 {
     const struct owner_record *owner = &entry->owner;
     const char *home = owner_last_host(owner);
+    if (world->replicas) // as in placer.c
+        home = replica_takes_over(view, entry) ? owner->replica.host : whereabouts_holder(owner);
     for (int i = 0; i < world->machine_count; i++)
         if (strcmp(world->machines[i].uuid, entry->uuid) == 0 && world->machines[i].own_disks)
             return owner->ran && home[0] ? home : NULL;
@@ -28,7 +32,7 @@ const char *own_disks_home(const struct world *world, const struct machine_entry
 static const struct disk_label label = {.uuid = {{1}}, .made_by_ferry = true};
 
 // The machines' UUIDs are no real ones, so they all read as zero.
-static struct disk_evidence evidence_of(enum disk_copy copy, uint64_t epoch)
+struct disk_evidence own_disks_evidence(enum disk_copy copy, uint64_t epoch)
 {
     return (struct disk_evidence){
         .status = DISK_EVIDENCE_CLAIMED, .copy = copy, .epoch = epoch, .label = label};
@@ -72,14 +76,15 @@ void own_disks_run(const struct process *process)
                        process->machine, host);
         if (!may_start_from(process, entry, &copy->evidence))
             world_fail(world, "%s refuses the right disk of machine %d", host, process->machine);
-        const struct disk_evidence backup = evidence_of(DISK_COPY_NONE, m->recorded_epoch - 1);
+        const struct disk_evidence backup =
+            own_disks_evidence(DISK_COPY_NONE, m->recorded_epoch - 1);
         if (m->recorded_epoch > 1 && may_start_from(process, entry, &backup))
             world_fail(world, "%s would start machine %d from a backup", host, process->machine);
     }
     copy->exists = true;
     copy->is_unique = false;
     copy->contents = ++m->newest;
-    copy->evidence = evidence_of(DISK_COPY_NONE, process->epoch);
+    copy->evidence = own_disks_evidence(DISK_COPY_NONE, process->epoch);
 }
 
 // ---- deletions ----
@@ -90,11 +95,11 @@ static void plant_unique_file(struct world *world, struct sim_copy *copy, uint64
     struct disk_evidence *found = &copy->evidence;
     copy->exists = copy->is_unique = true;
     copy->contents = 0;
-    *found = evidence_of(
+    *found = own_disks_evidence(
         sim_random_chance(&world->disks, 500000) ? DISK_COPY_OLD : DISK_COPY_UNDECIDED, epoch);
     switch (sim_random_between(&world->disks, 0, 8)) {
     case 0:
-        *found = evidence_of(DISK_COPY_NONE, 1); // of a repaired host
+        *found = own_disks_evidence(DISK_COPY_NONE, 1); // of a repaired host
         break;
     case 1:
         found->change = epoch % 2 ? DISK_WRITTEN : DISK_TOUCHED;
@@ -187,6 +192,6 @@ void own_disks_copy(const struct process *source, const struct process *target)
     to->exists = true;
     to->is_unique = false;
     to->contents = from->contents;
-    to->evidence = evidence_of(DISK_COPY_UNDECIDED, target->epoch);
-    from->evidence = evidence_of(DISK_COPY_UNDECIDED, source->epoch);
+    to->evidence = own_disks_evidence(DISK_COPY_UNDECIDED, target->epoch);
+    from->evidence = own_disks_evidence(DISK_COPY_UNDECIDED, source->epoch);
 }

@@ -4,7 +4,7 @@
 #include <stdio.h>
 #include <string.h>
 
-#include "world.h"
+#include "replicas.h"
 
 static uint64_t argument_of(const struct process *process)
 {
@@ -190,7 +190,7 @@ static void stop_writes(struct process *process)
 
 // ---- the lease ----
 
-static bool has_expired(const struct process *process)
+bool process_has_expired(const struct process *process)
 {
     return !process->unbounded && host_clock(host_of(process)) >= process->deadline;
 }
@@ -213,6 +213,8 @@ static void expire(struct process *process)
         return;
     trace(process, "deadline passed");
     harm_judge_pause(process);
+    if (world->replicas)
+        replica_plans_judge_pause(process);
     process->phase = PROCESS_LOST;
     if (process->in_guest)
         later(process, sim_random_between(&world->random, 0, world->settings.stop_ns / 1000),
@@ -226,7 +228,7 @@ static void look_at_deadline(void *owner, uint64_t argument)
     struct process *process = find(owner, argument);
     if (!process || waits(process, look_at_deadline))
         return;
-    if (has_expired(process))
+    if (process_has_expired(process))
         expire(process);
     else if (process->phase == PROCESS_RUNNING || process->phase == PROCESS_IN_DOUBT)
         process_rearm(process);
@@ -252,9 +254,13 @@ static void writes_go_on(void *owner, uint64_t argument)
 static void enter_guest(struct process *process)
 {
     struct world *world = process->world;
-    if (has_expired(process)) {
+    if (process_has_expired(process)) {
         process->phase = PROCESS_RUNNING; // so that expire() stops it
         expire(process);
+        return;
+    }
+    if (world->replicas && !replica_disks_claim(process)) {
+        process_end(process, END_FAILED);
         return;
     }
     trace(process, "runs");
@@ -264,7 +270,8 @@ static void enter_guest(struct process *process)
     if (was_replaced(process))
         world_fail(world, "machine %d runs on %s in epoch %lu, which its agent took for ended",
                    process->machine, host_of(process)->name, process->epoch);
-    own_disks_run(process);
+    if (!world->replicas)
+        own_disks_run(process);
     machine_of(process)->last_ran = process->epoch;
     process->phase = PROCESS_RUNNING;
     process->in_guest = process->has_memory = true;
@@ -279,7 +286,7 @@ static void resumed(void *owner, uint64_t argument)
     if (!process || process->paused_until >= process->world->events.now)
         return; // it was paused again
     process->paused = false;
-    if (process->phase == PROCESS_RUNNING && has_expired(process)) {
+    if (process->phase == PROCESS_RUNNING && process_has_expired(process)) {
         // A process that continues checks its deadline before it enters the guest.
         if (!IS_MUTANT(NO_CHECK_BEFORE_RUN))
             process->in_guest = false;
@@ -304,6 +311,9 @@ void process_pause(struct process *process, sim_time until)
 
 void process_renew(struct process *process, uint64_t deadline)
 {
+    if (deadline > process->granted)
+        process->granted = deadline;
+    deadline = loss_limit_apply(&process->limit, deadline);
     switch (process->phase) {
     case PROCESS_FREE:
     case PROCESS_ENDING:
@@ -318,7 +328,8 @@ void process_renew(struct process *process, uint64_t deadline)
     default:
         break;
     }
-    if (has_expired(process)) { // lease_renew() refuses it in any state, also that of a receiver
+    if (process_has_expired(
+            process)) { // lease_renew() refuses it in any state, also that of a receiver
         if (IS_MUTANT(RENEWED_AFTER_EXPIRY) && deadline > process->deadline)
             process->deadline = deadline;
         else
@@ -466,9 +477,14 @@ void process_continue(struct process *process, uint64_t epoch)
     process->deadline = host_of(process)->agent.self.deadline;
     process->unbounded = machine_of(process)->no_ha;
     process->lease_revision = 0;
-    if (!has_expired(process)) // else only the record says that it continues
+    process->limit = (struct loss_limit){0};
+    if (!process_has_expired(process)) // else only the record says that it continues
         judge_memory(process);
     process->epoch = epoch;
+    if (process->world
+            ->replicas) // lease.reinstate stores the epoch, even if the guest stays paused
+        replica_site_of(process->world, process->host, process->machine)->image.evidence.epoch =
+            epoch;
     process->migration_id[0] = 0;
     process->migrating = process->asked_commit = process->answer_awaited = false;
     process->phase = PROCESS_WAITING;
@@ -541,7 +557,7 @@ static void commit_arrives(void *owner, uint64_t argument)
 
 static void source_resumes(struct process *process)
 {
-    if (has_expired(process)) { // it was paused, and the answer is too late
+    if (process_has_expired(process)) { // it was paused, and the answer is too late
         expire(process);
         return;
     }
@@ -594,8 +610,8 @@ static void switch_over(void *owner, uint64_t argument)
         waits(process, switch_over))
         return;
     struct process *peer = process->peer >= 0 ? &process->world->processes[process->peer] : NULL;
-    if (!peer || peer->phase != PROCESS_INCOMING || !peer->on_host || has_expired(process) ||
-        strcmp(peer->migration_id, process->migration_id) != 0 ||
+    if (!peer || peer->phase != PROCESS_INCOMING || !peer->on_host ||
+        process_has_expired(process) || strcmp(peer->migration_id, process->migration_id) != 0 ||
         sim_random_chance(&process->world->random, 150000)) {
         process->migrating = false; // the migration has failed, and the guest continues
         trace(process, "can't migrate");
@@ -608,7 +624,10 @@ static void switch_over(void *owner, uint64_t argument)
     if (process->has_lock)
         drop_lock(process);
     peer->loaded = true;
-    own_disks_copy(process, peer);
+    if (process->world->replicas)
+        replica_disks_copy(process, peer);
+    else
+        own_disks_copy(process, peer);
     // The store may become slow at the worst moment.
     if (process->world->faulty && sim_random_chance(&process->world->faults, 700000))
         host_of(process)->switch_lags_until = process->world->events.now + 6 * SIM_SECOND;
@@ -665,6 +684,7 @@ void process_local_view(struct world *world, int host, int machine, struct local
         local->can_lift = world->lifts && !world->machines[machine].no_ha;
         local->is_lifted = process->unbounded;
         local->lease_revision = process->lease_revision;
+        local->limit = process->limit;
         // The disk grows now and then.
         local->disk_mib = world->machines[machine].has_disk ? 1000 + process->epoch / 3 : 0;
         local->stopped_at = process->phase == PROCESS_LOST ? process->deadline : 0;

@@ -19,6 +19,8 @@ static void restarts_request(struct world *world, int index, const struct machin
     const bool moves = sim_random_chance(random, 300000) && !world->machines[index].own_disks;
     if (sim_random_chance(random, 800000))
         strcpy(machine->end.host, moves ? other->name : entry->owner.host);
+    if (world->replicas && machine->end.host[0]) // a trial start only succeeds on the holder
+        strcpy(machine->end.host, entry->owner.holder.host);
     const bool restores = sim_random_chance(random, 400000);
     if (restores) {
         strcpy(machine->end.snapshot, "good");
@@ -38,8 +40,9 @@ static void restarts_act(void *owner, uint64_t argument)
     const int index = (int)sim_random_below(&world->restarts, (uint64_t)world->machine_count);
     const struct machine_entry *entry =
         record_view_machine(&world->store, world->machines[index].uuid);
-    // Unlike ferryd, this also interrupts migrations.
+    // Unlike ferryd, this also interrupts migrations, unless the trial's host would lose the disks.
     if (entry && entry->machine.mod && !entry->tombstone.mod &&
+        !(world->replicas && entry->owner.migration.stage != MIGRATION_NONE) &&
         entry->machine.desired == DESIRED_RUNNING && entry->owner.stage != OWNER_NONE)
         restarts_request(world, index, entry);
     sim_events_add(&world->events, sim_random_between(&world->restarts, 1000, 8 * SIM_SECOND),

@@ -5,7 +5,7 @@
 #include <string.h>
 
 #include "base/array.h"
-#include "world.h"
+#include "replicas.h"
 
 enum { TIMEOUT_MS = 1500, PAST_STATES = 32, PAST_STEP_MS = 200 };
 
@@ -144,7 +144,9 @@ static void note_given(struct world *world, const struct change *change)
         if (put->key.kind != RECORD_OWNER || put->remove || owner->stage != OWNER_STARTED)
             continue;
         struct machine *machine = &world->machines[machine_index(world, put->key.name)];
-        if (machine->given_count == EPOCHS)
+        const unsigned count = machine->given_count;
+        if (count == EPOCHS || (count && machine->given_epochs[count - 1] == owner->epoch &&
+                                machine->given_hosts[count - 1] == owner->host[1] - '0'))
             continue;
         machine->given_epochs[machine->given_count] = owner->epoch;
         machine->given_hosts[machine->given_count++] = owner->host[1] - '0';
@@ -225,6 +227,8 @@ static enum change_outcome commit(struct world *world, const struct change *chan
         if (change->puts[i].key.kind == RECORD_TOMBSTONE && change->puts[i].remove)
             judge_forgotten(world, change->puts[i].key.name);
     note_given(world, change);
+    if (world->replicas)
+        replica_disks_judge_change(world, change);
     if (record_view_apply(&world->store, change, ++world->revision))
         abort();
     usage_committed(world, change);

@@ -2,6 +2,7 @@
 // machine has reached its desired state.
 #include "world.h"
 #include "cluster/records/usage.h"
+#include "replicas.h"
 
 #include <stdarg.h>
 #include <stdio.h>
@@ -313,6 +314,8 @@ static void create(struct world *world, int index)
     machine->no_ha = world->machines[index].no_ha;
     machine->cpus = (uint32_t)index + 1;
     machine->memory = UINT64_C(1) << 30;
+    if (world->replicas)
+        replica_plans_choose_settings(world, machine);
     change_put(&change, RECORD_OWNER, uuid);
     follow_usage(world, &change);
     store_client_change(world, &change);
@@ -388,6 +391,13 @@ static void choose_plans(struct world *world, uint64_t seed)
     sim_random_seed(&world->plans, seed, 21);
     if (world->loses)
         return;
+    if (world->replicates) {
+        world->restores = seed % 9 == 3 && !world->old_reads;
+        world->lifts = true;
+        world->machine_count = 1 + world->machine_count % 2;
+        replica_plans_begin(world, seed);
+        return;
+    }
     if (seed_is_calm(seed) && !world->sick) {
         world->mishap = (enum mishap)sim_random_between(&world->plans, 1, MISHAP_COUNT - 1);
         world->faulty = false;
@@ -420,7 +430,7 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
     world->faults_end = 100 * SIM_SECOND;
     choose_plans(world, seed);
     if (seed % 7 == 3 && world->machine_count > 1 && !world->loses && !world->mishap &&
-        !world->restores)
+        !world->restores && !world->replicas)
         world->tenant_cpus = (uint32_t)world->machine_count; // enough for any, but not for all
     usage_begin(world, seed);
     for (int i = 0; i < world->host_count; i++) {
@@ -431,12 +441,13 @@ static void set_up(struct world *world, uint64_t seed, bool trace)
         struct machine *machine = &world->machines[i];
         snprintf(machine->uuid, sizeof(machine->uuid), "uuid-%d", i);
         // For machines without a disk the deadline is the only barrier against a second start.
-        machine->has_disk = sim_random_chance(&world->random, 400000);
+        machine->has_disk = sim_random_chance(&world->random, 400000) && !world->replicas;
         // No mutant concerns these, and they would only change the seeds that find one.
         machine->own_disks = !active_mutant && !machine->has_disk && !world->loses &&
                              seed % 4 == 2 && !seed_has_failsafe_copy(seed) && i == 0;
         machine->own_disks &= !world->sick; // the real placement would need their description
         machine->own_disks |= world->mishap && !machine->has_disk && i % 2;
+        machine->own_disks |= world->replicates;
         machine->lock_holder = -1;
         machine->no_ha = seed % (world->loses ? 2 : 5) == 0 && i % 2 == 0 &&
                          !(world->loses && seed_has_lost_start(seed));
@@ -472,6 +483,13 @@ static bool step(struct world *world)
     return !world->failure[0];
 }
 
+void world_advance(struct world *world, sim_time period)
+{
+    const sim_time until = world->events.now + period;
+    while (world->events.now < until && step(world))
+        ;
+}
+
 static void heal(struct world *world)
 {
     world_trace(world, "all is healed");
@@ -493,7 +511,7 @@ static void heal(struct world *world)
     }
 }
 
-static int running_processes(const struct world *world, int machine)
+int world_count_guests(const struct world *world, int machine)
 {
     int count = 0;
     for (int i = 0; i < PROCESSES; i++)
@@ -506,8 +524,9 @@ static bool is_as_wanted(const struct world *world, int machine, const char **wh
 {
     const struct machine_entry *entry =
         record_view_machine(&world->store, world->machines[machine].uuid);
-    int running = running_processes(world, machine);
-    if (world->machines[machine].has_left)
+    int running = world_count_guests(world, machine);
+    if (world->machines[machine].has_left ||
+        (world->replicas && world->replicas->machines[machine].needs_operator))
         return true;
     if (entry && entry->tombstone.mod) {
         *what = "isn't deleted";
@@ -535,9 +554,7 @@ static void await_desired_states(struct world *world)
     const char *what = "";
     int machine = 0;
     while (world->events.now < limit) {
-        sim_time until = world->events.now + SIM_SECOND;
-        while (world->events.now < until && step(world))
-            ;
+        world_advance(world, SIM_SECOND);
         if (world->failure[0])
             return;
         for (machine = 0; machine < world->machine_count; machine++)
@@ -559,11 +576,13 @@ void world_run(struct world *world, uint64_t seed, bool trace)
     world_free(world);
     struct sim_events events = world->events;
     bool old_reads = world->old_reads, loses = world->loses, sick = world->sick;
+    const bool replicates = world->replicates;
     memset(world, 0, offsetof(struct world, requests));
     world->events = events;
     world->old_reads = old_reads;
     world->loses = loses;
     world->sick = sick;
+    world->replicates = replicates;
     set_up(world, seed, trace);
     sim_time end = world->mishap ? harm_begin(world) : world->faults_end;
     while (world->events.now < end && step(world))
@@ -572,6 +591,8 @@ void world_run(struct world *world, uint64_t seed, bool trace)
         return; // the hosts wait for a person
     heal(world);
     await_desired_states(world);
+    if (world->replicas && !world->failure[0])
+        replica_plans_finish(world);
     if (!world->restores) // a backup lacks what was counted later
         usage_judge(world);
 }
@@ -584,6 +605,8 @@ void world_free(struct world *world)
     losses_free(world);
     free(world->failsafe);
     world->failsafe = NULL;
+    free(world->replicas);
+    world->replicas = NULL;
     hosts_forget_answers(world);
     operators_free(world);
     tenants_free(world);

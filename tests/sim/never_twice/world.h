@@ -131,6 +131,7 @@ enum process_phase {
 enum { DEADLINE_CALLS = 8 };
 struct deadline_call {
     uint64_t epoch, revision, deadline;
+    struct loss_limit limit;
 };
 
 struct process {
@@ -143,8 +144,10 @@ struct process {
     uint32_t agent_generation; // of the agent that started it
     unsigned pid_ns;           // of that agent
     uint64_t lease_revision;   // of the last call that has lifted or restored its deadline
-    bool has_memory;           // its guest has run
-    bool overlooked;           // a later agent couldn't see it, and took it for ended
+    struct loss_limit limit;
+    uint64_t granted; // the latest deadline from the host, which `limit` may have shortened
+    bool has_memory;  // its guest has run
+    bool overlooked;  // a later agent couldn't see it, and took it for ended
     bool paused;
     sim_time paused_until; // when `paused` ends
     bool in_guest;
@@ -288,6 +291,7 @@ struct waiting;             // an answer whose receiver was paused
 struct pending_declaration; // what an operator has seen and will declare
 struct sim_failsafe;        // questions between hosts
 struct sim_losses;          // what hosts have seen of the store
+struct sim_replicas;        // see replicas.h
 
 struct world {
     struct sim_random restarts;
@@ -300,6 +304,8 @@ struct world {
     bool old_reads;                // stays the same for all runs
     bool loses;                    // the same
     bool sick;                     // the same: see sick_hosts.c
+    bool replicates;               // the same: see replicas.h
+    struct sim_replicas *replicas; // NULL without `replicates`
     struct sim_random ills;        // for that
     uint64_t balanced, sick_starts, left_sick;
     struct sim_losses *losses; // NULL: the store loses nothing
@@ -387,6 +393,10 @@ void world_free(struct world *world);
 void world_fail(struct world *world, const char *format, ...) __attribute__((format(printf, 2, 3)));
 void world_trace(struct world *world, const char *format, ...)
     __attribute__((format(printf, 2, 3)));
+// Runs the events of this period, unless a rule is broken.
+void world_advance(struct world *world, sim_time period);
+// Returns the number of the machine's processes that are in their guest.
+int world_count_guests(const struct world *world, int machine);
 // Whether the next random fault or request is left out.
 bool world_skips_fault(struct world *world);
 uint64_t host_clock(const struct host *host);
@@ -437,8 +447,11 @@ int machine_index(const struct world *world, const char *uuid);
 
 // deadlines.c
 void deadlines_begin(struct world *world);
-// The agent calls lease.lift or lease.limit.
-void deadlines_call(struct process *process, uint64_t revision, bool lifts);
+// The agent calls lease.lift or lease.limit, as agent_slot_change_deadline() does.
+void deadlines_call(struct process *process, const struct machine_entry *entry,
+                    const struct local_view *local, enum agent_action action);
+// A replica's sender calls lease.confirm.
+void deadlines_confirm(struct process *process, const char *replica, uint64_t confirmed_ns);
 // Checks a process that is in its guest.
 void deadlines_judge(const struct process *process);
 
@@ -476,7 +489,10 @@ void heartbeat_send_deadline(struct host *host);
 
 // own_disks.c
 // The only host where the machine may start, or NULL.
-const char *own_disks_home(const struct world *world, const struct machine_entry *entry);
+const char *own_disks_home(const struct world *world, const struct record_view *view,
+                           const struct machine_entry *entry);
+// Returns the evidence of a file that has the label of every machine's disk.
+struct disk_evidence own_disks_evidence(enum disk_copy copy, uint64_t epoch);
 // The guest runs, and writes to the disk.
 void own_disks_run(const struct process *process);
 // A migration has copied the disk.
@@ -562,6 +578,7 @@ void process_renew(struct process *process, uint64_t deadline);
 void process_migrate(struct process *process, const struct migration_record *migration);
 void process_pause(struct process *process, sim_time until);
 void process_power_off(struct process *process);
+bool process_has_expired(const struct process *process);
 void process_rearm(struct process *process);
 void process_answer(struct process *process, enum arbiter_ask ask, enum switch_decision decision);
 bool process_is_seen(const struct process *process); // by its host's agent
