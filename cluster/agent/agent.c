@@ -261,8 +261,8 @@ static enum agent_action commit_restored_disks(struct step *s)
 // or 0 for a new process.
 static enum agent_action commit_start(struct step *s, uint64_t continues)
 {
-    // A start from the replica completes a restart, whose release would no longer rely on the
-    // replica.
+    // A start from the replica also completes a pending restart. Releasing the machine first would
+    // mark the replica as behind.
     if (!continues && s->entry->machine.end.is_requested &&
         !agent_starts_from_replica(s->entry, s->self->host))
         return commit_requested_end(s);

@@ -98,15 +98,15 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
     if (!peer || !peer->host.mod) // any certificate would be accepted
         return error_set(err, ENOENT, "the other host isn't in the cluster");
     json_auto_t *key = sends ? replica_driver_describe_target(driver, entry, peer) : json_object();
-    if (json_object_update_new(
-            key, json_pack("{s:I, s:s, s:O, s:O}", "epoch", (json_int_t)owner->disks.epoch, "peer",
-                           peer->host.certificate, "contents", json_object_get(job, "contents"),
-                           "directory", json_object_get(job, "directory"))) ||
+    if (json_object_update_new(key, json_pack("{s:I, s:s, s:O, s:O, s:O}", "epoch",
+                                              (json_int_t)owner->disks.epoch, "peer",
+                                              peer->host.certificate, "contents",
+                                              json_object_get(job, "contents"), "directory",
+                                              json_object_get(job, "directory"), "disk_count",
+                                              json_object_get(job, "disk_count"))) ||
         json_object_update(job, key) || json_object_set(job, "key", key) ||
         json_object_set_new(job, "expected", disk_expectation_to_json(&expected)))
         return error_set(err, ENOMEM, "out of memory");
-    // The machine only accepts an update's request if it has the right number of disks.
-    json_object_set(key, "disk_count", json_object_get(job, "disk_count"));
     if (sends && owner->stage == OWNER_NONE)
         json_object_set_new(
             job, "storage",

@@ -42,8 +42,12 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
     }
     json_t *task =
         json_pack("{s:O, s:o}", "copies", copies, "expected", disk_expectation_to_json(expected));
-    if (expected->is_in_use && !expected->is_replica) // this host may have kept the replica
+    // This host may have kept the replica, or had the disks before a failover.
+    if (expected->is_in_use && !expected->is_replica) {
         json_object_set(task, "replica_pools", json_object_get(machines->facts, "pools"));
+        json_object_set_new(task, "failover_epoch",
+                            json_integer((json_int_t)entry->owner.replica.failover_epoch));
+    }
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }
 

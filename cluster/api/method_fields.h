@@ -114,16 +114,18 @@ enum { OPTIONAL = true };
      .max = NAME_LIMIT},                                                                           \
     {                                                                                              \
         "max_loss_ns", API_INTEGER,                                                                \
-            "the most that an automatic failover to the replica may lose (30 s)", OPTIONAL,        \
-            .min = 1, .max = 24 * 3600 * (int64_t)NSEC_PER_SEC                                     \
+            "the maximum time span of writes that an automatic failover may lose (30 s)",          \
+            OPTIONAL, .min = 1, .max = 24 * 3600 * (int64_t)NSEC_PER_SEC                           \
     }
 #define REPLICA_FIELDS                                                                             \
     {"setting", API_STRING, "`auto`, or the requested host"},                                      \
-        {"max_loss_ns", API_INTEGER, "the most that an automatic failover may lose"},              \
+        {"max_loss_ns", API_INTEGER,                                                               \
+         "the maximum time span of writes that an automatic failover may lose"},                   \
         {"host", API_STRING, "the host that keeps the replica, or \"\""},                          \
         {"state", API_STRING,                                                                      \
-         "`current`: within the maximum loss; `exact`: the stopped machine is fully replicated; "  \
-         "`chosen`: a user has requested a start from it",                                         \
+         "`behind`: may be incomplete or outdated; `current`: within the maximum loss; "           \
+         "`exact`: the stopped machine is fully replicated; "                                      \
+         "`chosen`: a user has requested a start from it. Values",                                 \
          .values = "behind|current|exact|chosen"},                                                 \
         {"failover_ms", API_INTEGER,                                                               \
          "the time of the data that the last failover started from, in ms since 1970; 0: none"}

@@ -789,7 +789,7 @@ const struct api_method_entry api_methods[] = {
      RESULT({"addresses", API_STRINGS, "excluding loopback and link-local addresses"})},
     {"vm.device.list", METHOD(api_vm_forward), API_VIEWER, .slow = true,
      .for_tenants = "devices id kind slot removable removing size_bytes mac link connected "
-                    "size cpus memory boot max requested actual balloon target_bytes",
+                    "size cpus memory boot max requested actual balloon target_bytes current_bytes",
      .verb = "GET", .path = "/v1/machines/{name}/devices", .machine = "device.list",
      .summary = "Lists the devices of a running machine. Tenants don't see their sources.",
      PARAMS(MACHINE),

@@ -288,8 +288,8 @@ static struct placement_traits placer_traits_of(const struct record_view *view,
 }
 
 // While its guest shuts down, a machine keeps capacity for its next start, on the host that was
-// tried. A restore that resumes keeps the size, and one that only replaces the disks starts
-// nothing.
+// tried. Restoring with memory doesn't change the size, and a disks-only restore doesn't start the
+// machine.
 static void placer_reserve_restart(struct placement_machine *machine,
                                    const struct machine_record *record)
 {
@@ -310,12 +310,10 @@ static void placer_add_replica(struct placement_machine *machine, const struct r
         return;
     if (replica_takes_over(view, entry))
         machine->disks_on = replica->host;
-    const struct host_entry *host = record_view_host(view, replica->host);
-    if (host && host->status.fenced)
-        machine->storage.tie = "the host of its replica is down";
-    else if (replica->state == REPLICA_BEHIND)
+    machine->storage.tie = replica_find_obstacle(view, &entry->owner);
+    if (!machine->storage.tie && replica->state == REPLICA_BEHIND)
         machine->storage.tie = "its replica isn't up to date yet";
-    else
+    if (!machine->storage.tie)
         machine->storage.replica_on = replica->host;
     if (machine->copy_count && replica->host[0]) {
         *near = replica->host;

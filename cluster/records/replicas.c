@@ -153,7 +153,7 @@ static int replica_check_hosts(const struct record_view *view, const struct mach
                          named);
     if (!named && candidates < 2)
         return error_set(err, EINVAL,
-                         "no second host has all of the machine's pools and networks (see `ferry "
+                         "no other host has all of the machine's pools and networks (see `ferry "
                          "cluster storage`)");
     return 0;
 }
@@ -175,17 +175,24 @@ int replica_check(const struct record_view *view, const struct machine_entry *en
     return replica_check_hosts(view, entry, &where, err);
 }
 
+const char *replica_find_obstacle(const struct record_view *view, const struct owner_record *owner)
+{
+    const struct host_entry *host = record_view_host(view, owner->replica.host);
+    if (owner->replica.host[0] && (!host || host->status.fenced))
+        return "its replica's host is down";
+    return owner->ran && owner->stage == OWNER_NONE && owner->new_disks
+               ? "its replica will only include the new disk after the next start"
+               : NULL;
+}
+
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry)
 {
     const struct replica_record *replica = &entry->owner.replica;
-    const struct host_entry *host = record_view_host(view, replica->host);
     if (!entry->machine.replica[0] || !entry->owner.ran || replica_takes_over(view, entry))
         return (struct verdict){0};
-    if (replica->host[0] && (!host || host->status.fenced))
-        return verdict_make(VERDICT_STUCK,
-                            PHRASE_UNPROTECTED
-                            ", because its replica is on host '%s', which is down",
-                            replica->host);
+    const char *obstacle = replica_find_obstacle(view, &entry->owner);
+    if (obstacle)
+        return verdict_make(VERDICT_STUCK, PHRASE_UNPROTECTED ", because %s", obstacle);
     if (replica->state == REPLICA_CURRENT || replica->state == REPLICA_EXACT)
         return (struct verdict){0};
     return replica->reason[0]
@@ -197,6 +204,38 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
 
 // ---- jobs ----
 
+const char *replica_failover_text(const struct machine_entry *entry)
+{
+    const struct machine_record *machine = &entry->machine;
+    return machine_record_takes_next(machine, true) ? machine->next : machine->config_text;
+}
+
+// Adds the paths of the local read-only files that a failover needs to `files`, and their names to
+// `contents`.
+static int replica_list_files(const struct machine_entry *entry, const json_t *facts, json_t *files,
+                              json_t *contents, struct error *err)
+{
+    const struct machine_record *machine = &entry->machine;
+    const char *text = replica_failover_text(entry);
+    auto_spec struct machine_spec named = {0}, spec = {0};
+    if (machine_spec_parse(&named, text, err) ||
+        path_policy_describe(facts, machine->path_policy, text, entry->uuid, &spec, err))
+        return -err->code;
+    const char *names[MACHINE_DISKS_LIMIT + 2] = {named.config.kernel, named.config.initrd};
+    const char *paths[MACHINE_DISKS_LIMIT + 2] = {spec.config.kernel, spec.config.initrd};
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        names[i + 2] = named.config.disks[i].path;
+        paths[i + 2] = spec.config.disks[i].read_only ? spec.config.disks[i].path : NULL;
+    }
+    for (unsigned i = 0; i < spec.config.disk_count + 2; i++) {
+        if (!paths[i] || !whereabouts_is_local(facts, paths[i]))
+            continue;
+        json_array_append_new(files, json_string(paths[i]));
+        json_array_append_new(contents, json_string(names[i]));
+    }
+    return 0;
+}
+
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
                              uint32_t new_disks, const json_t *facts, struct error *err)
 {
@@ -205,24 +244,17 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
     const char *pool = NULL;
     uint32_t copied = 0;
     if (machine_spec_parse(&named, text, err) ||
-        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
+        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err) ||
+        replica_list_files(entry, facts, files, contents, err))
         return NULL;
     const struct machine_config *config = &spec.config;
-    for (unsigned i = 0; i < config->disk_count + 2; i++) {
-        const struct disk_config *disk = i < config->disk_count ? &config->disks[i] : NULL;
-        const char *boot_file = i == config->disk_count ? config->kernel : config->initrd;
-        const char *path = disk ? disk->path : boot_file;
-        const bool is_writable = disk && !disk->read_only;
-        if (!path || !whereabouts_is_local(facts, path) || (is_writable && new_disks >> i & 1))
+    for (unsigned i = 0; i < config->disk_count; i++) {
+        const struct disk_config *disk = &config->disks[i];
+        if (disk->read_only || new_disks >> i & 1 || !whereabouts_is_local(facts, disk->path))
             continue;
-        json_array_append_new(contents,
-                              json_sprintf("%u %s", i, disk ? named.config.disks[i].path : ""));
-        if (!is_writable)
-            json_array_append_new(files, json_string(path));
-        else
-            copied |= UINT32_C(1) << i;
-        if (is_writable && !pool)
-            pool = json_field_text(whereabouts_pool_of(facts, path), "path");
+        json_array_append_new(contents, json_sprintf("%u %s", i, named.config.disks[i].path));
+        copied |= UINT32_C(1) << i;
+        pool = pool ?: json_field_text(whereabouts_pool_of(facts, disk->path), "path");
     }
     // A replica that is missing a disk would be inconsistent.
     for (unsigned i = 0; i < config->disk_count; i++)

@@ -41,11 +41,15 @@ const char *replica_named_host(const struct machine_entry *entry);
 // view needs all hosts. Returns 0, or -EINVAL with the reason.
 int replica_check(const struct record_view *view, const struct machine_entry *entry,
                   const char *text, struct error *err);
+// Returns what prevents a failover regardless of the replica's state, or NULL.
+const char *replica_find_obstacle(const struct record_view *view, const struct owner_record *owner);
 // Judges the protection of a machine that is otherwise fine.
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry);
 
-// Returns a new job for replica_job.h with the members that describe the configuration `text` on
-// the host with these facts. `new_disks` has a bit for each disk that doesn't exist yet. Returns
-// NULL with a message.
+// Returns the configuration that a failover would start the machine with.
+const char *replica_failover_text(const struct machine_entry *entry);
+// Returns a new job for replica_job.h with the members that describe the disks of the
+// configuration `text`, and the files that a failover needs, on the host with these facts.
+// `new_disks` has a bit for each disk that doesn't exist yet. Returns NULL with a message.
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,
                              uint32_t new_disks, const json_t *facts, struct error *err);

@@ -76,8 +76,8 @@ static struct verdict verdict_of_disks(const struct record_view *view,
     if (entry->machine.replica[0] && owner->replica.host[0])
         return verdict_make(VERDICT_STUCK,
                             "its disks are on host '%s', which is lost, and the cluster won't use "
-                            "its replica automatically. Wait for that host, or see what you would "
-                            "lose with `ferry start %s --from-replica`",
+                            "its replica automatically. Wait for that host to return, or fail "
+                            "over manually with `ferry start %s --from-replica`",
                             holder, name);
     auto_whereabouts struct whereabouts where = {0};
     const struct resource *tie = whereabouts_tie_to(&where, view, entry, holder);

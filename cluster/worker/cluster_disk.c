@@ -20,7 +20,7 @@
 #include "cluster/worker/cluster_machine.h"
 #include "cluster/worker/cluster_snapshots.h"
 #include "cluster/worker/host_users.h"
-#include "cluster/worker/replica/replica_files.h"
+#include "cluster/worker/replica/replica_images.h"
 #include "devices/block/block_image.h"
 #include "host/disks/disk_files_managed.h"
 #include "host/disks/managed_disks.h"
@@ -438,9 +438,13 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
 static int cluster_disk_remove_replica(const json_t *made, const struct uuid *machine,
                                        struct error *err)
 {
-    const json_t *pool;
+    const uint64_t failover_epoch = json_field_number(made, "failover_epoch");
+    const json_t *pool, *copy;
     size_t i;
     int r = 0;
+    json_array_foreach (failover_epoch ? json_object_get(made, "copies") : NULL, i, copy)
+        r = replica_image_keep_lost(json_field_text(copy, "path"), machine, failover_epoch, err)
+                ?: r;
     json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
         char directory[PATH_MAX];
         snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",

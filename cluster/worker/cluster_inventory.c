@@ -333,7 +333,8 @@ static enum disk_state finding_state_of_stray(const struct finding *f)
     const struct disk_evidence *evidence = &f->evidence;
     if (evidence->copy == DISK_COPY_INCOMPLETE && f->machine)
         return DISK_STATE_INCOMPLETE;
-    if (strstr(f->file, POOL_LOST_INFIX) && evidence->status == DISK_EVIDENCE_CLAIMED)
+    if (fnmatch(POOL_LOST_PATTERN, f->file, FNM_EXTMATCH) == 0 &&
+        evidence->status == DISK_EVIDENCE_CLAIMED)
         return DISK_STATE_DIVERGED;
     if (evidence->copy == DISK_COPY_OLD || evidence->copy == DISK_COPY_REPLICA)
         return disk_rules_state_of_copy(evidence->change);

@@ -38,7 +38,7 @@ enum {
 
 static int source_running_interrupted(struct error *err, const char *what)
 {
-    return error_set(err, EAGAIN, "the backup was interrupted because %s. Try again", what);
+    return error_set(err, EAGAIN, "the copy was interrupted because %s. Try again", what);
 }
 
 // Gives the errors that another attempt may avoid the code EAGAIN.
@@ -395,7 +395,7 @@ static int source_buffer_allow_pause(const struct backup_reading *b, int pause_s
     r = source_buffer_await(control_client_descriptor(b->client), err);
     if (!r)
         r = control_client_await(b->client, answer, err);
-    if (freezes)
+    if (freezes && options->thaw)
         options->thaw(options->opaque);
     return r;
 }

@@ -121,7 +121,8 @@ bool pool_is_copied(const char *path, const struct uuid *uuid);
 #define POOL_COPIED_PREFIX "copied-"
 #define POOL_VOLUME_INFIX  ".machine-"
 // After a failover to a replica, the old disk is renamed to its path, this text and its last epoch.
-#define POOL_LOST_INFIX ".lost-"
+#define POOL_LOST_INFIX   ".lost-"
+#define POOL_LOST_PATTERN "*" POOL_LOST_INFIX "+([0-9])" // for fnmatch() with FNM_EXTMATCH
 // Removes ferry's files from a directory made by pool_make_directory_of() after the machine's
 // deletion, and the directory if it is empty then. Returns 0 or -errno with a message.
 int pool_remove_directory(const char *directory, const struct pool_removal *removal,

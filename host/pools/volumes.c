@@ -1,6 +1,7 @@
 #include "host/pools/volumes.h"
 
 #include <errno.h>
+#include <fnmatch.h>
 #include <glob.h>
 #include <limits.h>
 #include <pthread.h>
@@ -241,8 +242,12 @@ static json_t *volumes_find_lost_disk(const struct pool *pool)
     snprintf(pattern, sizeof(pattern), "%s/{,*/}*" POOL_LOST_INFIX "[0-9]*.epoch", pool->path);
     if (pool->is_shared || glob(pattern, GLOB_BRACE, NULL, &found) != 0)
         return NULL;
-    const char *name = found.gl_pathv[0] + strlen(pool->path) + 1;
-    json_t *result = json_stringn(name, strlen(name) - strlen(".epoch"));
+    json_t *result = NULL;
+    for (char **path = found.gl_pathv; *path && !result; path++) {
+        *strrchr(*path, '.') = 0;
+        if (fnmatch(POOL_LOST_PATTERN, *path, FNM_EXTMATCH) == 0)
+            result = json_string(*path + strlen(pool->path) + 1);
+    }
     globfree(&found);
     return result;
 }

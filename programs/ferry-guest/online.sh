@@ -37,8 +37,8 @@ online_cpus() {
 # Only movable memory can be unplugged reliably, but too much of it starves the kernel. Linux's memory hotplug guide considers
 # up to 4:1 safe, whereas the default of 3:1 falls just short for a guest that grows to four times its boot size.
 #
-# Each new block also takes 1/64 of its size from the kernel's zones, for metadata. The ratio only allows as much movable memory
-# as half of their available pages can describe, so a nearly full guest receives some kernel memory instead of running out.
+# Each new block also needs metadata, 1/64 of its size, from the kernel's zones. Limit the ratio so that this metadata uses at
+# most half of their available pages. A nearly full guest then receives kernel memory instead of running out.
 set_movable_ratio() {
     kernel=0 movable=0 available=0
     while read -r key value third fourth; do
@@ -52,6 +52,7 @@ set_movable_ratio() {
         */high) available=$((available - value)) ;;
         esac
     done </proc/zoneinfo
+    [ $kernel -gt 0 ] || return
     [ $available -gt 0 ] || available=0
     ratio=$(((movable + 32 * available) * 100 / kernel))
     echo $((ratio < 401 ? ratio : 401)) >$policy/auto_movable_ratio

@@ -134,7 +134,8 @@ check "and starts with all of its changes" await eval 'machine_runs_off lean h3 
 says "a restart with growth that doesn't fit is rejected" 1 "*cannot restart 'eager'*no host*" \
     timeout 10 "$ferry" restart eager --runtime-dir "$work/run1"
 check "its CPU weight can be saved" quiet on 1 set eager --cpu-weight 200
-check "other growth that doesn't fit is saved" quiet on 1 set eager --memory 416M
+check "so can a smaller size that doesn't fit either" quiet on 1 set eager --memory 96M
+check "other growth that doesn't fit replaces it" quiet on 1 set eager --memory 416M
 remove rest
 check "and neither keeps the machine down" await eval 'machine_runs_off eager h3 1 && reserves eager 1 100'
 check "restoring its disks needs no capacity" quiet timeout 30 "$ferry" restore eager before --yes --disks-only --runtime-dir "$work/run1"
@@ -146,7 +147,7 @@ shrinks_now() { on 1 set soft --memory 96M 2>&1 | grep -q "effective now"; }
 check "which shrinks it below its boot size" await shrinks_now
 check "but releases nothing" reserves soft 1 128
 says "ferry info shows the balloon" 0 "*Balloon:*96 MiB*" on 1 info soft
-says "the guest can't shrink to any size" 1 "*requested 16 MiB*" on 1 set soft --memory 16M --timeout 1s
+says "the guest can't reach a very small size" 1 "*requested 16 MiB*" on 1 set soft --memory 16M --timeout 1s
 epoch=$(machine_field soft epoch)
 require "it crashes" crash soft
 check "and restarts with the size that it had" await machine_runs_with soft ".epoch > $epoch and .memory == 128 * 1048576"

@@ -514,7 +514,9 @@ static int restore_check_space(const struct restoring *restoring, const json_t *
 static bool restore_file_is_shared(const struct restoring *restoring, const char *path)
 {
     auto_whereabouts struct whereabouts where = {0};
-    whereabouts_of_next(&where, &restoring->call->view, restoring->original);
+    struct machine_entry restarted = *restoring->original; // borrows the strings
+    restarted.machine.end.is_requested = true;             // a restore applies all pending changes
+    whereabouts_of_next(&where, &restoring->call->view, &restarted);
     for (unsigned i = 0; i < where.count && path; i++)
         if (strcmp(where.resources[i].name, path) == 0)
             return where.resources[i].class == RESOURCE_SHARED;

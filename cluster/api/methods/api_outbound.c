@@ -23,7 +23,7 @@ static const char *outbound_find_obstacle(const struct api_call *call,
     if (machine->no_ha)
         return "it has no deadline (--no-ha)";
     if (machine->replica[0] || owner->replica.host[0])
-        return "it has a replica. To remove that, use `ferry vm set --replica off`";
+        return "it has a replica. To remove the replica, use `ferry vm set --replica off`";
     if (machine->host[0])
         return "it is pinned to a host. To unpin it, use `ferry vm set --any-host`";
     if (machine->next)

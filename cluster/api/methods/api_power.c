@@ -27,9 +27,9 @@ static const struct machine_entry *api_power_find(struct api_call *call)
 
 // ---- start and stop ----
 
-// Completes a requested start. If the machine has no owner, no agent will apply its pending
-// changes, so that happens here. Clearing the flag for a forced start keeps an abandoned one from
-// affecting this start.
+// Finishes a start request. A machine without an owner has no agent to apply its pending changes,
+// so they're applied here. Also resets `is_forced`, so that an abandoned forced start doesn't
+// affect this one.
 static void api_power_request_start(const struct machine_entry *entry, bool force,
                                     struct machine_record *machine, struct change *change)
 {

@@ -136,7 +136,8 @@ static json_t *api_replicas_summarize(const json_t *replica)
                           : json_sprintf("%s, %s%" PRIu64 " h", host, behind, seconds / 3600);
 }
 
-// Adds the live numbers from one other host. If it doesn't respond, the recorded state has to do.
+// Adds the live numbers from one other host. If it doesn't respond, only the recorded state is
+// shown.
 static void api_replicas_ask_holder(struct api_call *call, const char *host, json_t *list)
 {
     json_t *params = json_pack("{s:s}", "live", "here");
@@ -203,10 +204,11 @@ int api_vm_replica(struct api_call *call)
     if (strcmp(host, call->api->host) != 0)
         return reach_host(call, host, "vm.replica", json_pack("{s:s}", "name", entry->uuid));
     json_auto_t *facts = networks_facts_of(record_view_host(&call->view, host));
-    const struct machine_record *machine = &entry->machine;
-    const uint32_t new_disks = machine_record_new_disks(machine, entry->owner.new_disks);
-    json_t *job = replica_describe_job(entry, machine->next ?: machine->config_text, new_disks,
-                                       facts, &call->err);
+    const char *text = replica_failover_text(entry);
+    uint32_t new_disks = entry->owner.new_disks;
+    if (text == entry->machine.next)
+        new_disks = machine_record_new_disks(&entry->machine, new_disks);
+    json_t *job = replica_describe_job(entry, text, new_disks, facts, &call->err);
     json_auto_t *known =
         json_pack("{s:s, s:s, s:b}", "host", host, "holder", entry->owner.holder.host, "exact",
                   entry->owner.replica.state == REPLICA_EXACT);

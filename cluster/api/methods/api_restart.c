@@ -26,7 +26,7 @@ struct restart_place api_restart_place(struct api_call *call, const struct machi
 {
     struct machine_entry stopped = *entry;
     stopped.machine = *record;
-    stopped.machine.end.is_requested = true; // so that deferred growth counts
+    stopped.machine.end.is_requested = true; // so that a pending size counts
     stopped.owner.stage = OWNER_NONE;
     snprintf(stopped.owner.home, sizeof(stopped.owner.home), "%s", owner_last_host(&entry->owner));
     struct restart_place place = {.fits = true};

@@ -17,8 +17,8 @@ struct restart_place {
 // all records. Replaces the result of an earlier api_placement().
 struct restart_place api_restart_place(struct api_call *call, const struct machine_entry *entry,
                                        const struct machine_record *record, const char *preferred);
-// Fills in `obstacle` if the machine should run and has deferred growth with which no host could
-// start it. Fails only if the records can't be read.
+// Sets `obstacle` if the machine should be running but no host could start it with its deferred
+// growth. Fails only if the records can't be read.
 int api_restart_check_growth(struct api_call *call, const struct machine_entry *entry,
                              struct error *obstacle);
 // Returns 1 if the machine could still start on `host`, 0 if not, or -errno. Reads all records

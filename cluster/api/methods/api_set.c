@@ -16,7 +16,9 @@
 #include "cluster/api/methods/api_restart.h"
 #include "cluster/api/record_rules.h"
 #include "cluster/records/constraints.h"
+#include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_slots.h"
 
@@ -187,23 +189,26 @@ static bool equal(const char *a, const char *b)
     return a && b ? strcmp(a, b) == 0 : a == b;
 }
 
-// Only a requested start changes a machine's size, so resizing a machine that's waiting for a host
-// counts as such a request. Growth that fits nowhere doesn't, because it would keep the machine
-// down.
+// Only a requested start changes a machine's size, so resizing a machine that can't start counts as
+// such a request. The exception is growth that no host has capacity for, which would keep the
+// machine down. Each new size replaces the previous request.
 static int api_set_request_restart(struct api_call *call, const struct machine_entry *entry,
                                    struct machine_record *after)
 {
-    const config_members changed = config_members_in(json_object_get(call->params, "next"));
-    const bool has_no_process = entry->owner.stage == OWNER_NONE ||
-                                record_view_owner_has_stopped(&call->view, &entry->owner);
-    if (!has_no_process || after->desired == DESIRED_STOPPED || !after->next ||
-        !(changed & (CONFIG_CPUS | CONFIG_MEMORY)))
+    const config_members passed = config_members_in(json_object_get(call->params, "next"));
+    const bool is_down = entry->owner.stage == OWNER_NONE ||
+                         record_view_owner_has_stopped(&call->view, &entry->owner) ||
+                         strcmp(machine_state_of(&call->view, entry), "failed") == 0;
+    if (!is_down || after->desired == DESIRED_STOPPED || after->end.snapshot[0] ||
+        !(passed & (CONFIG_CPUS | CONFIG_MEMORY)))
         return 0;
     struct machine_entry resized = *entry; // borrows the strings
     struct error obstacle = {0};
     resized.machine = *after;
     const int r = api_restart_check_growth(call, &resized, &obstacle);
-    after->end.is_requested |= !obstacle.code;
+    const bool resizes =
+        after->next && (after->next_cpus != after->cpus || after->next_memory != after->memory);
+    after->end = (struct end_request){.is_requested = resizes && !obstacle.code};
     return r;
 }
 
@@ -271,10 +276,15 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
     bool removed = stopped && usage_remove_disks(&entry->owner.usage, &now->config, &next->config,
                                                  call->disks, &call->disk_usage);
     call->usage = removed ? &call->disk_usage : NULL;
-    if (stopped && (removed || new_disks != entry->owner.new_disks)) {
+    // The new configuration may name files that the replica needs another update for.
+    const bool updates_replica = entry->owner.replica.state == REPLICA_EXACT &&
+                                 !replica_holder_is_lost(&call->view, &entry->owner);
+    if (stopped && (removed || updates_replica || new_disks != entry->owner.new_disks)) {
         struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
         *owner = entry->owner;
         owner->new_disks = new_disks;
+        if (updates_replica)
+            replica_lapse(&owner->replica);
     } else if (!stopped && (after.cpus != before->cpus || after.memory != before->memory)) {
         change_put(change, RECORD_OWNER, entry->uuid)->owner = entry->owner; // for usage_follow()
     }

@@ -183,28 +183,36 @@ static void put_machines(FILE *out, const struct record_view *view)
 }
 
 // Only the host that holds a machine's disks knows the lag.
-static void put_replicas(FILE *out, const struct record_view *view, const struct metrics_own *own)
+static void put_replica_states(FILE *out, const struct record_view *view)
 {
-    for (int is_lag = 0; is_lag < 2; is_lag++) {
-        const char *series = is_lag ? "ferry_replica_lag_seconds" : "ferry_replica_current";
-        head(out, series, "gauge",
-             is_lag ? "Age of the replica's data, for machines whose disks are on this host."
-                    : "Whether the machine's replica is within its maximum loss.");
-        for (const struct machine_entry *entry = view->machines;
-             entry < view->machines + view->machine_count; entry++) {
-            const enum replica_state state = entry->owner.replica.state;
-            char name[RECORD_NAME_SIZE];
-            if (!entry->machine.replica[0] || !entry->owner.ran)
-                continue;
-            record_name_of(entry->machine.tenant, entry->machine.name, name);
-            json_auto_t *progress =
-                is_lag ? api_replica_progress(own->runtime_dir, entry->uuid) : NULL;
-            if (!is_lag)
-                put_one(out, series, "machine", name,
-                        state == REPLICA_CURRENT || state == REPLICA_EXACT);
-            else if (json_object_get(progress, "lag_ms"))
-                put_one(out, series, "machine", name, json_field_number(progress, "lag_ms") / 1000);
-        }
+    head(out, "ferry_replica_current", "gauge",
+         "Whether the machine's replica is within its maximum loss.");
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        const enum replica_state state = entry->owner.replica.state;
+        char name[RECORD_NAME_SIZE];
+        if (!entry->machine.replica[0] || !entry->owner.ran)
+            continue;
+        record_name_of(entry->machine.tenant, entry->machine.name, name);
+        put_one(out, "ferry_replica_current", "machine", name,
+                state == REPLICA_CURRENT || state == REPLICA_EXACT);
+    }
+}
+
+static void put_replica_lags(FILE *out, const struct record_view *view, const char *runtime_dir)
+{
+    head(out, "ferry_replica_lag_seconds", "gauge",
+         "Age of the replica's data, for machines whose disks are on this host.");
+    for (size_t i = 0; i < view->machine_count; i++) {
+        const struct machine_entry *entry = &view->machines[i];
+        json_auto_t *progress =
+            entry->machine.replica[0] ? api_replica_progress(runtime_dir, entry->uuid) : NULL;
+        char name[RECORD_NAME_SIZE];
+        if (!json_object_get(progress, "lag_ms"))
+            continue;
+        record_name_of(entry->machine.tenant, entry->machine.name, name);
+        put_one(out, "ferry_replica_lag_seconds", "machine", name,
+                json_field_number(progress, "lag_ms") / 1000);
     }
 }
 
@@ -357,7 +365,8 @@ char *metrics_text(const struct metrics_own *own, const struct record_view *view
         put_hosts(out, view);
         put_states(out, view);
         put_machines(out, view);
-        put_replicas(out, view, own);
+        put_replica_states(out, view);
+        put_replica_lags(out, view, own->runtime_dir);
         put_migrations(out, view);
     }
     if (own->verdicts)

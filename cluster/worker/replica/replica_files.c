@@ -42,7 +42,7 @@ uint32_t replica_files_digest(int fd, uint64_t length)
 static int replica_files_fail(int result, struct error *err)
 {
     if (result == -ENOSPC || result == -EDQUOT)
-        return error_set(err, ENOSPC, "its pool is full");
+        return error_set(err, ENOSPC, "the replica's pool is full");
     return result ? error_set_errno(err, -result, "cannot write the replica") : 0;
 }
 
@@ -383,6 +383,10 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
     if (replica_files_apply(replica, err) || // drops an unfinished update
         replica_files_demote(replica, err))
         return -err->code;
+    // Without a state, the images are overwritten in place, so no old one may reappear.
+    if (!replica->state && faccessat(replica->directory, "state", F_OK, 0) == 0)
+        return error_set(err, EIO, "cannot read '%s/state'. If the file is damaged, delete it",
+                         json_field_text(replica->job, "directory"));
     replica->begun = json_incref(request);
     // Opening an image may take over another file, after which the state is stale, too.
     int r = replica_files_drop_stale_state(replica);
@@ -509,7 +513,7 @@ static void replica_files_time_path(const json_t *job, char path[PATH_MAX])
              json_field_text(job, "runtime_dir"), basename(json_field_text(job, "directory")));
 }
 
-// The file has the time of the state that it's about, and then the later time.
+// The file holds two timestamps: the state's own, and the last time it was known to be exact.
 void replica_files_note_time(const struct replica_files *replica, uint64_t time_ms)
 {
     const uint64_t times[] = {json_field_number(replica->state, "time_ms"), time_ms};
@@ -538,9 +542,10 @@ static int replica_files_check_complete(const json_t *state, const struct machin
     if (!replica_files_match(state, &config->uuid, true))
         return error_set(err, ENOENT, "the replica is incomplete");
     if (json_field_number(state, "epoch") < json_field_number(job, "least_epoch"))
-        return error_set(err, ESTALE,
-                         "the replica is older than the cluster expected. To use it "
-                         "anyway, run `ferry start --from-replica`");
+        return error_set(
+            err, ESTALE,
+            "the replica is older than the cluster expected. To use it anyway, stop the "
+            "machine and run `ferry start --from-replica`");
     for (unsigned i = 0; i < config->disk_count; i++)
         if (json_field_number(job, "copied") >> i & 1 &&
             !json_list_find(json_object_get(state, "images"), "path", config->disks[i].path))

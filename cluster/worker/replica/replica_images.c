@@ -63,9 +63,11 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
 {
     const char *path = json_field_text(image, "path");
     struct disk_evidence found;
+    struct stat status;
     char uuid[UUID_TEXT_SIZE];
     disk_epoch_examine(path, &found);
-    return found.copy == copy && uuid_equal(&found.machine, machine) && access(path, F_OK) == 0 &&
+    return found.copy == copy && uuid_equal(&found.machine, machine) && stat(path, &status) == 0 &&
+           status.st_size &&
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
@@ -92,18 +94,23 @@ json_t *replica_images_describe_old_copies(const struct replica_files *replica)
 
 // ---- taking over a path ----
 
-// Renames a disk that has writes which its successor lacks. The epoch file goes last, so an
-// interrupted call is repeated.
-static int replica_image_move_aside(const struct found_image *found, const char *lost,
+static void replica_image_lost_path(const char *path, uint64_t epoch, char lost[PATH_MAX])
+{
+    snprintf(lost, PATH_MAX, "%s" POOL_LOST_INFIX "%" PRIu64, path, epoch);
+}
+
+// Renames a disk that has unreplicated writes. The epoch file moves last, so an interrupted rename
+// is retried.
+static int replica_image_move_aside(const char *path, const struct disk_evidence *evidence,
                                     struct error *err)
 {
     static const char *const suffixes[] = {"", ".map", ".epoch"};
-    const char *path = found->disk->path;
-    struct disk_label label = found->evidence.label;
+    char lost[PATH_MAX];
+    struct disk_label label = evidence->label;
     label.made_by_ferry = true; // the pool's marker only covers the old name
-    int r = pool_was_made_for(path, &found->evidence.machine)
-                ? disk_epoch_write_label(path, &label, err)
-                : 0;
+    int r =
+        pool_was_made_for(path, &evidence->machine) ? disk_epoch_write_label(path, &label, err) : 0;
+    replica_image_lost_path(path, evidence->epoch, lost);
     for (size_t i = 0; i < sizeof(suffixes) / sizeof(suffixes[0]) && !r; i++) {
         char from[PATH_MAX + 8], to[PATH_MAX + 8];
         snprintf(from, sizeof(from), "%s%s", path, suffixes[i]);
@@ -112,6 +119,18 @@ static int replica_image_move_aside(const struct found_image *found, const char 
             r = disk_files_move(from, to, err);
     }
     return r;
+}
+
+int replica_image_keep_lost(const char *path, const struct uuid *machine, uint64_t failover_epoch,
+                            struct error *err)
+{
+    struct disk_evidence found;
+    auto_close int lock = -1;
+    if (managed_disk_examine_locked(path, &lock, &found, err))
+        return -err->code;
+    const bool is_lost = found.status == DISK_EVIDENCE_CLAIMED && !found.copy &&
+                         uuid_equal(&found.machine, machine) && found.epoch < failover_epoch;
+    return is_lost ? replica_image_move_aside(path, &found, err) : 0;
 }
 
 // Creates an empty image the way its pool would, so that deleting the machine finds it.
@@ -142,7 +161,8 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
     if (!found->exists)
         return 0;
     if (!found->is_own)
-        return error_set(err, EEXIST, "'%s' already exists and isn't this machine's. Rename it",
+        return error_set(err, EEXIST,
+                         "'%s' already exists and doesn't belong to this machine. Rename the file",
                          name);
     // A file from the sender's epoch or a later one may be the disk itself.
     if (found->evidence.copy != DISK_COPY_OLD && found->evidence.copy != DISK_COPY_REPLICA &&
@@ -171,7 +191,7 @@ static int replica_image_take_over(const struct replica_files *replica, const js
     if (managed_disk_examine_locked(path, &lock, &found.evidence, err))
         return -err->code;
     replica_image_examine(replica, image, &found);
-    snprintf(lost, sizeof(lost), "%s" POOL_LOST_INFIX "%" PRIu64, path, found.evidence.epoch);
+    replica_image_lost_path(path, found.evidence.epoch, lost);
     const bool is_spare = found.state == DISK_STATE_OLD || found.state == DISK_STATE_INCOMPLETE ||
                           found.evidence.copy == DISK_COPY_REPLICA;
     const bool is_lost = found.is_own && !is_spare && (found.exists || access(lost, F_OK) == 0);
@@ -181,7 +201,7 @@ static int replica_image_take_over(const struct replica_files *replica, const js
     int r = replica_image_check_takeover(&found, epoch, err);
     r = r ?: disk_files_check_deletion(path, &spare, err); // fails if a process uses the file
     if (!r && is_lost)
-        r = replica_image_move_aside(&found, lost, err);
+        r = replica_image_move_aside(path, &found.evidence, err);
     else if (!r && !replica_image_is_plain(&found))
         r = disk_files_delete(path, &spare, err);
     r = r ?: pool_check_mounted(path, err) ?: pool_make_directory_of(path, machine, err);

@@ -20,3 +20,7 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
 // repeated. Returns 0 or -errno with a message.
 int replica_image_promote(const struct replica_files *replica, const json_t *image,
                           struct error *err);
+// Renames the file at `path` if it was the machine's disk before the failover in `failover_epoch`.
+// For an old holder that doesn't keep the replica; a receiver does this itself.
+int replica_image_keep_lost(const char *path, const struct uuid *machine, uint64_t failover_epoch,
+                            struct error *err);

@@ -115,7 +115,12 @@ json_t *replica_job_read_report(const char *runtime_dir, const char *name, const
     char job[PATH_MAX], report[PATH_MAX];
     replica_job_path(runtime_dir, name, suffix, job);
     replica_job_report_path(job, report);
-    return json_load_file(report, 0, NULL);
+    // A process that the agent can't kill may report on a job that has since been replaced.
+    json_auto_t *last = json_load_file(report, 0, NULL);
+    json_auto_t *current = last ? json_load_file(job, 0, NULL) : NULL;
+    return json_equal(json_object_get(last, "key"), json_object_get(current, "key"))
+               ? json_incref(last)
+               : NULL;
 }
 
 // ---- for workers ----

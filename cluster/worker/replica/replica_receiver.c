@@ -52,7 +52,7 @@ static int replica_receiver_admit(struct replica_receiver *receiver, const json_
         frame.type == REPLICA_HELLO ? replica_receiver_parse(receiver, &frame) : NULL;
     if (json_field_number(hello, "version") != REPLICA_VERSION ||
         uuid_parse(json_field_text(hello, "machine"), &machine) != 0)
-        return error_set(err, EPROTO, "it only supports version %d of the replication protocol",
+        return error_set(err, EPROTO, "unsupported replication protocol (expected version %d)",
                          REPLICA_VERSION);
     replica_job_open(&receiver->job, json_field_text(listener, "runtime_dir"),
                      uuid_format(&machine, name), REPLICA_RECEIVER);
@@ -62,7 +62,7 @@ static int replica_receiver_admit(struct replica_receiver *receiver, const json_
     if (!json_equal(json_object_get(job, "epoch"), json_object_get(hello, "epoch")) ||
         !json_equal(json_object_get(job, "contents"), json_object_get(hello, "contents")) ||
         !replica_job_claim(&receiver->job, true))
-        return error_set(err, EAGAIN, "its ferryd isn't ready for this replica");
+        return error_set(err, EAGAIN, "ferryd isn't ready to receive this replica yet");
     if (replica_files_open(&receiver->replica, job, err))
         return -err->code;
     replica_link_queue_json(link, REPLICA_REPLY, json_object());
@@ -96,7 +96,7 @@ static int replica_receiver_answer(struct replica_receiver *receiver,
 {
     json_auto_t *request = replica_receiver_parse(receiver, frame), *reply = NULL;
     if (!replica_job_is_current(&receiver->job))
-        return error_set(err, ECANCELED, "it no longer expects this replica");
+        return error_set(err, ECANCELED, "this replication job was canceled");
     if (frame->type == REPLICA_BEGIN
             ? replica_files_begin(&receiver->replica, request, &reply, err)
             : replica_files_commit(&receiver->replica, request, &reply, err))

@@ -25,7 +25,7 @@
 enum { CONNECT_SECONDS = 3, FLUSH_BYTES = 256 << 10 };
 #define BUFFER_BYTES (UINT64_C(1) << 30) // other operations wait while the machine fills the buffer
 
-// A time at which the disks had the contents that the replica is about to get.
+// The point in time that the current update captures.
 struct replica_moment {
     uint64_t boottime_ns, time_ms;
 };
@@ -207,16 +207,12 @@ static int replica_sender_put(void *opaque, unsigned disk, uint64_t offset, cons
     return r;
 }
 
-// The loss counts from before the guest's pause, and never from the later confirmation.
+// Measure the loss from just before the guest pauses, not from when the confirmation arrives.
 static int replica_sender_note_moment(void *opaque, struct error *err)
 {
     struct replica_sender *s = opaque;
     s->moment = (struct replica_moment){clock_boottime_ns(), clock_realtime_ns() / NSEC_PER_MSEC};
     return 0;
-}
-
-static void replica_sender_end_moment(void *opaque)
-{
 }
 
 // ---- other files ----
@@ -362,12 +358,14 @@ static void replica_sender_extend_deadline(const struct replica_sender *s)
                         &(struct error){0});
 }
 
-// Only one machine on a host reads whole disks at a time, so that a reboot doesn't overload the
-// storage. Returns the lock.
+// Senders take turns reading whole disks, so that a reboot doesn't overload the storage. Each
+// receiving host has its own lock, so that a hung one doesn't block the others. Returns the lock.
 static int replica_sender_await_turn(struct replica_sender *s)
 {
-    auto_free char *directory = strndup(s->job.path, (size_t)(basename(s->job.path) - s->job.path));
-    const int fd = directory ? path_open(directory, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0) : -1;
+    char path[PATH_MAX];
+    snprintf(path, sizeof(path), "%.*s%s.turn", (int)(basename(s->job.path) - s->job.path),
+             s->job.path, json_field_text(s->job.request, "replica"));
+    const int fd = path_open(path, O_RDONLY | O_CREAT | O_CLOEXEC | O_NOFOLLOW, 0600);
     replica_sender_report(s);
     flock(fd, LOCK_EX);
     return fd;
@@ -379,7 +377,6 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
                                                   .buffer_directory =
                                                       json_field_text(s->job.request, "pool"),
                                                   .freeze = replica_sender_note_moment,
-                                                  .thaw = replica_sender_end_moment,
                                                   .put = replica_sender_put,
                                                   .opaque = s};
     auto_close int turn = s->is_whole ? replica_sender_await_turn(s) : -1;
@@ -420,10 +417,12 @@ static int replica_sender_connect_machine(struct replica_sender *s, struct error
     if (!control_client_has_feature(s->op.client, "replica"))
         return error_set(
             err, ENOTSUP,
-            "its process is from an older version of ferry. Restart or migrate the machine");
+            "the machine was started by an older version of ferry. Restart or migrate it");
     if (json_field_number(json_object_get(query, "lease"), "epoch") !=
         json_field_number(s->job.request, "epoch"))
         return error_set(err, EAGAIN, "the machine is restarting");
+    if (json_array_size(json_object_get(query, "disk_sizes")) != s->op.config.disk_count)
+        return error_set(err, EAGAIN, "a disk is being added or removed");
     return 0;
 }
 

@@ -33,8 +33,7 @@ int vm_replica_confirm_start(const struct common_options *common, const char *na
             output_text_of(replica, "host"), name, time);
     fputs(json_field_flag(replica, "exact")
               ? "The machine hasn't run since then, but its snapshots aren't replicated.\n"
-              : "The machine will lose everything that it wrote after that time, and its "
-                "snapshots.\n",
+              : "The machine will lose its snapshots and all writes made after that time.\n",
           stderr);
     fprintf(stderr, "Any disks that remain on host '%s' are kept until you delete them.\n",
             output_text_of(replica, "holder"));
