@@ -76,7 +76,7 @@ quiet on 3 stop db
 check "a stopped machine can get one" eval 'quiet on 3 set db --replica auto && await replica_is db exact h2 && replica_matches db'
 check "deleting the machine deletes both copies" eval 'quiet on 3 vm rm db --yes --wait && await not has_replica_files && test -z "$(files_on 1)"'
 
-# ---- an overlay ----
+# ---- a machine from an image ----
 head -c 2M /dev/urandom >"$work/raw"
 printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none # passes for a disk
 "$ferry" image import "$work/raw" --name base --image-dir "$work/images1" --quiet >/dev/null
@@ -85,8 +85,17 @@ require "a machine starts from an image" await quiet on 1 vm create web --wait -
 says "another one can use the kernel that both hosts now have" 0 "*" on 1 vm create other --stopped --kernel "$guest" \
     --disk ssd:1M --replica auto
 await replica_is web current h2
+sent_bytes() { on 3 cluster api replica.list name=web --format json | jq '.replicas[0].sent_bytes'; }
+swaps_cheaply() { quiet on 3 migrate web --to "$1" && await replica_is web current "$2" && [ "$(sent_bytes)" -lt 100000 ]; }
+check "swapping the roles doesn't send the disk again" eval 'swaps_cheaply h2 h1 && swaps_cheaply h1 h2'
+cp "$work/ssd1/testguest.elf" "$work/ssd1/next.elf"
+check "a kernel for the next start is replicated" eval 'quiet on 3 set web --kernel ssd:next.elf && await test -e "$work/ssd2/next.elf"'
+await replica_is web current h2
 power_off 1
 require "it fails over to a host that doesn't have the image" await runs_on web h2
 invariant "with the image's contents" cmp -n 2M "$work/raw" "$work"/ssd2/web-*/disk
+quiet on 3 set web --replica off
+host_boot 1
+check "the old disk is reported even without a new replica" await status_warns "disk rm --host h1 ssd:web-.*/disk.lost" 3
 invariant "no machine ran twice" check_traces
 finish

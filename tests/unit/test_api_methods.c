@@ -203,6 +203,8 @@ START_TEST(test_methods_for_tenants)
         "vm.delete",
         "vm.set",
         "vm.explain",
+        "replica.list",
+        "vm.replica",
         "vm.device.list",
         "vm.hello",
         "vm.events.subscribe",
