@@ -25,7 +25,7 @@ shows() { console | grep -q "$1"; }
 replica_time() { jq .time_ms "$work"/ssd2/.replicas/*/state; }
 is_replicated_since() { [ "$(replica_time)" -gt "${1}000" ] && replica_is db current h2; } # SECONDS
 
-require "Linux runs on an overlay" await quiet on 1 vm create db --wait --timeout 200s --image ext4 --pool ssd --memory 256M \
+require "Linux runs from an image" await quiet on 1 vm create db --wait --timeout 200s --image ext4 --pool ssd --memory 256M \
     --kernel ssd:vmlinuz --initrd ssd:initrd --append "$database_command_line" --agent on --replica h2
 require "and writes to its database" await has_committed 20
 rows=$(committed)

@@ -379,7 +379,7 @@ static int replica_sender_copy(struct replica_sender *s, struct error *err)
                                                   .freeze = replica_sender_note_moment,
                                                   .put = replica_sender_put,
                                                   .opaque = s};
-    auto_close int turn = s->is_whole ? replica_sender_await_turn(s) : -1;
+    __attribute__((unused)) auto_close int turn = s->is_whole ? replica_sender_await_turn(s) : -1;
     int r =
         replica_sender_send_missing_files(s, err) ?: backup_source_copy(&s->source, &options, err);
     if (r == -ENOBUFS)
