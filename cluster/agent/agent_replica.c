@@ -128,7 +128,11 @@ bool agent_replica_needs_last_update(const struct record_view *view,
 
 enum agent_action agent_step_stopped_replica(struct step *s)
 {
-    return agent_replica_report(s, s->local->replica.confirmed_ns ? REPLICA_EXACT : REPLICA_BEHIND);
+    const enum agent_action action =
+        agent_replica_report(s, s->local->replica.confirmed_ns ? REPLICA_EXACT : REPLICA_BEHIND);
+    if (action == AGENT_COMMIT) // a newer configuration may name files that the update lacked
+        change_compare(s->change, RECORD_MACHINE, s->entry->uuid, s->entry->machine.mod);
+    return action;
 }
 
 // ---- on the replica's host ----

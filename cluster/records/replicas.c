@@ -204,22 +204,23 @@ struct verdict replica_verdict(const struct record_view *view, const struct mach
 
 // ---- jobs ----
 
-const char *replica_failover_text(const struct machine_entry *entry)
+static bool replica_is_writable(const struct machine_config *config, const char *path)
 {
-    const struct machine_record *machine = &entry->machine;
-    return machine_record_takes_next(machine, true) ? machine->next : machine->config_text;
+    for (unsigned i = 0; i < config->disk_count; i++)
+        if (!config->disks[i].read_only && strcmp(config->disks[i].path, path) == 0)
+            return true;
+    return false;
 }
 
-// Adds the paths of the local read-only files that a failover needs to `files`, and their names to
-// `contents`.
-static int replica_list_files(const struct machine_entry *entry, const json_t *facts, json_t *files,
-                              json_t *contents, struct error *err)
+// Adds the local read-only files of the configuration `text` to the job: their paths to `files`,
+// and their names to `contents`. Skips those that are among the `replicated` disks.
+static int replica_list_files(const struct machine_entry *entry, const char *text,
+                              const struct machine_config *replicated, const json_t *facts,
+                              json_t *files, json_t *contents, struct error *err)
 {
-    const struct machine_record *machine = &entry->machine;
-    const char *text = replica_failover_text(entry);
     auto_spec struct machine_spec named = {0}, spec = {0};
     if (machine_spec_parse(&named, text, err) ||
-        path_policy_describe(facts, machine->path_policy, text, entry->uuid, &spec, err))
+        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
         return -err->code;
     const char *names[MACHINE_DISKS_LIMIT + 2] = {named.config.kernel, named.config.initrd};
     const char *paths[MACHINE_DISKS_LIMIT + 2] = {spec.config.kernel, spec.config.initrd};
@@ -228,7 +229,8 @@ static int replica_list_files(const struct machine_entry *entry, const json_t *f
         paths[i + 2] = spec.config.disks[i].read_only ? spec.config.disks[i].path : NULL;
     }
     for (unsigned i = 0; i < spec.config.disk_count + 2; i++) {
-        if (!paths[i] || !whereabouts_is_local(facts, paths[i]))
+        if (!paths[i] || !whereabouts_is_local(facts, paths[i]) || json_list_has(files, paths[i]) ||
+            replica_is_writable(replicated, paths[i]))
             continue;
         json_array_append_new(files, json_string(paths[i]));
         json_array_append_new(contents, json_string(names[i]));
@@ -244,10 +246,13 @@ json_t *replica_describe_job(const struct machine_entry *entry, const char *text
     const char *pool = NULL;
     uint32_t copied = 0;
     if (machine_spec_parse(&named, text, err) ||
-        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err) ||
-        replica_list_files(entry, facts, files, contents, err))
+        path_policy_describe(facts, entry->machine.path_policy, text, entry->uuid, &spec, err))
         return NULL;
     const struct machine_config *config = &spec.config;
+    const char *next = entry->machine.next; // a failover may apply the pending changes
+    if (replica_list_files(entry, text, config, facts, files, contents, err) ||
+        (next && replica_list_files(entry, next, config, facts, files, contents, err)))
+        return NULL;
     for (unsigned i = 0; i < config->disk_count; i++) {
         const struct disk_config *disk = &config->disks[i];
         if (disk->read_only || new_disks >> i & 1 || !whereabouts_is_local(facts, disk->path))

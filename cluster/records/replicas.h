@@ -46,8 +46,6 @@ const char *replica_find_obstacle(const struct record_view *view, const struct o
 // Judges the protection of a machine that is otherwise fine.
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry);
 
-// Returns the configuration that a failover would start the machine with.
-const char *replica_failover_text(const struct machine_entry *entry);
 // Returns a new job for replica_job.h with the members that describe the disks of the
 // configuration `text`, and the files that a failover needs, on the host with these facts.
 // `new_disks` has a bit for each disk that doesn't exist yet. Returns NULL with a message.

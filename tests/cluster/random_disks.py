@@ -466,7 +466,7 @@ class World:
         self.await_replica(machine, "exact")
         wait_until("the replica has the model's contents", lambda: all(
             self.file_of(disk.path, 3 - machine.host).read_bytes() == disk.data for disk in machine.disks.values()))
-        if dice.chance(0.5) and not machine.snapshots and not any(disk in self.users.values() for disk in machine.disks.values()):
+        if not machine.snapshots and not any(disk in self.users.values() for disk in machine.disks.values()):
             self.fail_over(machine, dice)
         self.ferry("set", machine, "--replica", "off")
         self.boot(machine)

@@ -10,7 +10,7 @@ into one phase, injects faults on both sides, and then takes the machine's host 
 
 - At every boot, the disks hold a consistent prefix of the records.
 - An automatic failover loses at most --max-loss, and a restart on the same host loses nothing.
-- A current replica takes over by itself. One that is behind can be started by hand, unless it has never been complete.
+- A current replica takes over automatically. One that's behind can be started manually, unless its first copy never finished.
 - The old host's disks still have everything that its guest wrote.
 - Once the faults are over, the machine runs and its replica becomes current again.
 - No machine ever runs twice, according to the execution traces.
@@ -188,7 +188,8 @@ class Run:
                 send_signal(pid, signal.SIGKILL)
         elif kind == "stop-worker":
             for pid in (*hosts.job_pids(host, "sender"), *hosts.job_pids(host, "receiver")):
-                self.stopped.append(os.pidfd_open(pid))
+                with contextlib.suppress(ProcessLookupError):
+                    self.stopped.append(os.pidfd_open(pid))
                 send_signal(pid, signal.SIGSTOP)
         elif kind == "power":
             hosts.power_off(host)
@@ -410,6 +411,8 @@ def main():
     end_properly()
     end, counts = time.monotonic() + (options.seconds or float("inf")), collections.Counter()
     try:
+        if options.mutant == "REPLICA_WITHOUT_SYNC" and not HAS_LOOP_DEVICES:
+            raise Skipped("ok - a missing sync is found # SKIP no loop devices")
         for seed in itertools.count(options.seed):
             passed = run_seed(seed, options, end, counts)
             if not passed or not options.seconds or time.monotonic() > end:

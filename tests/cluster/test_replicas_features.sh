@@ -89,7 +89,7 @@ sent_bytes() { on 3 cluster api replica.list name=web --format json | jq '.repli
 swaps_cheaply() { quiet on 3 migrate web --to "$1" && await replica_is web current "$2" && [ "$(sent_bytes)" -lt 100000 ]; }
 check "swapping the roles doesn't send the disk again" eval 'swaps_cheaply h2 h1 && swaps_cheaply h1 h2'
 cp "$work/ssd1/testguest.elf" "$work/ssd1/next.elf"
-check "a kernel for the next start is replicated" eval 'quiet on 3 set web --kernel ssd:next.elf && await test -e "$work/ssd2/next.elf"'
+check "a kernel for the next start is replicated" eval 'quiet on 3 set web --kernel ssd:next.elf --memory 48M && await test -e "$work/ssd2/next.elf"'
 await replica_is web current h2
 power_off 1
 require "it fails over to a host that doesn't have the image" await runs_on web h2

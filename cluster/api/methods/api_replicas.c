@@ -204,11 +204,12 @@ int api_vm_replica(struct api_call *call)
     if (strcmp(host, call->api->host) != 0)
         return reach_host(call, host, "vm.replica", json_pack("{s:s}", "name", entry->uuid));
     json_auto_t *facts = networks_facts_of(record_view_host(&call->view, host));
-    const char *text = replica_failover_text(entry);
-    uint32_t new_disks = entry->owner.new_disks;
-    if (text == entry->machine.next)
-        new_disks = machine_record_new_disks(&entry->machine, new_disks);
-    json_t *job = replica_describe_job(entry, text, new_disks, facts, &call->err);
+    struct machine_entry started = *entry; // borrows the strings
+    started.machine.desired = DESIRED_RUNNING;
+    if (machine_record_takes_next(&started.machine, true))
+        machine_record_apply_next(&started.machine, &started.owner);
+    json_t *job = replica_describe_job(&started, started.machine.config_text,
+                                       started.owner.new_disks, facts, &call->err);
     json_auto_t *known =
         json_pack("{s:s, s:s, s:b}", "host", host, "holder", entry->owner.holder.host, "exact",
                   entry->owner.replica.state == REPLICA_EXACT);

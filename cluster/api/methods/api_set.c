@@ -191,7 +191,7 @@ static bool equal(const char *a, const char *b)
 
 // Only a requested start changes a machine's size, so resizing a machine that can't start counts as
 // such a request. The exception is growth that no host has capacity for, which would keep the
-// machine down. Each new size replaces the previous request.
+// machine down. Each new size replaces the request for the previous one.
 static int api_set_request_restart(struct api_call *call, const struct machine_entry *entry,
                                    struct machine_record *after)
 {
@@ -208,7 +208,9 @@ static int api_set_request_restart(struct api_call *call, const struct machine_e
     const int r = api_restart_check_growth(call, &resized, &obstacle);
     const bool resizes =
         after->next && (after->next_cpus != after->cpus || after->next_memory != after->memory);
-    after->end = (struct end_request){.is_requested = resizes && !obstacle.code};
+    const bool user_restarts = after->end.has_grace || after->end.has_default_grace;
+    if (obstacle.code || !user_restarts)
+        after->end = (struct end_request){.is_requested = resizes && !obstacle.code};
     return r;
 }
 
@@ -256,7 +258,7 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
                                              machine_record_takes_next(&after, entry->owner.ran));
     if (stopped)
         machine_record_advance(&after);
-    if (entry->owner.stage == OWNER_NONE) // no agent has to act on the request
+    if (entry->owner.stage == OWNER_NONE && after.end.is_requested) // no agent has to act on it
         after.end = before->end;
     // The previous attempt, whose outcome was unknown, may have made the change.
     if (equal(after.config_text, before->config_text) && equal(after.next, before->next) &&
@@ -277,8 +279,10 @@ static int change_record(struct api_call *call, const struct machine_entry *entr
                                                  call->disks, &call->disk_usage);
     call->usage = removed ? &call->disk_usage : NULL;
     // The new configuration may name files that the replica needs another update for.
-    const bool updates_replica = entry->owner.replica.state == REPLICA_EXACT &&
-                                 !replica_holder_is_lost(&call->view, &entry->owner);
+    const bool updates_replica =
+        entry->owner.replica.state == REPLICA_EXACT &&
+        !replica_holder_is_lost(&call->view, &entry->owner) &&
+        machine_config_differences(&now->config, &next->config) & CONFIG_FILES;
     if (stopped && (removed || updates_replica || new_disks != entry->owner.new_disks)) {
         struct owner_record *owner = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
         *owner = entry->owner;

@@ -109,7 +109,7 @@ static int replica_files_drop_stale_state(struct replica_files *replica)
                : replica_files_save_state(replica, NULL);
 }
 
-// A user's file that has served as an image remains as an old copy.
+// If the image is a user's own file, keep it as an old copy.
 static int replica_files_delete_image(const char *path, const struct uuid *machine,
                                       struct error *err)
 {
@@ -309,8 +309,8 @@ static int replica_files_demote(struct replica_files *replica, struct error *err
         return 0;
     if (epoch <= promoted)
         return error_set(err, EAGAIN,
-                         "it prepared the replica for a failover, so updates only resume when the "
-                         "machine starts");
+                         "the replica was prepared for a failover that was canceled. Start the "
+                         "machine to resume updates");
     json_array_foreach (images, i, image) {
         const char *path = json_field_text(image, "path");
         struct disk_evidence found;

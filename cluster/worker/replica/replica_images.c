@@ -173,7 +173,8 @@ static int replica_image_check_takeover(const struct found_image *found, uint64_
                          name);
     if (!found->label.made_by_ferry && !replica_image_is_plain(found))
         return error_set(err, EEXIST,
-                         "'%s' wasn't created by ferry, and is linked or an overlay. Rename it",
+                         "cannot replace '%s' because ferry didn't create it and it's a link or an "
+                         "overlay. Rename the file",
                          name);
     return pool_check_not_base(found->disk->path, true, err);
 }

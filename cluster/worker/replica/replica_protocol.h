@@ -20,7 +20,8 @@ enum {
     REPLICA_PAYLOAD_LIMIT = 512 << 10,
     REPLICA_VARIABLES = MACHINE_DISKS_LIMIT,
     REPLICA_FIRST_FILE,
-    REPLICA_FILES_LIMIT = REPLICA_FIRST_FILE + MACHINE_DISKS_LIMIT + 2, // with a kernel and initrd
+    // The current and the next configuration can each have disks, a kernel and an initrd.
+    REPLICA_FILES_LIMIT = REPLICA_FIRST_FILE + 2 * (MACHINE_DISKS_LIMIT + 2),
 };
 
 enum replica_frame_type {
