@@ -72,7 +72,8 @@ static void replica_disks_judge_promise(struct world *world, int machine,
     if (replica_disks_can_promote(site, entry->owner.disks.epoch))
         replica_disks_judge_loss(site, entry, replica->max_loss_ns);
     else
-        world_fail(world, "the %s replica of machine %d can't be promoted", replica_state_name(replica->state), machine);
+        world_fail(world, "the %s replica of machine %d can't be promoted",
+                   replica_state_name(replica->state), machine);
 }
 
 // ---- guests ----
@@ -137,7 +138,8 @@ bool replica_disks_claim(struct process *process)
         replica_disks_add_write(site, 0);
     } else if (!process->has_memory && !process->loaded && !replica_disks_may_start(site, entry)) {
         // A backup doesn't know about later failovers and migrations.
-        m->needs_operator = is_restored && (image->evidence.copy != DISK_COPY_NONE || image->contents != m->newest);
+        m->needs_operator =
+            is_restored && (image->evidence.copy != DISK_COPY_NONE || image->contents != m->newest);
         if (!m->needs_operator)
             world_fail(world, "%s refuses the disk of machine %d", world->hosts[site->host].name,
                        site->machine);
@@ -189,7 +191,8 @@ static void replica_disks_judge_removal(const struct replica_site *site)
     const struct machine_entry *entry = stored_entry(site->world, site->machine);
     const char *host = site->world->hosts[site->host].name;
     if (site->image.is_complete && entry && strcmp(entry->owner.replica.host, host) == 0)
-        world_fail(site->world, "%s discards its complete replica of machine %d", host, site->machine);
+        world_fail(site->world, "%s discards its complete replica of machine %d", host,
+                   site->machine);
 }
 
 // The file's contents are about to be destroyed.
