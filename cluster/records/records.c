@@ -122,15 +122,20 @@ bool machine_record_needs_snapshot(const struct machine_record *machine, const c
            (strncmp(machine->restore, snapshot, length) == 0 && machine->restore[length] == '@');
 }
 
+bool machine_record_has_pending_size(const struct machine_record *machine)
+{
+    return machine->next &&
+           (machine->next_cpus != machine->cpus || machine->next_memory != machine->memory);
+}
+
 bool machine_record_takes_next(const struct machine_record *machine, bool has_run)
 {
     if (!machine->next || machine->restore_mode == RESTORE_AND_CONTINUE)
         return false;
     if (machine->restore[0])
         return has_run; // a new clone resumes from its template's memory
-    const bool resizes =
-        machine->next_cpus != machine->cpus || machine->next_memory != machine->memory;
-    return !resizes || !has_run || machine_record_ends_guest(machine);
+    return !machine_record_has_pending_size(machine) || !has_run ||
+           machine_record_ends_guest(machine);
 }
 
 // Whether the machine has already run with the disk `next`. A read-only disk has no epoch file, so

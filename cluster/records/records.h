@@ -404,7 +404,7 @@ struct replica_record {
     uint64_t chosen_version, holder_incarnation;
     char reason[RECORD_TEXT_SIZE]; // with REPLICA_BEHIND: what went wrong; "" if it's only copying
     // The last failover: its epoch, and the time of the state that it started from
-    // (CLOCK_REALTIME). For display only.
+    // (CLOCK_REALTIME). The old holder's agent recognizes its lost disks by that epoch.
     uint64_t failover_epoch, failover_ms;
 };
 
@@ -801,6 +801,8 @@ static inline bool machine_record_ends_guest(const struct machine_record *machin
 {
     return machine->desired == DESIRED_STOPPED || machine->end.is_requested;
 }
+// Whether the pending changes include a different number of vCPUs or memory size.
+bool machine_record_has_pending_size(const struct machine_record *machine);
 // Whether the machine has pending changes, and its next start applies them. They stay pending if
 // that start resumes from saved memory. They also stay pending if they change the size and nobody
 // requested the start, as after a crash: no capacity is reserved for growth, and the guest may not

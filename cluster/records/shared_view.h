@@ -44,8 +44,8 @@ struct shared_view {
 
     struct sleeping_thread thread;
     atomic_long clock_error, clock_offset; // error_ms and offset_ms of `clock`
-    // A machine migrates from or to this host, so changes of client hosts concern its agent, too.
-    // The agent sets this while it reads the view.
+    // A machine migrates or replicates from or to this host, so changes of client hosts concern its
+    // agent, too. The agent sets this while it reads the view.
     atomic_bool migrates;
     atomic_ulong changed_at; // the revision of the last change for FOLLOWS_RECORDS
     atomic_ulong all_until;  // all records are needed until this time (CLOCK_BOOTTIME)

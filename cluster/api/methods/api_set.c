@@ -206,8 +206,7 @@ static int api_set_request_restart(struct api_call *call, const struct machine_e
     struct error obstacle = {0};
     resized.machine = *after;
     const int r = api_restart_check_growth(call, &resized, &obstacle);
-    const bool resizes =
-        after->next && (after->next_cpus != after->cpus || after->next_memory != after->memory);
+    const bool resizes = machine_record_has_pending_size(after);
     const bool user_restarts = after->end.has_grace || after->end.has_default_grace;
     if (obstacle.code || !user_restarts)
         after->end = (struct end_request){.is_requested = resizes && !obstacle.code};
