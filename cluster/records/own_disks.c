@@ -96,6 +96,7 @@ struct disk_expectation own_disks_expect(const struct record_view *view,
         holder = owner_last_host(owner);
     struct disk_expectation expected = {.record = owner->disks,
                                         .is_restored = owner->restored,
+                                        .has_replica = owner->replica.host[0],
                                         .is_replica = strcmp(owner->replica.host, host) == 0,
                                         .is_in_use = owner->stage == OWNER_STARTED &&
                                                      owner->disks.epoch == owner->epoch &&

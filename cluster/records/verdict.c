@@ -261,7 +261,7 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
     if (process.kind == VERDICT_STUCK && entry->owner.restored && entry->owner.holder.host[0] &&
         entry->owner.stage != OWNER_NONE)
         return verdict_make(VERDICT_STUCK,
-                            "%s. If it migrated after the cluster backup was taken, find its disks "
+                            "%s. If it moved after the cluster backup was taken, find its disks "
                             "with `ferry disk check --cluster`",
                             process.reason);
     const struct verdict rules = verdict_of_rules(view, &entry->machine);

@@ -455,6 +455,13 @@ static void finding_check(const struct finding *f, struct error *problem)
         error_set(problem, ESTALE,
                   "this may be the machine's actual disk (a shared pool must not be marked "
                   "'local'). If it's a copy, you can remove it after the machine next starts");
+    else if (f->expected.is_restored && f->evidence.copy == DISK_COPY_REPLICA)
+        return;
+    else if (finding_may_be_the_disk(f) && f->expected.has_replica)
+        error_set(
+            problem, ESTALE,
+            "the machine moved here after the cluster backup was taken. To use this copy, "
+            "stop the machine, run `ferry set --replica off --host`, and start it with --force");
     else if (finding_may_be_the_disk(f))
         error_set(problem, ESTALE,
                   "the machine may have migrated here after the cluster backup was taken. If so, "

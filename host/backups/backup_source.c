@@ -167,7 +167,6 @@ int backup_source_open(struct backup_source *source, const struct snapshot_home 
                                  .config = config,
                                  .client = client,
                                  .changes_fd = -1,
-                                 .unit = BLOB,
                                  .blob = aligned_alloc(BLOCK_READER_BLOCK, BLOB)};
     struct block_files deleted[MACHINE_DISKS_LIMIT];
     memset(deleted, 0xff, sizeof(deleted)); // all -1
@@ -262,8 +261,6 @@ int backup_source_plan(struct backup_source *source, unsigned index, const char 
     struct source_disk *disk = &source->reading->disks[index];
     int r = 0;
     result->why_everything = NULL;
-    if (source->is_for_replica)
-        source->reading->unit = DIRTY_BLOCK_SIZE;
     if (disk->is_live && since) // the first round may be skipped
         snprintf(result->point, sizeof(result->point), "%s", since);
     if (disk->config->read_only)
@@ -313,11 +310,11 @@ static uint64_t backup_source_next_blocks(struct source_disk *disk, uint64_t *of
 
 // Finds the next planned range from *offset on that is either all holes, or up to one blob with
 // data. Returns its length, or 0 at the end.
-static uint64_t backup_source_next(const struct backup_reading *b, struct source_disk *disk,
+static uint64_t backup_source_next(const struct backup_source *source, struct source_disk *disk,
                                    uint64_t *offset, bool *is_hole)
 {
     const uint64_t size = disk->reader.size;
-    if (!disk->is_whole && b->unit < BLOB) {
+    if (!disk->is_whole && source->is_for_replica) {
         const uint64_t length = backup_source_next_blocks(disk, offset);
         uint64_t data = *offset;
         *is_hole = length && !block_reader_find_data(&disk->reader, &data, *offset + length);
@@ -343,7 +340,7 @@ uint64_t backup_source_measure(struct backup_source *source)
     uint64_t bytes = 0, length;
     bool is_hole;
     for (unsigned i = 0; i < b->config->disk_count; i++)
-        for (uint64_t at = 0; (length = backup_source_next(b, &b->disks[i], &at, &is_hole));
+        for (uint64_t at = 0; (length = backup_source_next(source, &b->disks[i], &at, &is_hole));
              at += length)
             bytes += is_hole ? 0 : length;
     return bytes;
@@ -402,7 +399,7 @@ int backup_source_round(struct backup_source *source, struct error *err)
     source->planned_bytes = source->read_bytes + backup_source_measure(source);
     for (unsigned i = 0; i < b->config->disk_count; i++) {
         struct source_disk *disk = &b->disks[i];
-        for (uint64_t at = 0; !r && (length = backup_source_next(b, disk, &at, &is_hole));
+        for (uint64_t at = 0; !r && (length = backup_source_next(source, disk, &at, &is_hole));
              at += length)
             r = is_hole ? b->options->put(b->options->opaque, i, at, NULL, length, err)
                         : backup_source_put_blob(source, i, at, length, err);

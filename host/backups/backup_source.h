@@ -13,6 +13,7 @@
 
 enum { BACKUP_SOURCE_BLOB = 512 << 10, BACKUP_POINT_SIZE = 96 };
 #define BACKUP_BUFFER_DEFAULT (UINT64_C(4) << 30)
+enum { BACKUP_VARIABLES_LIMIT = 16 << 20 }; // bytes of UEFI variables
 
 struct backup_source_options {
     uint64_t buffer_size; // bytes for the last changes; 0: BACKUP_BUFFER_DEFAULT

@@ -25,7 +25,6 @@ struct backup_reading {
     const struct machine_config *config;
     struct control_client *client;
     const struct backup_source_options *options;
-    uint64_t unit; // bytes: changes are read in multiples of this
     struct source_disk disks[MACHINE_DISKS_LIMIT];
     uint8_t *blob;
     uint64_t limit, limit_sent_ns; // on the guest's writes, in bytes per second; 0: none

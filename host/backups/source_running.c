@@ -29,9 +29,8 @@ enum {
     SMALL_REST = 64 << 20, // bytes that aren't worth another round
     SETBACKS = 3,          // rounds without progress, or full buffers, before the backup fails
     SLOWED_SETBACKS = 24,
-    COLLISIONS = 20, // with a snapshot or backup that has begun just before the last changes
-    VARIABLES_LIMIT = 16 << 20, // bytes
-    LEAST_LIMIT = 16 << 10,     // bytes per second
+    COLLISIONS = 20,        // with a snapshot or backup that has begun just before the last changes
+    LEAST_LIMIT = 16 << 10, // bytes per second
 };
 
 // ---- calls ----
@@ -339,8 +338,9 @@ static int source_buffer_create(struct source_buffer *buffer, const struct backu
                                 struct error *err)
 {
     const struct backup_reading *b = source->reading;
-    const struct block_map_header header = {.kind = BLOCK_MAP_OVERLAY,
-                                            .block_size = (uint32_t)b->unit};
+    const struct block_map_header header = {
+        .kind = BLOCK_MAP_OVERLAY,
+        .block_size = source->is_for_replica ? DIRTY_BLOCK_SIZE : BACKUP_SOURCE_BLOB};
     char map[PATH_MAX];
     *buffer = (struct source_buffer){
         .count = 1, .files = json_array(), .directory = source_buffer_directory(b->options)};
@@ -455,7 +455,8 @@ static int source_buffer_take_variables(struct source_buffer *buffer, struct bac
                                         struct error *err)
 {
     int *fd = &buffer->fds[buffer->variables];
-    if (fcntl(*fd, F_ADD_SEALS, F_SEAL_GROW) != 0 || lseek(*fd, 0, SEEK_END) > VARIABLES_LIMIT)
+    if (fcntl(*fd, F_ADD_SEALS, F_SEAL_GROW) != 0 ||
+        lseek(*fd, 0, SEEK_END) > BACKUP_VARIABLES_LIMIT)
         return error_set(err, EPROTO, "the machine's UEFI variables are too large");
     source->variables_fd = *fd;
     *fd = -1;

@@ -7,17 +7,19 @@
 json_t *disk_expectation_to_json(const struct disk_expectation *expected)
 {
     char text[UUID_TEXT_SIZE];
-    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:b, s:s}", "machine",
+    return json_pack("{s:s, s:o, s:s, s:b, s:b, s:b, s:b, s:s}", "machine",
                      uuid_format(&expected->machine, text), "record",
                      disk_record_to_json(&expected->record), "holder", expected->holder, "restored",
                      expected->is_restored, "in_use", expected->is_in_use, "replica",
-                     expected->is_replica, "removed_snapshots", expected->removed_snapshots);
+                     expected->is_replica, "has_replica", expected->has_replica,
+                     "removed_snapshots", expected->removed_snapshots);
 }
 
 void disk_expectation_from_json(struct disk_expectation *expected, const json_t *object)
 {
     *expected = (struct disk_expectation){.is_restored = json_field_flag(object, "restored"),
                                           .is_in_use = json_field_flag(object, "in_use"),
+                                          .has_replica = json_field_flag(object, "has_replica"),
                                           .is_replica = json_field_flag(object, "replica")};
     uuid_parse(json_field_text(object, "machine"), &expected->machine);
     snprintf(expected->holder, sizeof(expected->holder), "%s", json_field_text(object, "holder"));
@@ -78,6 +80,9 @@ enum disk_verdict disk_evidence_judge_start(const struct disk_evidence *found,
         return DISK_VERDICT_FORKS;
     if (found->copy == DISK_COPY_UNDECIDED && is_elsewhere != expected->is_restored)
         return is_elsewhere ? DISK_VERDICT_GIVEN_UP : DISK_VERDICT_UNDECIDED;
+    // Unlike a migration, a failover leaves no mark on the disks that it replaces.
+    if (expected->is_restored && expected->has_replica && !slot.is_new)
+        return DISK_VERDICT_MAY_BE_LOST;
     if (slot.is_new || (slot.is_local && is_elsewhere && !expected->is_restored))
         return DISK_VERDICT_FORKS;
     return disk_evidence_compare(found, &expected->record, slot.number);

@@ -15,8 +15,9 @@ struct disk_expectation {
     struct disk_record record;
     char holder[NAME_LIMIT + 1]; // another host that has the machine's local disks, or ""
     bool is_restored;            // the record is from a backup, and the machine hasn't run since
-    bool is_in_use;  // a process has claimed the disks and still has them, so they exist
-    bool is_replica; // this host keeps the machine's replica
+    bool is_in_use;   // a process has claimed the disks and still has them, so they exist
+    bool has_replica; // some host keeps a replica of the machine
+    bool is_replica;  // this host does
     char removed_snapshots[REMOVED_SNAPSHOTS_SIZE]; // as in the machine's record
 };
 // Returns a new object, or NULL if out of memory.
@@ -29,9 +30,10 @@ enum disk_verdict {
     DISK_VERDICT_FORKS,       // an operator has chosen the image, which may be missing later writes
     DISK_VERDICT_UNCLAIMABLE, // disk_epoch_claim() refuses the image, and says why
     // The machine must not start:
-    DISK_VERDICT_UNPROVEN,  // no disk here, and the restored record doesn't say where it is
-    DISK_VERDICT_GIVEN_UP,  // a migration left this copy; another host is the holder
-    DISK_VERDICT_UNDECIDED, // a migration left this copy; its outcome is unknown
+    DISK_VERDICT_UNPROVEN,    // no disk here, and the restored record doesn't say where it is
+    DISK_VERDICT_GIVEN_UP,    // a migration left this copy; another host is the holder
+    DISK_VERDICT_UNDECIDED,   // a migration left this copy; its outcome is unknown
+    DISK_VERDICT_MAY_BE_LOST, // the restored record may be older than a failover
     DISK_VERDICT_OTHER_DISK,
     DISK_VERDICT_DIVERGED,
     DISK_VERDICT_OLDER,

@@ -55,6 +55,11 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          "disk%u may have migrated since the cluster backup. Specify its host "
                          "(`ferry disk ls --cluster`)" OR_FORCE,
                          disk->number);
+    case DISK_VERDICT_MAY_BE_LOST:
+        return error_set(err, ESTALE,
+                         "disk%u may have failed over since the cluster backup. If no other host "
+                         "has a newer copy, stop the machine and run `ferry vm start --force`",
+                         disk->number);
     case DISK_VERDICT_OTHER_DISK:
         return error_set(
             err, ESTALE,

@@ -517,6 +517,8 @@ static const struct {
     {DISK_VERDICT_CONTINUES, .epoch_file = SCENE_GONE, .is_new = true},
     {DISK_VERDICT_UNPROVEN, .change = RESTORED("", false), .epoch_file = SCENE_GONE},
     {DISK_VERDICT_UNCLAIMABLE, .change = RESTORED("", true), .epoch_file = SCENE_GONE},
+    {DISK_VERDICT_MAY_BE_LOST,
+     .change = EXPECTED("'holder': '', 'restored': true, 'has_replica': true")},
     {DISK_VERDICT_GIVEN_UP, .copy = DISK_COPY_UNDECIDED},
     {DISK_VERDICT_UNDECIDED, DISK_COPY_UNDECIDED, .change = RESTORED("", false)},
 };

@@ -16,6 +16,8 @@
 #include "base/json_fields.h"
 #include "base/retry.h"
 #include "cluster/worker/replica/replica_images.h"
+#include "cluster/worker/replica/replica_job.h"
+#include "host/backups/backup_source.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/managed_disks.h"
 #include "host/images/sparse.h"
@@ -25,7 +27,6 @@
 enum {
     LOCK_MS = 10000, // for a killed predecessor to exit
     SPACE_CHECK_BYTES = 1 << 20,
-    VARIABLES_LIMIT = 16 << 20,
 };
 
 uint32_t replica_files_digest(int fd, uint64_t length)
@@ -56,7 +57,7 @@ static int replica_files_open_own(const struct replica_files *replica, const cha
 // Replaces the contents of the file `to`, durably. Returns 0 or -errno.
 static int replica_files_copy(int from, int to)
 {
-    struct sparse_writer writer = {.fd = to, .limit = VARIABLES_LIMIT};
+    struct sparse_writer writer = {.fd = to, .limit = BACKUP_VARIABLES_LIMIT};
     if (from < 0 || to < 0)
         return MIN(from, to);
     const int r = ftruncate(to, 0) != 0 ? -errno : sparse_copy(from, &writer);
@@ -294,7 +295,7 @@ static bool replica_files_is_valid_request(const struct replica_files *replica,
         disks |= UINT64_C(1) << index;
     }
     return disks && disks == json_field_number(replica->job, "copied") &&
-           json_field_number(request, "variables_size") <= VARIABLES_LIMIT;
+           json_field_number(request, "variables_size") <= BACKUP_VARIABLES_LIMIT;
 }
 
 // Takes back images that were promoted for a failover which didn't take place. Only a later epoch
@@ -509,8 +510,8 @@ int replica_files_commit(struct replica_files *replica, const json_t *request, j
 
 static void replica_files_time_path(const json_t *job, char path[PATH_MAX])
 {
-    snprintf(path, PATH_MAX, "%s/" REPLICA_DIRECTORY "/%s.time",
-             json_field_text(job, "runtime_dir"), basename(json_field_text(job, "directory")));
+    snprintf(path, PATH_MAX, "%s/" REPLICA_JOBS_DIRECTORY "/%s.time",
+             json_field_text(job, "runtime_dir"), json_field_text(job, "machine"));
 }
 
 // The file holds two timestamps: the state's own, and the last time it was known to be exact.

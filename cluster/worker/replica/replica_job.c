@@ -14,13 +14,13 @@
 #include "base/retry.h"
 #include "cluster/worker/worker_start.h"
 
-#define JOBS_DIRECTORY ".replicas"
-#define JOB_EXTENSION  ".job"
+#define JOB_EXTENSION ".job"
 
 static void replica_job_path(const char *runtime_dir, const char *name, const char *suffix,
                              char path[PATH_MAX])
 {
-    snprintf(path, PATH_MAX, "%s/" JOBS_DIRECTORY "/%s%s" JOB_EXTENSION, runtime_dir, name, suffix);
+    snprintf(path, PATH_MAX, "%s/" REPLICA_JOBS_DIRECTORY "/%s%s" JOB_EXTENSION, runtime_dir, name,
+             suffix);
 }
 
 static void replica_job_report_path(const char *job_path, char path[PATH_MAX])
@@ -80,7 +80,7 @@ int replica_job_assign(const char *runtime_dir, const char *name, const char *ta
     auto_close int fd = old.fd;
     if (!json_equal(json_object_get(current, "key"), json_object_get(job, "key"))) {
         char directory[PATH_MAX];
-        snprintf(directory, sizeof(directory), "%s/" JOBS_DIRECTORY, runtime_dir);
+        snprintf(directory, sizeof(directory), "%s/" REPLICA_JOBS_DIRECTORY, runtime_dir);
         mkdir(directory, 0700);
         replica_job_cancel(old.path);
         json_object_set_new(job, "runtime_dir", json_string(runtime_dir));
@@ -97,7 +97,7 @@ int replica_job_assign(const char *runtime_dir, const char *name, const char *ta
 void replica_jobs_cancel_others(const char *runtime_dir, const json_t *wanted)
 {
     char path[PATH_MAX];
-    snprintf(path, sizeof(path), "%s/" JOBS_DIRECTORY, runtime_dir);
+    snprintf(path, sizeof(path), "%s/" REPLICA_JOBS_DIRECTORY, runtime_dir);
     auto_free char **names = directory_names(AT_FDCWD, path);
     for (char **name = names; name && *name; name++) {
         char *extension = strrchr(*name, '.');

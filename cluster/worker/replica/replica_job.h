@@ -25,6 +25,8 @@
 
 #include "base/error.h"
 
+#define REPLICA_JOBS_DIRECTORY ".replicas" // in the runtime directory
+
 #define REPLICA_LISTENER "listener" // the name of the job that accepts connections
 #define REPLICA_SENDER   ".send"    // these two follow a machine's UUID in the names of its jobs
 #define REPLICA_RECEIVER ".receive"

@@ -121,6 +121,8 @@ static bool replica_disks_may_start(const struct replica_site *site,
         own_disks_expect(&world->store, entry, world->hosts[site->host].name);
     const enum disk_verdict verdict = disk_evidence_judge_start(
         &site->image.evidence, &expected, (struct disk_slot){.is_local = true});
+    if (verdict == DISK_VERDICT_MAY_BE_LOST) // the operator forces it if no other copy is newer
+        return site->image.exists && site->image.contents == machine_of(site)->newest;
     return site->image.exists &&
            (verdict == DISK_VERDICT_CONTINUES || verdict == DISK_VERDICT_FORKS);
 }
@@ -145,8 +147,9 @@ bool replica_disks_claim(struct process *process)
                        site->machine);
         return false;
     }
-    // The backup is from before a failover, and the old holder still has its own disk.
-    if (image->contents != m->newest && is_restored && image->evidence.copy == DISK_COPY_NONE) {
+    // The backup is older than the replica itself, and the old holder still has its own disk.
+    if (image->contents != m->newest && is_restored && !entry->owner.replica.host[0] &&
+        image->evidence.copy == DISK_COPY_NONE) {
         world->replicas->counts.outdated++;
         m->newest = image->contents;
     }
