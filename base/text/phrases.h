@@ -21,6 +21,7 @@
 #define PHRASE_REJECTED "the destination rejected the migration: "
 
 // Parts of messages that tenants only see a summary of.
+#define PHRASE_BY_REPLICA         PHRASE_PROTECTED ", but a failover can lose"
 #define PHRASE_NEEDS_BACKUP       "Restore a backup, or recreate it"
 #define PHRASE_NO_FAILOVER        "it can no longer fail over"
 #define PHRASE_UNPROTECTED        "it can't fail over automatically"

@@ -159,7 +159,12 @@ void agent_take_over_replica(const struct step *s, struct owner_record *owner)
         owner->replica.max_loss_ns = 0;
     replica_follow_holder(owner, s->self->host);
     own_disks_set_holder(owner, record_view_host(s->view, s->self->host));
-    owner->disks.is_forced = true; // starts a new branch, since the old disks have later writes
-    owner->replica.failover_epoch = owner->epoch;
-    owner->replica.failover_ms = s->local->replica.promoted_ms;
+    const bool is_exact = replica_is_exact(&s->owner->replica);
+    owner->disks.is_forced |=
+        !is_exact; // starts a new branch, since the old disks have later writes
+    owner->replica.failover = (struct replica_failover){
+        .epoch = owner->epoch,
+        .time_ms = s->local->replica.promoted_ms,
+        .exact_epoch = is_exact ? owner->disks.epoch : 0,
+    };
 }

@@ -97,7 +97,11 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
         return -err->code;
     if (!peer || !peer->host.mod) // any certificate would be accepted
         return error_set(err, ENOENT, "the other host isn't in the cluster");
-    json_auto_t *key = sends ? replica_driver_describe_target(driver, entry, peer) : json_object();
+    json_auto_t *key =
+        sends
+            ? replica_driver_describe_target(driver, entry, peer)
+            : json_pack("{s:o}", "storage",
+                        storage_expect(&driver->view, entry, driver->host, text, UINT32_MAX, true));
     if (json_object_update_new(key, json_pack("{s:I, s:s, s:O, s:O, s:O}", "epoch",
                                               (json_int_t)owner->disks.epoch, "peer",
                                               peer->host.certificate, "contents",
@@ -107,6 +111,7 @@ static int replica_driver_assign(struct agent_driver *driver, const struct machi
         json_object_update(job, key) || json_object_set(job, "key", key) ||
         json_object_set_new(job, "expected", disk_expectation_to_json(&expected)))
         return error_set(err, ENOMEM, "out of memory");
+    json_object_set_new(job, "failover", replica_describe_failover(owner));
     if (sends && owner->stage == OWNER_NONE)
         json_object_set_new(
             job, "storage",

@@ -5,6 +5,7 @@
 #include "cluster/agent/agent_driver.h"
 #include "cluster/records/facts.h"
 #include "cluster/records/own_disks.h"
+#include "cluster/records/replicas.h"
 #include "cluster/records/whereabouts.h"
 #include "vmm/config/machine_spec.h"
 
@@ -45,8 +46,7 @@ static int stale_copies_start(struct preparation *worker, struct local_machines 
     // This host may have kept the replica, or had the disks before a failover.
     if (expected->is_in_use && !expected->is_replica) {
         json_object_set(task, "replica_pools", json_object_get(machines->facts, "pools"));
-        json_object_set_new(task, "failover_epoch",
-                            json_integer((json_int_t)entry->owner.replica.failover_epoch));
+        json_object_set_new(task, "failover", replica_describe_failover(&entry->owner));
     }
     return preparation_remove(worker, machines, entry->uuid, task, err);
 }

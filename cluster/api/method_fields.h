@@ -40,7 +40,7 @@ enum { OPTIONAL = true };
 #define TENANT_EVENTS                                                                              \
     "events more event time revision uuid name tenant desired cpus memory migrate_to stage host "  \
     "epoch "                                                                                       \
-    "migration target state reason? hosts verdict replica_ms max_loss_ns "
+    "migration target state reason? hosts verdict replica_ms max_loss_ns exact "
 #define TENANT_NETWORK "name tenant subnet nat encrypted uplink vlan mtu hosts? refusals? awaited? "
 #define TENANT_NIC     "name uuid id network mac ip router open host "
 #define TENANT_OPERATION                                                                           \
@@ -135,6 +135,8 @@ static const struct api_field replica_fields[] = {
     {"tenant", API_STRING, "the machine's tenant, or \"\""},
     {"uuid", API_STRING, "the machine's UUID"},
     REPLICA_FIELDS,
+    {"holder", API_STRING, "the host that has the machine's own disks"},
+    {"catching_up", API_BOOLEAN, "whether the replica is behind, and nothing blocks its updates"},
     {"summary", API_STRING, "the host and lag, as `ferry vm ls` shows them"},
     {"lag_ms", API_INTEGER, "the age of the replica's data", OPTIONAL},
     {"percent", API_INTEGER, "progress while whole disks are copied or compared", OPTIONAL},

@@ -16,6 +16,7 @@ static const char *tenant_view_summarize(const char *text)
     static const struct {
         const char *phrase, *old_phrase, *summary; // `old_phrase` is how 0.4.0 words it
     } causes[] = {
+        {PHRASE_BY_REPLICA, NULL, PHRASE_BY_REPLICA " recent writes"},
         {PHRASE_PROTECTED, NULL, "not " PHRASE_PROTECTED ": " ASK_OPERATOR},
         {PHRASE_NEEDS_BACKUP, NULL, "its disks were on a lost host: restore a backup"},
         {PHRASE_NO_FAILOVER, NULL, PHRASE_NO_FAILOVER ": " ASK_OPERATOR},

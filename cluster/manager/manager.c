@@ -183,18 +183,12 @@ static bool leaves_fence_to_others(struct manager *manager, const struct record_
     return false;
 }
 
-static bool manager_host_shuts_down(const struct host_entry *host)
-{
-    return host && host->host.stop_incarnation &&
-           host->host.stop_incarnation == host->status.incarnation;
-}
-
 // A host that shuts down releases machines that need a manager just after its own one has stopped.
 static bool manager_should_relieve(const struct record_view *view, const char *host)
 {
     const struct host_entry *self = record_view_host(view, host);
-    return self && !manager_host_shuts_down(self) &&
-           manager_host_shuts_down(record_view_host(view, view->manager.host));
+    return self && !host_is_stopping(self) &&
+           host_is_stopping(record_view_host(view, view->manager.host));
 }
 
 bool manager_lead(struct manager *manager, const struct record_view *view, const char *host,
@@ -693,9 +687,9 @@ static void drain_machine(struct manager *manager, struct record_view *view,
     const char *from = migration_source_of(owner);
     const struct host_entry *host = record_view_host(view, from);
     char to[NAME_LIMIT + 1], reason[RECORD_TEXT_SIZE];
-    if (!host || !host->host.mod || !host->host.draining ||
-        host->host.stop_incarnation == host->status.incarnation || migration_is_under_way(owner) ||
-        owner->migration.stage == MIGRATION_DONE || record_view_owner_is_over(view, owner) ||
+    if (!host || !host->host.mod || !host->host.draining || host_is_stopping(host) ||
+        migration_is_under_way(owner) || owner->migration.stage == MIGRATION_DONE ||
+        record_view_owner_is_over(view, owner) ||
         !migration_may_begin(&manager->queue, view, from, NULL, reason))
         return;
     bool again = owner->migration.stage == MIGRATION_ABORTED;

@@ -23,8 +23,7 @@ static bool replica_hosts_choose(const struct manager *manager, const struct rec
         snprintf(chosen->host, sizeof(chosen->host), "%s", named ?: "");
         return true;
     }
-    if (current && current->status.fenced &&
-        view->time_ms < current->status.stopped_ms + PATIENCE_MS)
+    if (current && view->time_ms < current->status.stopped_ms + PATIENCE_MS)
         return false;
     if (manager->place_replica &&
         manager->place_replica(manager->opaque, view, entry, chosen->host, chosen->reason))
@@ -36,8 +35,7 @@ bool replica_hosts_settle(const struct manager *manager, const struct record_vie
                           const struct machine_entry *entry, struct owner_record *next)
 {
     const struct replica_record *old = &entry->owner.replica;
-    struct replica_record chosen = {.failover_epoch = old->failover_epoch,
-                                    .failover_ms = old->failover_ms};
+    struct replica_record chosen = {.failover = old->failover};
     if (!replica_hosts_choose(manager, view, entry, &chosen) ||
         (strcmp(chosen.host, old->host) == 0 &&
          (chosen.host[0] || strcmp(chosen.reason, old->reason) == 0)))

@@ -30,6 +30,12 @@ struct host_health host_health_of(const struct host_entry *host)
     };
 }
 
+bool host_is_stopping(const struct host_entry *host)
+{
+    return host && host->host.stop_incarnation &&
+           host->host.stop_incarnation == host->status.incarnation;
+}
+
 const char *host_condition_name(enum host_condition condition)
 {
     static const char *const names[] = {

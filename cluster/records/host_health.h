@@ -35,6 +35,8 @@ struct host_health {
 enum { HOST_PROBLEM_SIZE = 1024 };
 
 struct host_health host_health_of(const struct host_entry *host);
+// Whether the host stops its machines because it's shutting down. `host` may be NULL.
+bool host_is_stopping(const struct host_entry *host);
 // Returns "healthy", "degraded", "unmanaged", "silent", "dead" or "unknown".
 const char *host_condition_name(enum host_condition condition);
 // Writes what is wrong with a degraded, unmanaged or unresponsive host, and otherwise "". Returns

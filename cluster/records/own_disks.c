@@ -3,6 +3,7 @@
 #include <stdio.h>
 #include <string.h>
 
+#include "cluster/records/host_health.h"
 #include "cluster/records/pending_cleanup.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/whereabouts.h"
@@ -69,8 +70,7 @@ bool own_disks_must_leave(const struct record_view *view, const struct machine_e
         machine->restore[0] || machine->end.snapshot[0])
         return false;
     const struct host_entry *host = record_view_host(view, whereabouts_holder(owner));
-    if (!host || !host->status.mod || host->status.fenced ||
-        host->host.stop_incarnation == host->status.incarnation)
+    if (!host || !host->status.mod || host->status.fenced || host_is_stopping(host))
         return false;
     bool requested = machine->desired == DESIRED_STOPPED && machine->migrate_to[0] &&
                      strcmp(machine->migrate_to, host->name) != 0;

@@ -292,9 +292,11 @@ static const struct field replica_fields[] = {
     FIELD("max_loss_ns", replica_record, max_loss_ns, FIELD_NUMBER, false),
     FIELD("chosen_version", replica_record, chosen_version, FIELD_NUMBER, false),
     FIELD("holder_incarnation", replica_record, holder_incarnation, FIELD_NUMBER, false),
+    FIELD("was_exact", replica_record, was_exact, FIELD_BOOL, false),
     FIELD("reason", replica_record, reason, FIELD_TEXT, false),
-    FIELD("failover_epoch", replica_record, failover_epoch, FIELD_NUMBER, false),
-    FIELD("failover_ms", replica_record, failover_ms, FIELD_NUMBER, false),
+    FIELD("failover_epoch", replica_record, failover.epoch, FIELD_NUMBER, false),
+    FIELD("failover_ms", replica_record, failover.time_ms, FIELD_NUMBER, false),
+    FIELD("exact_epoch", replica_record, failover.exact_epoch, FIELD_NUMBER, false),
     {0},
 };
 
@@ -777,7 +779,7 @@ static int encode_rest(enum record_kind kind, const union record_value *value, j
         r = json_object_set_new(object, "replica", encode_fields(replication_fields, value));
     if (!r && kind == RECORD_OWNER &&
         (value->owner.replica.host[0] || value->owner.replica.reason[0] ||
-         value->owner.replica.failover_epoch))
+         value->owner.replica.failover.epoch))
         r = json_object_set_new(object, "replica",
                                 encode_fields(replica_fields, &value->owner.replica));
     const struct disk_record *disks = disks_of(kind, (union record_value *)(uintptr_t)value);

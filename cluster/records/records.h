@@ -402,10 +402,14 @@ struct replica_record {
     uint64_t max_loss_ns; // with REPLICA_CURRENT: the limit that the process enforces
     // With REPLICA_CHOSEN: the machine's desired_version and the holder's incarnation at that time.
     uint64_t chosen_version, holder_incarnation;
+    bool was_exact;                // with REPLICA_CHOSEN: it had all of the machine's writes
     char reason[RECORD_TEXT_SIZE]; // with REPLICA_BEHIND: what went wrong; "" if it's only copying
-    // The last failover: its epoch, and the time of the state that it started from
-    // (CLOCK_REALTIME). The old holder's agent recognizes its lost disks by that epoch.
-    uint64_t failover_epoch, failover_ms;
+    // The last failover, from which the old holder learns what became of its disks.
+    struct replica_failover {
+        uint64_t epoch;
+        uint64_t time_ms;     // of the state that it started from (the old holder's CLOCK_REALTIME)
+        uint64_t exact_epoch; // if the replica had every write: the epoch of the old disks
+    } failover;
 };
 
 // How a machine's last guest stopped. Version 0.3.0 doesn't record that.

@@ -4,6 +4,7 @@
 
 #include "base/json_fields.h"
 #include "base/text/phrases.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/path_policy.h"
 #include "cluster/worker/replica/replica_files.h"
@@ -23,11 +24,25 @@ void replica_follow_holder(struct owner_record *owner, const char *holder)
 
 // ---- failover ----
 
+bool replica_is_exact(const struct replica_record *replica)
+{
+    return replica->state == REPLICA_EXACT ||
+           (replica->state == REPLICA_CHOSEN && replica->was_exact);
+}
+
 bool replica_holder_is_lost(const struct record_view *view, const struct owner_record *owner)
 {
     const struct host_entry *holder = record_view_host(view, owner->holder.host);
     return owner->holder.host[0] && (!holder || !holder->status.mod || holder->status.fenced ||
                                      own_disks_holder_is_replaced(view, owner));
+}
+
+// If the whole cluster is being stopped, the machine waits for its own host instead.
+static bool replica_holder_shuts_down(const struct record_view *view,
+                                      const struct owner_record *owner)
+{
+    const struct host_entry *holder = record_view_host(view, owner->holder.host);
+    return host_is_stopping(holder) && !holder->host.stop_boot_id[0];
 }
 
 static uint64_t replica_holder_incarnation(const struct record_view *view,
@@ -49,35 +64,56 @@ bool replica_takes_over(const struct record_view *view, const struct machine_ent
     if (replica->state == REPLICA_CHOSEN)
         return replica->chosen_version == machine->desired_version &&
                replica->holder_incarnation == replica_holder_incarnation(view, owner);
-    return replica_holder_is_lost(view, owner) && !machine->no_ha && !owner->new_disks &&
-           (replica->state == REPLICA_EXACT || replica->max_loss_ns <= machine->max_loss_ns);
+    if (machine->no_ha || owner->new_disks)
+        return false;
+    if (replica->state == REPLICA_EXACT)
+        return replica_holder_is_lost(view, owner) || replica_holder_shuts_down(view, owner);
+    return replica_holder_is_lost(view, owner) && replica->max_loss_ns <= machine->max_loss_ns;
+}
+
+int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
+                            struct error *err)
+{
+    const char *name = entry->machine.name, *replica = entry->owner.replica.host;
+    const struct host_entry *host = record_view_host(view, replica);
+    if (!entry->machine.replica[0] || !replica[0])
+        return error_set(err, EBUSY, "'%s' has no replica", name);
+    if (!host || !host->status.mod || host->status.fenced)
+        return error_set(err, EBUSY, "the replica of '%s' is on host '%s', which is down", name,
+                         replica);
+    return 0;
+}
+
+int replica_check_stopped(const struct record_view *view, const struct machine_entry *entry,
+                          struct error *err)
+{
+    const struct owner_record *owner = &entry->owner;
+    const char *name = entry->machine.name;
+    if (owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner))
+        return error_set(
+            err, EBUSY,
+            "'%s' is still assigned to host '%s', which is up. If its disks there are lost, run "
+            "`ferry stop %s` and try again. Otherwise, use `ferry migrate`, which loses no data",
+            name, owner->host, name);
+    if (owner->stage != OWNER_NONE && !record_view_owner_has_stopped(view, owner))
+        return error_set(err, EBUSY,
+                         "'%s' may still be running on host '%s'. If you're sure that it has "
+                         "stopped, run: ferry vm declare-dead %s",
+                         name, owner->host, name);
+    return 0;
 }
 
 int replica_choose(const struct record_view *view, const struct machine_entry *entry,
                    const struct machine_record *machine, struct change *change, struct error *err)
 {
     const struct owner_record *owner = &entry->owner;
-    const struct host_entry *host = record_view_host(view, owner->replica.host);
-    const char *name = machine->name;
-    if (!machine->replica[0] || !owner->replica.host[0])
-        return error_set(err, EBUSY, "'%s' has no replica", name);
-    if (owner->stage != OWNER_NONE && !record_view_owner_is_over(view, owner))
-        return error_set(err, EBUSY,
-                         "'%s' is still assigned to host '%s', which holds a valid lease. Stop the "
-                         "machine first, or use `ferry migrate` to move it without losing data",
-                         name, owner->host);
-    if (owner->stage != OWNER_NONE && !record_view_owner_has_stopped(view, owner))
-        return error_set(err, EBUSY,
-                         "'%s' may still be running on host '%s'. If you're sure that it has "
-                         "stopped, run: ferry vm declare-dead %s",
-                         name, owner->host, name);
-    if (!host || !host->status.mod || host->status.fenced)
-        return error_set(err, EBUSY, "the replica of '%s' is on host '%s', which is down", name,
-                         owner->replica.host);
+    if (replica_check_reachable(view, entry, err) || replica_check_stopped(view, entry, err))
+        return -EBUSY;
     change_compare(change, RECORD_OWNER, entry->uuid, owner->mod);
     struct owner_record *next = &change_put(change, RECORD_OWNER, entry->uuid)->owner;
     *next = *owner;
     next->replica.state = REPLICA_CHOSEN;
+    next->replica.was_exact = replica_is_exact(&owner->replica);
     next->replica.chosen_version = machine->desired_version;
     next->replica.holder_incarnation = replica_holder_incarnation(view, owner);
     return 0;
@@ -109,8 +145,7 @@ bool replica_is_unsettled(const struct record_view *view, const struct machine_e
     if (!is_wanted || named)
         return !named || strcmp(named, current) != 0;
     const struct host_entry *host = record_view_host(view, current);
-    return !host || strcmp(current, owner->holder.host) == 0 || host->status.fenced ||
-           own_disks_are_drained(host);
+    return !host || strcmp(current, owner->holder.host) == 0 || host->status.fenced;
 }
 
 // ---- requirements ----
@@ -159,7 +194,7 @@ static int replica_check_hosts(const struct record_view *view, const struct mach
 }
 
 int replica_check(const struct record_view *view, const struct machine_entry *entry,
-                  const char *text, struct error *err)
+                  const char *text, bool needs_host, struct error *err)
 {
     const struct machine_record *machine = &entry->machine;
     auto_whereabouts struct whereabouts where = {0};
@@ -172,7 +207,7 @@ int replica_check(const struct record_view *view, const struct machine_entry *en
     for (unsigned i = 0; i < where.count; i++)
         if (replica_check_resource(&where, &where.resources[i], err))
             return -EINVAL;
-    return replica_check_hosts(view, entry, &where, err);
+    return needs_host ? replica_check_hosts(view, entry, &where, err) : 0;
 }
 
 const char *replica_find_obstacle(const struct record_view *view, const struct owner_record *owner)
@@ -236,6 +271,15 @@ static int replica_list_files(const struct machine_entry *entry, const char *tex
         json_array_append_new(contents, json_string(names[i]));
     }
     return 0;
+}
+
+json_t *replica_describe_failover(const struct owner_record *owner)
+{
+    const struct replica_failover *failover = &owner->replica.failover;
+    return failover->epoch ? json_pack("{s:I, s:I, s:I}", "epoch", (json_int_t)failover->epoch,
+                                       "time_ms", (json_int_t)failover->time_ms, "exact_epoch",
+                                       (json_int_t)failover->exact_epoch)
+                           : NULL;
 }
 
 json_t *replica_describe_job(const struct machine_entry *entry, const char *text,

@@ -20,14 +20,21 @@ void replica_lapse(struct replica_record *replica);
 // Records that the disks now belong to `holder`. If that host had the replica, the two swap roles.
 void replica_follow_holder(struct owner_record *owner, const char *holder);
 
+// Whether the replica has all of the machine's writes.
+bool replica_is_exact(const struct replica_record *replica);
 // Whether the host that holds the machine's disks is fenced, or was removed or reinstalled.
 bool replica_holder_is_lost(const struct record_view *view, const struct owner_record *owner);
 // Whether the machine's next start uses its replica. This doesn't prove that the old process has
 // stopped, which the manager checks as for any other takeover.
 bool replica_takes_over(const struct record_view *view, const struct machine_entry *entry);
-// Accepts the replica for a start that a user requested, whose desired state is in `machine`.
-// Returns 0, or -EBUSY with a message if there's no replica or the old process may still be
-// running.
+// Returns 0, or -EBUSY with a message if the machine has no replica on a host that is up.
+int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
+                            struct error *err);
+// Returns 0, or -EBUSY with a message if the machine's process may still be running.
+int replica_check_stopped(const struct record_view *view, const struct machine_entry *entry,
+                          struct error *err);
+// Accepts the replica for a start that a user requested, whose desired state is in `machine`. Fails
+// like those two checks.
 int replica_choose(const struct record_view *view, const struct machine_entry *entry,
                    const struct machine_record *machine, struct change *change, struct error *err);
 
@@ -38,14 +45,17 @@ bool replica_is_unsettled(const struct record_view *view, const struct machine_e
 const char *replica_named_host(const struct machine_entry *entry);
 
 // Checks that a machine with the configuration `text` can be replicated as its record asks. The
-// view needs all hosts. Returns 0, or -EINVAL with the reason.
+// view needs all hosts. With `needs_host`, a second host must be able to keep the replica. Returns
+// 0, or -EINVAL with the reason.
 int replica_check(const struct record_view *view, const struct machine_entry *entry,
-                  const char *text, struct error *err);
+                  const char *text, bool needs_host, struct error *err);
 // Returns what prevents a failover regardless of the replica's state, or NULL.
 const char *replica_find_obstacle(const struct record_view *view, const struct owner_record *owner);
 // Judges the protection of a machine that is otherwise fine.
 struct verdict replica_verdict(const struct record_view *view, const struct machine_entry *entry);
 
+// Returns a new object with the members of the machine's last failover, or NULL if it had none.
+json_t *replica_describe_failover(const struct owner_record *owner);
 // Returns a new job for replica_job.h with the members that describe the disks of the
 // configuration `text`, and the files that a failover needs, on the host with these facts.
 // `new_disks` has a bit for each disk that doesn't exist yet. Returns NULL with a message.

@@ -264,6 +264,12 @@ struct verdict verdict_of_machine(const struct record_view *view, const struct m
                             "%s. If it moved after the cluster backup was taken, find its disks "
                             "with `ferry disk check --cluster`",
                             process.reason);
+    if (process.kind == VERDICT_STUCK && entry->owner.replica.host[0] && !entry->owner.restored &&
+        strcmp(entry->state.state, "failed") == 0)
+        return verdict_make(
+            VERDICT_STUCK,
+            "%s. If its disks are lost, stop it and run `ferry start %s --from-replica`",
+            process.reason, entry->machine.name);
     const struct verdict rules = verdict_of_rules(view, &entry->machine);
     if (rules.kind && verdict_is_bad(process.kind))
         return verdict_make(VERDICT_STUCK, "%s; %s", rules.reason, process.reason);

@@ -438,13 +438,11 @@ static int cluster_disk_give_up(const struct machine_removal *removal, const jso
 static int cluster_disk_remove_replica(const json_t *made, const struct uuid *machine,
                                        struct error *err)
 {
-    const uint64_t failover_epoch = json_field_number(made, "failover_epoch");
-    const json_t *pool, *copy;
+    const json_t *pool, *copy, *failover = json_object_get(made, "failover");
     size_t i;
     int r = 0;
-    json_array_foreach (failover_epoch ? json_object_get(made, "copies") : NULL, i, copy)
-        r = replica_image_keep_lost(json_field_text(copy, "path"), machine, failover_epoch, err)
-                ?: r;
+    json_array_foreach (json_object_get(made, "copies"), i, copy)
+        r = replica_image_retire(json_field_text(copy, "path"), machine, failover, err) ?: r;
     json_array_foreach (json_object_get(made, "replica_pools"), i, pool) {
         char directory[PATH_MAX];
         snprintf(directory, sizeof(directory), "%s/" REPLICA_DIRECTORY "/%s",

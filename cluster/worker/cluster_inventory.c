@@ -404,6 +404,8 @@ static int finding_make(struct finding *f, const struct survey *survey, const js
                                             (unsigned)json_field_number(f->use, "number"));
     else if (f->use && f->expected.is_restored && f->evidence.copy == DISK_COPY_OLD)
         f->facts.state = DISK_STATE_OLD; // the machine has left this host after the backup
+    else if (f->use && f->expected.is_restored && f->evidence.copy == DISK_COPY_REPLICA)
+        f->facts.state = DISK_STATE_REPLICA; // the hosts have swapped roles since the backup
     else
         f->facts.state = f->use ? DISK_STATE_CURRENT : finding_state_of_stray(f);
     json_auto_t *users = finding_list_users(f, survey);

@@ -50,7 +50,9 @@ struct making {
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
     const struct machine_config *config = m->config;
-    const struct backup_head head = {newest, json_object_get(m->last.record, "description")};
+    const struct backup_head head = {newest, m->request->has_failed_over
+                                                 ? NULL
+                                                 : json_object_get(m->last.record, "description")};
     struct error why = {0};
     if (backup_line_continue(&head, config, &m->line, &why) == 0)
         return 0;

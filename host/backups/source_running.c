@@ -233,8 +233,14 @@ static int source_running_ask(const struct backup_source *source, struct source_
     json_t *params =
         json_pack("{s:s, s:s, s:{s:i}, s:{s:i}, s:b}", "path", disk->config->path, "since", since,
                   "map", "fd", 0, "overlay", "fd", 1, "replica", source->is_for_replica);
-    int r = source_running_call(source->reading, "changes.since", params,
-                                (const int[]){map, overlay}, 2, &answer, err);
+    const int fds[] = {map, overlay};
+    // A replica's sender reports a busy machine and tries again, unless it would lose its progress.
+    int r =
+        source->is_for_replica && !source->rounds
+            ? source_running_explain(control_client_call(source->reading->client, "changes.since",
+                                                         params, fds, 2, CALL_MS, &answer, err),
+                                     err)
+            : source_running_call(source->reading, "changes.since", params, fds, 2, &answer, err);
     if (!r)
         r = source_running_check_file(disk, answer, err);
     if (!r)

@@ -113,10 +113,12 @@ static enum disk_state disk_evidence_find_state(const struct disk_evidence *foun
         return DISK_STATE_UNKNOWN;
     if (found->copy == DISK_COPY_INCOMPLETE)
         return DISK_STATE_INCOMPLETE;
+    if (found->copy == DISK_COPY_REPLICA && expected->is_replica)
+        return DISK_STATE_REPLICA;
     if (expected->is_restored || !disk_evidence_is_remembered(record, found->epoch))
         return DISK_STATE_UNKNOWN;
     if (found->copy == DISK_COPY_REPLICA) // no guest has written to it
-        return expected->is_replica ? DISK_STATE_REPLICA : DISK_STATE_OLD;
+        return DISK_STATE_OLD;
     if (has_label && disk && !uuid_equal(&found->label.uuid, &disk->uuid))
         return DISK_STATE_DETACHED;
     // Without a copy flag, no migration has copied the last writes, however low the epoch is.

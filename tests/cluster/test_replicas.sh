@@ -9,6 +9,8 @@ echo --metrics 10.77.0.1:9100 >>"$work/facts1"
 require "two hosts and a witness form a cluster" replica_hosts_start
 is_fenced() { status_warns "host 'h$1'.*lost its lease" 3; }
 lost_disks() { (cd "$work/ssd$1" && ls -d ./*.lost-*[0-9] 2>/dev/null) | sed 's,^\./,,'; }
+# The store's ports stay open. Otherwise one host might be fenced just before the other one is lost.
+cut_replication() { ip netns exec "$net-1" nft add rule inet cut in ip saddr 10.77.0.2 tcp dport != 7000-7001 tcp sport != 7000-7001 drop; }
 has_written() { [ "$(records_field db wrote wrote)" -gt "$1" ]; }
 
 require "a replicated machine runs" create_writer db "" --replica auto --max-loss 9s
@@ -16,7 +18,7 @@ require "its replica becomes current" await replica_is db current h2
 says "the list shows the lag" 0 "*REPLICA*h2, * s*" on 3 vm ls
 says "ferry info names the possible loss" 0 "*can lose up to 9s*" on 3 info db
 says "so do the metrics" 0 "*ferry_replica_lag_seconds{*" hub curl -s http://10.77.0.1:9100/metrics
-says "a running machine can't start from its replica" 1 "*holds a valid lease*" on 3 start db --from-replica --yes
+says "a running machine can't start from its replica" 1 "*still assigned*ferry migrate*" on 3 start db --from-replica --yes
 
 # ---- an automatic failover ----
 await has_written 100
@@ -36,7 +38,7 @@ for disk in $(lost_disks 1); do quiet on 3 disk rm --host h1 "ssd:$disk"; done
 check "a person deletes them" test -z "$(lost_disks 1)"
 
 # ---- a replica that is behind ----
-cut 1 2 && cut 2 1
+cut_replication
 require "an unreachable replica leaves the machine unprotected" await replica_is db behind h1
 check "the status says why" await status_warns "'db'.*behind: .*host 'h1'" 3
 check "but its guest keeps writing" await has_written $(($(records_field db wrote wrote) + 100))
@@ -54,7 +56,7 @@ require "if the old host returns first, it runs the machine" await runs_on db h2
 invariant "with all of its records" test -z "$(lost_disks 2)"
 require "the replica catches up" await replica_is db current h1
 
-cut 1 2 && cut 2 1
+cut_replication
 await replica_is db behind h1
 power_off 2
 heal
@@ -67,11 +69,16 @@ host_boot 2
 require "the roles have swapped again" await replica_is db current h2
 
 # ---- a stopped machine ----
+require "another machine has a disk that its user named" create_writer mail "" --replica h2 --disk ssd:mail.img,size=1M
+quiet on 3 stop mail && await replica_is mail exact h2
 quiet on 3 stop db
 require "a stopped machine gets a last update" await replica_is db exact h2
 invariant "after which both copies are identical" await replica_matches db
 power_off 1
 await is_fenced 1
 check "so a plain start can use the replica" eval 'quiet on 3 start db && runs_on db h2'
+says "a deletion that would keep that disk doesn't destroy its only copy" 1 "*only its replica*" on 3 vm rm mail --yes
+check "unless the replica is given up" eval 'quiet on 3 set mail --replica off && quiet on 3 vm rm mail --yes'
+check "a machine whose second host is removed can still be changed" eval 'quiet on 3 cluster remove h1 && quiet on 3 set db --memory 48M'
 invariant "no machine ran twice" check_traces
 finish

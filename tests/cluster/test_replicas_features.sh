@@ -27,6 +27,15 @@ says "it can't get a shared disk later" 1 "*would break the replication*" on 3 s
 says "or be pinned" 1 "*would break the replication*" on 3 set db --host h1
 check "and neither has changed it" test "$(machine_field db 'description.disks | length')$(ls "$work/nfs")" = 2
 
+quiet on 1 vm create own --wait --tenant acme --kernel "$guest" --append test=idle --memory 32M --disk ssd:1M --replica h2
+on 1 cluster client-certificate tess --tenant acme --out "$work/tess" >/dev/null
+tess() { hub env FERRY_CLUSTER="$work/tess" "$ferry" "$@"; }
+await replica_is acme/own current h2
+says "a tenant sees that its machine is protected" 0 "*Failover: *protected*can lose*" tess info own
+quiet tess stop own
+says "but can't leave disks behind on a host that is up" 1 "*only a cluster operator*" tess start own --from-replica --yes
+quiet on 1 vm rm acme/own --yes --wait
+
 # ---- operations that hold the machine ----
 snapshots() { for n in 1 2 3 4 5 6 7 8; do quiet on 3 snapshot db "s$n" && quiet on 3 set db --cpu-weight "10$n" || return; done; }
 check "snapshots and settings wait for updates" snapshots
@@ -55,7 +64,7 @@ ferryd_kill 1
 before=$(replica_time)
 check "updates continue without the receiver's ferryd" await eval '[ "$(replica_time)" -gt $((before + 2000)) ]'
 ferryd_start 1
-await hosts_alive 2
+await hosts_alive 2 || on 1 cluster status
 
 # ---- a failover keeps the backups going ----
 await replica_is db current h1
@@ -64,7 +73,13 @@ require "the machine fails over" await runs_on db h1
 check "and can still be backed up" backs_up
 host_boot 2
 await replica_is db current h2
-rm "$work"/ssd2/*.lost-*
+power_off 1
+require "it fails over again" await runs_on db h2
+host_boot 1
+await replica_is db current h1
+check "which doesn't stop the backups either" backs_up
+quiet on 3 migrate db h1 && await replica_is db current h2
+rm "$work"/ssd[12]/*.lost-*
 check "a disk grows" eval 'quiet on 3 set db --disk disk2,size=2M && is_exact db h2'
 
 # ---- the end of a replica ----
@@ -75,6 +90,9 @@ says "and the note suggests it again" 0 "*--replica auto*" on 3 info db
 quiet on 3 stop db
 check "a stopped machine can get one" eval 'quiet on 3 set db --replica auto && await replica_is db exact h2 && replica_matches db'
 check "deleting the machine deletes both copies" eval 'quiet on 3 vm rm db --yes --wait && await not has_replica_files && test -z "$(files_on 1)"'
+says "a machine that is restored from a backup has no replica" 0 "*replication was not restored*" \
+    on 1 vm backup restore db --pool ssd --accept-settings
+quiet on 3 vm kill db && quiet on 3 vm rm db --yes --wait
 
 # ---- a machine from an image ----
 head -c 2M /dev/urandom >"$work/raw"

@@ -33,6 +33,7 @@ check "and doesn't mistake a replica for them" not eval 'on 1 disk check --clust
 
 quiet on 1 stop files
 check "a machine that didn't fail over starts where it was" eval 'quiet on 1 start files --force && await replica_is files current h2'
+check "and its replica is recognized" eval 'on 1 disk ls --cluster | grep "^files/disk0 *h2 *replica"'
 quiet on 1 stop db
 check "the other one starts on the named host" eval 'quiet on 1 set db --replica off --host h2 && quiet on 1 start db --force'
 check "and is replicated again" eval 'quiet on 1 set db --any-host --replica auto && await replica_is db current h1'

@@ -197,9 +197,11 @@ static json_t *backup_job_describe_machine(const struct machine_record *machine,
         machine_config_copy(&spec.config, &both.next, err))
         return NULL;
     json_object_del(spec.image, "copy"); // a tenant must not learn the operators' repository
-    return json_pack("{s:o*, s:o*, s:s, s:b}", "settings", machine_spec_to_json(&spec), "placement",
+    return json_pack("{s:o*, s:o*, s:s, s:b, s:b}", "settings", machine_spec_to_json(&spec),
+                     "placement",
                      machine->placement ? json_loads(machine->placement, 0, NULL) : NULL, "restart",
-                     cluster_restart_name(machine->restart), "ha", !machine->no_ha);
+                     cluster_restart_name(machine->restart), "ha", !machine->no_ha, "replicated",
+                     machine->replica[0] != 0);
 }
 
 static int backup_job_start_machine(struct api_call *call, const struct machine_entry *entry,
@@ -220,8 +222,9 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
-                            json_pack("{s:O, s:s, s:O, s:O, s:O*}", "machine", machine, "name",
-                                      name, "options", options, "extra", extra, "time_ms",
+                            json_pack("{s:O, s:s, s:O, s:O, s:b, s:O*}", "machine", machine, "name",
+                                      name, "options", options, "extra", extra, "failed_over",
+                                      entry->owner.replica.failover.epoch != 0, "time_ms",
                                       json_object_get(options, "time_ms")),
                             -1);
 }

@@ -294,6 +294,10 @@ static void restore_note_claims(const struct restoring *restoring,
             restoring->notes,
             json_string("the backup's raised priority or balancing exclusion was not restored. An "
                         "operator can apply it with `ferry set`"));
+    if (json_field_flag(restoring->extra, "replicated"))
+        json_array_append_new(restoring->notes,
+                              json_string("replication was not restored. To turn it on again, use "
+                                          "`ferry set --replica auto`"));
     if (claims->closed_nics)
         json_array_append_new(
             restoring->notes,

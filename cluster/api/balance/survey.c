@@ -389,7 +389,7 @@ static json_t *survey_describe_fate(const struct capacity_fate *fate,
 {
     char loss[32];
     if (!fate->reason[0] && machine->replica[0])
-        return json_sprintf(PHRASE_PROTECTED ", but a failover can lose up to %s of writes",
+        return json_sprintf(PHRASE_BY_REPLICA " up to %s of writes",
                             units_format_duration(machine->max_loss_ns, loss, sizeof(loss)));
     if (!fate->reason[0])
         return json_string(PHRASE_PROTECTED);

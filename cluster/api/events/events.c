@@ -59,11 +59,13 @@ static json_t *describe_owner(const struct owner_record *owner)
                               (json_int_t)owner->epoch, "migration",
                               migration->stage ? migration_stage_name(migration->stage) : "",
                               "target", migration->target);
-    // Only the change that starts the machine from its replica has both of these.
-    if (owner->disks.is_forced && owner->replica.failover_epoch == owner->epoch)
-        json_object_update_new(
-            event, json_pack("{s:I, s:I}", "replica_ms", (json_int_t)owner->replica.failover_ms,
-                             "max_loss_ns", (json_int_t)owner->replica.max_loss_ns));
+    const struct replica_failover *failover = &owner->replica.failover;
+    if (owner->stage == OWNER_STARTED && failover->epoch == owner->epoch &&
+        owner->disks.epoch != owner->epoch) // it's starting from its replica
+        json_object_update_new(event, json_pack("{s:I, s:I, s:b}", "replica_ms",
+                                                (json_int_t)failover->time_ms, "max_loss_ns",
+                                                (json_int_t)owner->replica.max_loss_ns, "exact",
+                                                failover->exact_epoch != 0));
     return event;
 }
 

@@ -589,8 +589,8 @@ static int change_drain(struct api_call *call, struct change *change, bool drain
     bool until_boot = draining && json_is_true(json_object_get(call->params, "until_boot"));
     bool stops = until_boot && json_is_true(json_object_get(call->params, "stop"));
     // A host that shuts down after `ferry cluster stop` doesn't start to migrate its machines.
-    const bool stays_stopped = until_boot && host->host.stops_with_cluster &&
-                               host->host.stop_incarnation == host->status.incarnation;
+    const bool stays_stopped =
+        until_boot && host->host.stops_with_cluster && host_is_stopping(host);
     uint64_t stopping = stops || stays_stopped ? host->status.incarnation : 0;
     // A drain without `until_boot` lasts across reboots.
     bool lasts = host->host.draining && !host->host.drain_incarnation;

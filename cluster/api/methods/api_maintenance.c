@@ -10,19 +10,13 @@ enum { HOSTS_IN_A_CHANGE = CHANGE_PUTS - 2 }; // the rest is for the audit and t
 
 // ---- the whole cluster ----
 
-static bool api_maintenance_host_stops(const struct host_entry *host)
-{
-    return host->host.stop_incarnation && host->host.stop_incarnation == host->status.incarnation;
-}
-
 // Sets *next, and returns true, if the host's record has to change. An operator's drain stays.
 static bool api_maintenance_plan(const struct host_entry *host, bool stops,
                                  struct host_record *next)
 {
     const bool lasts = host->host.draining && !host->host.drain_incarnation;
     // After a fence, the host may be about to carry its stop over to the new incarnation.
-    const bool is_done =
-        api_maintenance_host_stops(host) == stops && (stops || !host->host.stop_boot_id[0]);
+    const bool is_done = host_is_stopping(host) == stops && (stops || !host->host.stop_boot_id[0]);
     if (!host->host.mod || !host->status.mod || is_done)
         return false;
     *next = host->host;

@@ -68,6 +68,12 @@ int api_vm_start(struct api_call *call, struct change *change)
                           "'%s' is being restored. Try again when the restore finishes",
                           entry->machine.name);
     const bool from_replica = json_field_flag(call->params, "from_replica");
+    // The disks that this leaves behind don't count toward any quota.
+    if (from_replica && call->caller->tenant[0] &&
+        !replica_holder_is_lost(&call->view, &entry->owner))
+        return api_refuse(
+            call, EPERM,
+            "only a cluster operator can start a replica while the machine's own host is up");
     if (entry->machine.desired == DESIRED_RUNNING && !from_replica)
         return 1;
     struct machine_record *machine = api_vm_edit(entry, change);

@@ -13,6 +13,7 @@
 #include "cluster/records/host_health.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/replicas.h"
+#include "cluster/records/tombstones.h"
 #include "cluster/worker/replica/replica_job.h"
 #include "vmm/runtime_dir.h"
 
@@ -37,9 +38,9 @@ int api_replicas_read_params(struct api_call *call, struct machine_record *machi
 }
 
 static int api_replicas_check_rules(struct api_call *call, const struct machine_entry *entry,
-                                    const struct machine_record *before, struct error *why)
+                                    const struct machine_entry *old, struct error *why)
 {
-    const struct machine_record *machine = &entry->machine;
+    const struct machine_record *machine = &entry->machine, *before = &old->machine;
     const char *holder = entry->owner.holder.host;
     char least[32];
     // A shorter limit would leave too little time to record a lapse before the guest is paused.
@@ -53,8 +54,13 @@ static int api_replicas_check_rules(struct api_call *call, const struct machine_
                          holder);
     if (holder[0] && !machine->host[0] && deadline_machine_is_bound(machine, holder))
         return error_set(why, EINVAL, "a placement rule pins the machine to host '%s'", holder);
-    const int r = replica_check(&call->view, entry, machine->config_text, why);
-    return r || !machine->next ? r : replica_check(&call->view, entry, machine->next, why);
+    // A machine that has lost its second host can still be changed.
+    const bool needs_host =
+        strcmp(machine->replica, before->replica) != 0 ||
+        replica_check(&call->view, old, before->config_text, true, &(struct error){0}) == 0;
+    const int r = replica_check(&call->view, entry, machine->config_text, needs_host, why);
+    return r || !machine->next ? r
+                               : replica_check(&call->view, entry, machine->next, needs_host, why);
 }
 
 int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
@@ -67,7 +73,7 @@ int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
     int r = api_all_begin(call, &own);
     if (!r)
         r = api_check_format(call, FORMAT_REPLICAS, "replication");
-    if (!r && api_replicas_check_rules(call, &edited, &entry->machine, &why)) {
+    if (!r && api_replicas_check_rules(call, &edited, entry, &why)) {
         const bool is_unrelated = strcmp(entry->machine.replica, after->replica) == 0 &&
                                   entry->machine.max_loss_ns == after->max_loss_ns;
         r = is_unrelated ? error_set(&call->err, EINVAL,
@@ -84,6 +90,29 @@ int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
     return r;
 }
 
+int api_replicas_check_deletion(struct api_call *call, const struct machine_entry *entry,
+                                bool keeps_all)
+{
+    const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
+    const char *name = entry->machine.name;
+    auto_spec struct machine_spec spec = {0};
+    if (!entry->machine.replica[0] || !entry->owner.replica.host[0] ||
+        (holder && !replica_holder_is_lost(&call->view, &entry->owner) &&
+         !host_health_of(holder).failed_pools[0]))
+        return 0;
+    machine_spec_parse(&spec, entry->machine.config_text, NULL);
+    for (unsigned i = 0; i < spec.config.disk_count; i++) {
+        const struct disk_config *disk = &spec.config.disks[i];
+        if (!disk->read_only && (keeps_all || !tombstone_deletes_disk(disk->path, name)))
+            return api_refuse(call, EBUSY,
+                              "cannot keep disk '%s' because only its replica is available. To "
+                              "turn the replica into the disk, run `ferry start %s "
+                              "--from-replica`. To discard it, run `ferry set %s --replica off`",
+                              disk->path, name, name);
+    }
+    return 0;
+}
+
 // ---- the state ----
 
 json_t *api_replicas_describe(const struct machine_entry *entry)
@@ -96,7 +125,7 @@ json_t *api_replicas_describe(const struct machine_entry *entry)
                               {"max_loss_ns", json_integer(entry->machine.max_loss_ns)},
                               {"host", json_string(replica->host)},
                               {"state", json_string(replica_state_name(replica->state))},
-                              {"failover_ms", json_integer(replica->failover_ms)},
+                              {"failover_ms", json_integer(replica->failover.time_ms)},
                               {0}});
 }
 
@@ -172,9 +201,11 @@ int api_replica_list(struct api_call *call)
             continue;
         const struct host_entry *holder = record_view_host(&call->view, entry->owner.holder.host);
         replica = api_replicas_describe(entry);
-        json_object_update_new(replica,
-                               json_pack("{s:s, s:s, s:s}", "uuid", entry->uuid, "name",
-                                         entry->machine.name, "tenant", entry->machine.tenant));
+        json_object_update_new(
+            replica, json_pack("{s:s, s:s, s:s, s:s, s:b}", "uuid", entry->uuid, "name",
+                               entry->machine.name, "tenant", entry->machine.tenant, "holder",
+                               entry->owner.holder.host, "catching_up",
+                               replica_verdict(&call->view, entry).kind == VERDICT_IN_PROGRESS));
         if (strcmp(entry->owner.holder.host, call->api->host) == 0)
             json_object_update_new(replica,
                                    api_replica_progress(call->api->dir->path, entry->uuid));
@@ -195,10 +226,7 @@ int api_vm_replica(struct api_call *call)
 {
     const struct machine_entry *entry =
         api_read_machine_and_hosts(call) ? NULL : api_find_machine(call);
-    struct change unused;
-    change_clear(&unused);
-    if (!entry || api_blame_caller(call, replica_choose(&call->view, entry, &entry->machine,
-                                                        &unused, &call->err)))
+    if (!entry || api_blame_caller(call, replica_check_reachable(&call->view, entry, &call->err)))
         return -call->err.code;
     const char *host = entry->owner.replica.host;
     if (strcmp(host, call->api->host) != 0)
@@ -212,13 +240,14 @@ int api_vm_replica(struct api_call *call)
                                        started.owner.new_disks, facts, &call->err);
     json_auto_t *known =
         json_pack("{s:s, s:s, s:b}", "host", host, "holder", entry->owner.holder.host, "exact",
-                  entry->owner.replica.state == REPLICA_EXACT);
+                  replica_is_exact(&entry->owner.replica));
     json_object_set_new(job, "runtime_dir", json_string(call->api->dir->path));
     call->result = job ? api_ask_worker(call, "replica", job, "cannot read the replica") : NULL;
     json_object_update(call->result, known);
-    return call->result ? 0
-                        : error_prefix(&call->err, "cannot start from the replica on host '%s'",
-                                       call->api->host);
+    if (!call->result)
+        return error_prefix(&call->err, "cannot start from the replica on host '%s'", host);
+    // This comes last, so that nobody declares a machine dead for a replica that is unusable.
+    return api_blame_caller(call, replica_check_stopped(&call->view, entry, &call->err));
 }
 
 void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *warnings)
@@ -233,9 +262,9 @@ void api_replicas_warn_of_lost_disks(const struct record_view *view, json_t *war
             if (json_object_get(pool, "lost_disk"))
                 json_array_append_new(
                     warnings,
-                    json_sprintf("host '%s' still has a disk from before a failover, with writes "
-                                 "and snapshots that didn't reach the replica. "
-                                 "When you no longer need it, run: ferry disk rm --host %s %s:%s",
+                    json_sprintf("host '%s' still has disks from before a failover, which may have "
+                                 "writes that didn't reach the replica. Delete each one when you "
+                                 "no longer need it, starting with: ferry disk rm --host %s %s:%s",
                                  host->name, host->name, json_field_text(pool, "name"),
                                  json_field_text(pool, "lost_disk")));
     }

@@ -8,6 +8,10 @@ int api_replicas_read_params(struct api_call *call, struct machine_record *machi
 // Fails unless the machine can be replicated once its record is `after`. `entry` may be blank.
 int api_replicas_check(struct api_call *call, const struct machine_entry *entry,
                        const struct machine_record *after);
+// Rejects the deletion of a machine if it would keep a disk of which only the replica is available.
+// Unless `keeps_all`, only the disks that a user named are kept.
+int api_replicas_check_deletion(struct api_call *call, const struct machine_entry *entry,
+                                bool keeps_all);
 // Returns a new object with the machine's replication settings and recorded state, or NULL if it
 // isn't replicated.
 json_t *api_replicas_describe(const struct machine_entry *entry);

@@ -18,7 +18,6 @@
 #include "cluster/records/machine_counts.h"
 #include "cluster/records/networks.h"
 #include "cluster/records/own_disks.h"
-#include "cluster/records/replicas.h"
 #include "cluster/records/tombstones.h"
 #include "cluster/records/usage.h"
 #include "cluster/records/whereabouts.h"
@@ -451,12 +450,8 @@ int api_vm_delete(struct api_call *call, struct change *change)
                           "count toward any limit");
     if (entry->tombstone.mod)
         return 1;
-    if (keeps_disks && entry->owner.replica.host[0] &&
-        replica_holder_is_lost(&call->view, &entry->owner))
-        return api_refuse(call, EBUSY,
-                          "cannot keep the disks of '%s' because only their replica is available. "
-                          "To use it as the disks, run: ferry start %s --from-replica",
-                          entry->machine.name, entry->machine.name);
+    if (api_replicas_check_deletion(call, entry, keeps_disks))
+        return -call->err.code;
     // A tenant's detached disks are always deleted too, because no quota would count them.
     all_disks |= call->caller->tenant[0] != 0;
     change_add_tombstone(change, entry,

@@ -5,6 +5,7 @@
 
 #include "base/cleanup.h"
 #include "base/text/message.h"
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "cluster/records/shared_view.h"
 #include "cluster/records/whereabouts.h"
@@ -143,7 +144,7 @@ static bool describe_stranded_disks(const struct record_view *view,
     auto_whereabouts struct whereabouts where = {0};
     if (!whereabouts_tie_to(&where, view, entry, host->name))
         return false;
-    bool is_down = host->status.fenced || host->host.stop_incarnation == host->status.incarnation;
+    bool is_down = host->status.fenced || host_is_stopping(host);
     const char *when =
         "until the machine has run there. Undrain the host and start the machine once";
     if (is_down)

@@ -20,6 +20,7 @@
 #include "host/backups/backup_source.h"
 #include "host/disks/disk_files.h"
 #include "host/disks/managed_disks.h"
+#include "host/disks/storage_marker.h"
 #include "host/images/sparse.h"
 #include "host/pools/pools.h"
 #include "vmm/disks/variables_owner.h"
@@ -263,7 +264,8 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
         replica->files[i].fd = -1;
     if (machine_config_read(&replica->config, json_object_get(job, "description"), ORIGIN_HOST,
                             err) ||
-        pool_check_mounted(path, err))
+        pool_check_mounted(path, err) ||
+        storage_markers_check(&replica->config, json_object_get(job, "storage"), err))
         return -err->code;
     const int r = replica_files_make_directory(path);
     replica->directory = r ?: path_open(path, O_RDONLY | O_DIRECTORY | O_CLOEXEC, 0);
@@ -280,6 +282,13 @@ int replica_files_open(struct replica_files *replica, const json_t *job, struct 
 }
 
 // ---- updates ----
+
+// A file outside the machine's own directory might be another machine's.
+static bool replica_files_is_named_by_user(const char *variables)
+{
+    return variables &&
+           pool_storage_length(variables) + 1 == (size_t)(basename(variables) - variables);
+}
 
 // The sender is only trusted with its own machine's files.
 static bool replica_files_is_valid_request(const struct replica_files *replica,
@@ -330,7 +339,7 @@ static int replica_files_demote(struct replica_files *replica, struct error *err
 // log.
 static int replica_files_adopt_old_copies(struct replica_files *replica)
 {
-    json_auto_t *state = replica_images_describe_old_copies(replica);
+    json_auto_t *state = replica_images_find_old_copies(replica);
     const char *path = replica->config.firmware_vars;
     if (!state)
         return 0;
@@ -383,6 +392,10 @@ int replica_files_begin(struct replica_files *replica, json_t *request, json_t *
         return error_set(err, EPROTO, "the sender's request is invalid");
     if (replica_files_apply(replica, err) || // drops an unfinished update
         replica_files_demote(replica, err))
+        return -err->code;
+    const char *variables = replica->config.firmware_vars; // a failover has to replace this file
+    if (replica_files_is_named_by_user(variables) && access(variables, F_OK) == 0 &&
+        variables_owner_admit(variables, &replica->config.uuid, err))
         return -err->code;
     // Without a state, the images are overwritten in place, so no old one may reappear.
     if (!replica->state && faccessat(replica->directory, "state", F_OK, 0) == 0)
@@ -587,8 +600,7 @@ static int replica_files_install_variables(const struct replica_files *replica, 
     auto_close int from = replica_files_open_own(replica, "variables");
     if (!path || lseek(from, 0, SEEK_END) == 0)
         return 0;
-    // A file outside the machine's own directory might be another machine's.
-    if (pool_storage_length(path) + 1 == (size_t)(basename(path) - path)) {
+    if (replica_files_is_named_by_user(path)) {
         if (variables_owner_admit(path, &replica->config.uuid, err))
             return -err->code;
         auto_close int owner = variables_owner_open(path);

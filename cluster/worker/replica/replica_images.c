@@ -9,6 +9,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/files/confined_path.h"
+#include "base/files/file_stamp.h"
 #include "base/files/free_space.h"
 #include "base/files/sync_directory.h"
 #include "base/json_fields.h"
@@ -71,12 +72,35 @@ bool replica_image_is_marked(const json_t *image, const struct uuid *machine, en
            strcmp(uuid_format(&found.label.uuid, uuid), json_field_text(image, "uuid")) == 0;
 }
 
-json_t *replica_images_describe_old_copies(const struct replica_files *replica)
+static bool replica_image_is_unmarked(const struct disk_evidence *found, const struct uuid *machine)
+{
+    return found->status == DISK_EVIDENCE_CLAIMED && !found->copy &&
+           uuid_equal(&found->machine, machine);
+}
+
+// A failover that lost nothing leaves an old copy, like a migration, unless someone has modified
+// the file since the last update. A file that isn't marked here is kept as a lost disk.
+static void replica_image_mark_if_copied(const char *path, const struct uuid *machine,
+                                         const json_t *failover)
+{
+    const uint64_t epoch = json_field_number(failover, "exact_epoch");
+    struct disk_evidence found;
+    disk_epoch_examine(path, &found);
+    if (epoch && found.epoch == epoch && replica_image_is_unmarked(&found, machine) &&
+        file_stamp_read(path).ctime_ns / NSEC_PER_MSEC <= json_field_number(failover, "time_ms"))
+        managed_disk_mark(path, machine, DISK_COPY_OLD, epoch, &(struct error){0});
+}
+
+json_t *replica_images_find_old_copies(const struct replica_files *replica)
 {
     json_auto_t *images = json_array();
     const json_t *image;
     uint64_t epoch = 0, time_ms = 0;
     size_t i;
+    json_array_foreach (json_object_get(replica->begun, "images"), i, image)
+        replica_image_mark_if_copied(replica->config.disks[json_field_number(image, "index")].path,
+                                     &replica->config.uuid,
+                                     json_object_get(replica->job, "failover"));
     json_array_foreach (json_object_get(replica->begun, "images"), i, image) {
         struct found_image found;
         replica_image_examine(replica, image, &found);
@@ -121,15 +145,18 @@ static int replica_image_move_aside(const char *path, const struct disk_evidence
     return r;
 }
 
-int replica_image_keep_lost(const char *path, const struct uuid *machine, uint64_t failover_epoch,
-                            struct error *err)
+int replica_image_retire(const char *path, const struct uuid *machine, const json_t *failover,
+                         struct error *err)
 {
     struct disk_evidence found;
     auto_close int lock = -1;
+    if (!failover)
+        return 0;
+    replica_image_mark_if_copied(path, machine, failover);
     if (managed_disk_examine_locked(path, &lock, &found, err))
         return -err->code;
-    const bool is_lost = found.status == DISK_EVIDENCE_CLAIMED && !found.copy &&
-                         uuid_equal(&found.machine, machine) && found.epoch < failover_epoch;
+    const bool is_lost = replica_image_is_unmarked(&found, machine) &&
+                         found.epoch < json_field_number(failover, "epoch");
     return is_lost ? replica_image_move_aside(path, &found, err) : 0;
 }
 

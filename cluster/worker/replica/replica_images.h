@@ -6,9 +6,9 @@
 
 // Whether an entry of a state's "images" describes a file that has this mark.
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
-// If a migration left a whole, unchanged copy of each disk in the update, returns a new state that
-// describes those copies. Otherwise returns NULL.
-json_t *replica_images_describe_old_copies(const struct replica_files *replica);
+// If a migration or a lossless failover left a whole, unchanged copy of each disk in the update,
+// returns a new state that describes those copies. Otherwise returns NULL.
+json_t *replica_images_find_old_copies(const struct replica_files *replica);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
 // at its path belongs to the replica. Returns a descriptor, or -errno with a message.
 int replica_image_open(const struct replica_files *replica, const json_t *image, struct error *err);
@@ -20,7 +20,8 @@ int replica_image_open_read_only(const struct replica_files *replica, const char
 // repeated. Returns 0 or -errno with a message.
 int replica_image_promote(const struct replica_files *replica, const json_t *image,
                           struct error *err);
-// Renames the file at `path` if it was the machine's disk before the failover in `failover_epoch`.
-// For an old holder that doesn't keep the replica; a receiver does this itself.
-int replica_image_keep_lost(const char *path, const struct uuid *machine, uint64_t failover_epoch,
-                            struct error *err);
+// Does nothing unless the file at `path` was the machine's disk before `failover`, which is from
+// replica_describe_failover() and may be NULL. Marks the file as an old copy if the replica had all
+// of its writes, and otherwise renames it. Returns 0 or -errno with a message.
+int replica_image_retire(const char *path, const struct uuid *machine, const json_t *failover,
+                         struct error *err);

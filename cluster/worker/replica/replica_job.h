@@ -15,6 +15,8 @@
 //   contents      identifies those disks and files. Both hosts must agree on it
 //   epoch         in which the machine last claimed its disks
 //   expected      as from disk_expectation_to_json()
+//   failover      as from replica_describe_failover(), if there was one
+//   storage       as from storage_expect(), except for the sender of a running machine
 //   directory     where a replica keeps its log and state (replica_files.h)
 //   peer          identifies the other host's certificate, or ""
 #pragma once

@@ -133,6 +133,24 @@ static int cluster_shutdown_leave(const struct common_options *common, const cha
                             cluster_shutdown_check_rest, &rest, err);
 }
 
+// Waits for the last updates of this host's replicas, without which no other host can take over.
+static int cluster_shutdown_check_replicas(void *host, const json_t *list, struct error *err)
+{
+    char names[200] = "";
+    const json_t *replica;
+    size_t i;
+    if (!list)
+        return -EAGAIN;
+    json_array_foreach (json_object_get(list, "replicas"), i, replica)
+        if (json_field_flag(replica, "catching_up") &&
+            strcmp(json_field_text(replica, "holder"), host) == 0)
+            text_list_add(names, sizeof(names), ", ", "%s", json_field_text(replica, "name"));
+    if (!names[0])
+        return 0;
+    error_set(err, EAGAIN, "some replicas are still behind (%s)", names);
+    return DAEMON_POLL;
+}
+
 static int cluster_shutdown_with_store(const struct common_options *common, bool may_migrate,
                                        struct error *err)
 {
@@ -147,8 +165,13 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
                 err->message);
     cluster_shutdown_resume_guests(common);
     r = cluster_shutdown_leave(common, host, true, STOP_LIMIT_NS, err);
-    if (!r || r == -ESTALE)
-        cluster_await_handover(common, host);
+    if (r && r != -ESTALE)
+        return r;
+    struct error late = {0};
+    if (daemon_await(common, 0, "replica.list", json_pack("{s:s}", "live", "here"),
+                     cluster_shutdown_check_replicas, strdupa(host), &late) == -ETIMEDOUT)
+        message_print("warning: %s, so their machines will wait for this host\n", late.message);
+    cluster_await_handover(common, host);
     return r;
 }
 

@@ -32,10 +32,10 @@ int vm_replica_confirm_start(const struct common_options *common, const char *na
     fprintf(stderr, "The replica on host '%s' has the disks of '%s' as of %s. ",
             output_text_of(replica, "host"), name, time);
     fputs(json_field_flag(replica, "exact")
-              ? "The machine hasn't run since then, but its snapshots aren't replicated.\n"
-              : "The machine will lose its snapshots and all writes made after that time.\n",
+              ? "The machine hasn't run since then.\n"
+              : "The machine will lose all writes made after that time.\n",
           stderr);
-    fprintf(stderr, "Any disks that remain on host '%s' are kept until you delete them.\n",
+    fprintf(stderr, "Its snapshots stay on host '%s', along with any disks that are still there.\n",
             output_text_of(replica, "holder"));
     return vm_confirm(yes, name, err);
 }

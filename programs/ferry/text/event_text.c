@@ -130,7 +130,9 @@ static bool write_failover(const char *name, const json_t *event, char *out)
     const int length =
         snprintf(out, EVENT_TEXT_SIZE, "%.140s is starting on %.64s from its replica as of %s",
                  name, output_text_of(event, "host"), time);
-    if (max_loss_ns)
+    if (json_is_true(json_object_get(event, "exact")))
+        snprintf(out + length, EVENT_TEXT_SIZE - (size_t)length, ", without losing any writes");
+    else if (max_loss_ns)
         snprintf(out + length, EVENT_TEXT_SIZE - (size_t)length, ", losing at most %s of writes",
                  units_format_duration(max_loss_ns, loss, sizeof(loss)));
     return true;

@@ -5,6 +5,7 @@
 #include <string.h>
 #include <sys/param.h>
 
+#include "cluster/records/host_health.h"
 #include "cluster/records/own_disks.h"
 #include "replicas.h"
 
@@ -315,7 +316,7 @@ static void replica_disks_judge_failover(struct replica_site *site,
         world_fail(world, "machine %d starts from a replica that isn't ready", site->machine);
     if (is_chosen) {
         counts->chosen++;
-    } else if (!is_lost) {
+    } else if (!is_lost && !(owner->replica.state == REPLICA_EXACT && host_is_stopping(holder))) {
         world_fail(world, "machine %d starts from its replica though its holder is back",
                    site->machine);
     } else if (entry->machine.no_ha || owner->restored ||

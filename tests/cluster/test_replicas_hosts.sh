@@ -1,0 +1,80 @@
+#!/bin/sh
+# test: check kvm namespaces leases
+# What happens to a replicated machine when its hosts are rebooted or drained, or lose their pools.
+security=
+. tests/lib/hosts.sh
+. tests/lib/replicas.sh
+lease_seconds=8 lease_times="--lease 8s --deadline 7s --stop 500ms --renew 400ms" # long enough for a busy computer
+require "two hosts and a witness form a cluster" replica_hosts_start
+has_lost_disks() { ls "$work/ssd$1"/*.lost-*[0-9]; }
+shuts_down() { on "$1" cluster shutdown && power_off "$1"; }
+
+require "a replicated machine runs" create_writer db "" --replica auto
+require "its replica becomes current" await replica_is db current h2
+quiet on 3 snapshot db first
+
+# ---- reboots ----
+await records_field db wrote wrote >/dev/null
+wrote=$(records_field db wrote wrote)
+require "its host shuts down" shuts_down 1
+require "the machine restarts on the other host" await runs_on db h2
+invariant "with all of its records" await found_records db "$wrote"
+says "as the events confirm" 0 "*without losing any writes*" on 3 events --since 5m --once
+host_boot 1
+require "the old host takes over the replica" await replica_is db current h1
+check "without keeping a second copy" not has_lost_disks 1
+check "the snapshots are available again on that host" eval 'quiet on 3 migrate db h1 && on 3 snapshot ls db | grep "^first"'
+
+await replica_is db current h2
+is_exact() { quiet on 3 stop db && await replica_is db exact "$1"; }
+swaps() { is_exact "$2" && quiet on 3 start db --from-replica --yes && await replica_is db current "$1" && not has_lost_disks "${1#h}"; }
+check "a manual failover that loses nothing keeps no second copy either" eval 'swaps h1 h2 && swaps h2 h1'
+
+require "the host shuts down again" shuts_down 1
+disk=$work/ssd1/$(machine_field db 'description.disks[0].path[4:]' 3)
+printf repaired | dd of="$disk" conv=notrunc status=none
+host_boot 1
+require "and returns" await replica_is db current h1
+invariant "a disk that was modified in the meantime is kept" grep -q repaired "$disk".lost-*[0-9]
+
+# ---- a lost pool ----
+is_exact h1
+power_off 2
+mv "$work/ssd2" "$work/broken" && mkdir "$work/ssd2"
+host_boot 2
+await eval 'on 3 cluster storage --host h2 | grep -q "ssd: *missing"'
+on 3 start db --timeout 1s >/dev/null 2>&1
+check "the status offers the replica to a machine that has lost its disks" await status_warns "'db'.*--from-replica" 3
+quiet on 3 stop db
+says "which a deletion that keeps the disks doesn't destroy" 1 "*only its replica*" on 3 vm rm db --keep-disks --yes
+check "the machine starts from it" eval 'quiet on 3 start db --from-replica --yes && runs_on db h1'
+check "the empty mount point is rejected for the new replica" await status_warns "'db'.*behind: .*isn't recognized" 3
+invariant "so nothing is written there" test -z "$(ls -A "$work/ssd2")"
+check "until an operator adopts it" eval 'quiet on 3 cluster adopt-storage h2 ssd && await replica_is db current h2'
+
+# ---- UEFI variables ----
+if [ -e /usr/share/OVMF/OVMF_CODE_4M.fd ]; then # the machine stays stopped, so the firmware doesn't run
+    create_writer uefi "" --replica h2 && quiet on 3 stop uefi
+    cp /usr/share/OVMF/OVMF_VARS_4M.fd "$work/ssd1/vars"
+    echo foreign >"$work/ssd2/vars"
+    quiet on 3 cluster api vm.set name=uefi "revision=$(machine_field uefi revision 3)" \
+        'next={"kernel": null, "append": null, "firmware": "uefi", "firmware_vars": "ssd:vars", "memory": 134217728, "force": true}'
+    check "a file that would block the failover is reported in advance" await status_warns "'uefi'.*'vars' already exists" 3
+    rm "$work/ssd2/vars"
+    check "without it, the variables are replicated" await cmp "$work/ssd1/vars" "$work/ssd2/.replicas/$(machine_field uefi uuid 3)/variables"
+    quiet on 3 vm rm uefi --yes --wait
+fi
+
+# ---- a third host ----
+mkdir "$work/ssd4"
+facts 4 --host-pool "ssd=$work/ssd4,local"
+members=4
+network_add 4
+host_boot 4 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
+require "a third host joins" await hosts_alive 3
+check "a drain only swaps the roles" eval 'quiet on 3 cluster drain h1 --wait && runs_on db h2 && await replica_is db current h1'
+power_off 1
+check "the replica moves when its host is removed" await quiet on 3 cluster remove h1
+check "and becomes current there" await replica_is db current h4
+invariant "no machine ran twice" check_traces
+finish
