@@ -434,8 +434,7 @@ class World:
         wait_until(f"the replica of {machine} is {state}", lambda: self.hosts.show(machine.name)["replica"]["state"] == state)
 
     def fail_over(self, machine, dice):
-        """Starts a stopped machine from its replica, and deletes the disks that this leaves behind."""
-        left = {self.file_of(disk.path, machine.host): bytes(disk.data) for disk in machine.disks.values()}
+        """Starts a stopped machine from its replica. No writes are lost, so the old disks become the new replica."""
         host = machine.host
         self.ferry("start", machine, "--from-replica", "--yes")
         self.await_boot(machine)
@@ -443,11 +442,8 @@ class World:
             raise Wrong("--from-replica has started the machine's own disks")
         self.write_all(machine, dice)
         self.await_replica(machine, "current")
-        for file, data in left.items():
-            lost = [path for path in file.parent.glob(f"{file.name}.lost-*") if path.suffix.startswith(".lost-")]
-            if [path.read_bytes() for path in lost] != [data]:
-                raise Wrong(f"the disk {file} wasn't kept after the failover")
-            self.delete_file(lost[0])
+        if lost := list(self.work.glob(f"own{host}/**/*.lost-*")):
+            raise Wrong(f"a failover without any loss has left {lost[0]}")
 
     @operation(2)
     def replicate(self, dice):
