@@ -1,6 +1,4 @@
 // ferry dump
-#include <pthread.h>
-#include <semaphore.h>
 #include <stdio.h>
 #include <sys/param.h>
 #include <sys/stat.h>
@@ -8,6 +6,7 @@
 #include "base/cleanup.h"
 #include "base/clock.h"
 #include "base/json_fields.h"
+#include "base/sleeper.h"
 #include "base/units.h"
 #include "cluster/api/streams/snapshot_stream.h"
 #include "host/dump/core_file.h"
@@ -42,9 +41,7 @@ struct dump {
 struct dump_watch {
     int fd;
     struct image_progress progress;
-    pthread_t thread;
-    sem_t finished;
-    bool has_thread;
+    struct sleeping_thread thread;
 };
 
 static uint64_t dump_stored_bytes(int fd)
@@ -57,15 +54,13 @@ static void *dump_watch_main(void *opaque)
 {
     struct dump_watch *watch = opaque;
     struct image_progress_display display;
-    struct timespec next;
     image_progress_begin(&display);
     do {
-        const uint64_t ns = clock_monotonic_ns() + PROGRESS_MS * NSEC_PER_MSEC;
         const uint64_t stored = dump_stored_bytes(watch->fd), total = watch->progress.total;
         watch->progress.done = total ? MIN(stored, total) : stored;
         image_progress_show(&watch->progress, &display);
-        next = (struct timespec){(time_t)(ns / NSEC_PER_SEC), (long)(ns % NSEC_PER_SEC)};
-    } while (sem_clockwait(&watch->finished, CLOCK_MONOTONIC, &next) != 0);
+        sleeper_sleep(&watch->thread.sleeper, clock_boottime_ns() + PROGRESS_MS * NSEC_PER_MSEC);
+    } while (!atomic_load(&watch->thread.stop));
     image_progress_end(&display);
     return NULL;
 }
@@ -75,15 +70,8 @@ static void dump_watch_begin(struct dump_watch *watch, int fd, enum image_step s
 {
     *watch =
         (struct dump_watch){.fd = fd, .progress = {.step = step, .what = what, .total = total}};
-    sem_init(&watch->finished, 0, 0);
-    watch->has_thread = pthread_create(&watch->thread, NULL, dump_watch_main, watch) == 0;
-}
-
-static void dump_watch_end(struct dump_watch *watch)
-{
-    sem_post(&watch->finished);
-    if (watch->has_thread)
-        pthread_join(watch->thread, NULL);
+    sleeping_thread_start(&watch->thread, dump_watch_main, watch, "the progress thread",
+                          &(struct error){0});
 }
 
 // ---- the steps ----
@@ -111,7 +99,7 @@ static int dump_copy_running(const struct dump *dump, int fd, struct error *err)
         r = dump_snapshot_take(link.client, fd, -1, NULL, err);
     if (!r && link.is_proxied && !link.is_here)
         r = snapshot_stream_receive(link.client, fd, err);
-    dump_watch_end(&watch);
+    sleeping_thread_stop(&watch.thread);
     machine_link_close(&link);
     return r;
 }
@@ -123,7 +111,7 @@ static int dump_copy_cluster_snapshot(const struct dump *dump, int fd, struct er
     struct dump_watch watch;
     dump_watch_begin(&watch, fd, IMAGE_STEP_COPY_MEMORY, dump->machine, 0);
     const int r = vm_snapshots_receive_disk(&source, fd, err);
-    dump_watch_end(&watch);
+    sleeping_thread_stop(&watch.thread);
     return r;
 }
 
@@ -135,7 +123,7 @@ static int dump_convert(struct dump *dump, int fd, bool is_temporary, struct err
                      dump_stored_bytes(fd));
     const int r = snapshot_inspect(fd, &source, err)
                       ?: core_file_write(&source, is_temporary, dump->out, err);
-    dump_watch_end(&watch);
+    sleeping_thread_stop(&watch.thread);
     byte_writer_free(&source.metadata);
     dump->has_vmcoreinfo = r > 0;
     dump->bytes = dump_stored_bytes(dump->out);
