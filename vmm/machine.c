@@ -330,9 +330,9 @@ static void on_vcpu_failed(void *opaque, struct vcpu *v)
     uv_async_send(m->wake_up);
 }
 
-static void on_lease_lost(void *opaque)
+void machine_wake(void *machine)
 {
-    uv_async_send(((struct machine *)opaque)->wake_up);
+    uv_async_send(((struct machine *)machine)->wake_up);
 }
 
 static void on_system_event(void *opaque, enum vcpu_system_event event)
@@ -366,7 +366,7 @@ static int create_vcpus(struct machine *m, struct error *err)
 {
     struct vcpus_listener listener = {.failed = on_vcpu_failed,
                                       .system_event = on_system_event,
-                                      .lease_lost = on_lease_lost,
+                                      .lease_lost = machine_wake,
                                       .opaque = m};
     int rc = vcpus_create(&m->vcpus, &m->kvm, m->config.cpus,
                           machine_config_boot_size(&m->config).max_cpus, m->cpuid, &m->ports,

@@ -71,16 +71,11 @@ static void plugged_memory_update_config(struct machine *m)
     m->config.memory = m->config.boot_size.memory + MAX(requested, plugged);
 }
 
-static void plugged_memory_wake(void *machine)
-{
-    uv_async_send(((struct machine *)machine)->wake_up);
-}
-
 static void plugged_memory_note_change(struct machine *m)
 {
     plugged_memory_update_config(m);
     atomic_store(&m->size_changed, true);
-    plugged_memory_wake(m);
+    machine_wake(m);
 }
 
 // Migrations, snapshots and the RAM loader rely on a constant set of blocks.
@@ -175,7 +170,7 @@ int machine_plugged_memory_create_device(struct machine *m, struct error *err)
                                            .slot = MEMORY_DEVICE_SLOT};
     const struct virtio_mem_options options = {
         .requested = m->config.memory - m->config.boot_size.memory,
-        .wake = plugged_memory_wake,
+        .wake = machine_wake,
         .change = plugged_memory_change,
         .opaque = m,
     };
@@ -241,15 +236,4 @@ void machine_plugged_memory_request(struct machine *m, uint64_t bytes)
         virtio_balloon_set_target(m->balloon, 0);
     virtio_mem_request(m->memory_device, bytes - m->config.boot_size.memory);
     plugged_memory_update_config(m);
-}
-
-struct plugged_memory_status machine_plugged_memory_status(struct machine *m)
-{
-    const uint64_t boot = machine_config_boot_size(&m->config).memory;
-    struct device *device = m->memory_device;
-    return (struct plugged_memory_status){
-        .requested = boot + (device ? virtio_mem_requested(device) : 0),
-        .actual = boot + guest_memory_plugged_size(&m->ram.memory),
-        .has_driver = device && virtio_mem_has_driver(device),
-    };
 }

@@ -4,6 +4,7 @@
 #include <sys/param.h>
 
 #include "devices/cpu_hotplug.h"
+#include "devices/virtio/virtio_mem.h"
 #include "vmm/config/machine_size.h"
 #include "vmm/layout.h"
 #include "vmm/machine_clock.h"
@@ -14,11 +15,6 @@
 
 // ---- vCPUs ----
 
-static void machine_resize_on_ejected(void *opaque)
-{
-    uv_async_send(((struct machine *)opaque)->wake_up);
-}
-
 int machine_resize_create_device(struct machine *m, struct error *err)
 {
     if (!m->config.boot_size.cpus)
@@ -26,7 +22,7 @@ int machine_resize_create_device(struct machine *m, struct error *err)
     const struct cpu_hotplug_config config = {.port = LAYOUT_PORT_CPU_HOTPLUG,
                                               .cpus = m->config.cpus,
                                               .pm = m->acpi_pm,
-                                              .ejected = machine_resize_on_ejected,
+                                              .ejected = machine_wake,
                                               .opaque = m};
     int r = cpu_hotplug_create(&m->cpu_hotplug, &m->ports, &config, err);
     if (!r)
@@ -123,7 +119,7 @@ void machine_resize_reset(struct machine *m)
         machine_resize_remove_vcpus(m, requested);
     // Firmware counts the vCPUs that respond, so any that had to be kept are present again.
     cpu_hotplug_set(m->cpu_hotplug, (struct cpu_hotplug_counts){m->vcpus.count, requested});
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 // ---- the whole machine ----
@@ -159,21 +155,23 @@ int machine_resize(struct machine *m, uint64_t cpus, uint64_t memory, struct err
 }
 
 static json_t *machine_size_to_json(uint64_t boot, uint64_t max, uint64_t requested,
-                                    uint64_t actual)
+                                    uint64_t actual, bool has_driver)
 {
-    return json_pack("{s:I, s:I, s:I, s:I}", "boot", (json_int_t)boot, "max", (json_int_t)max,
-                     "requested", (json_int_t)requested, "actual", (json_int_t)actual);
+    return json_pack("{s:I, s:I, s:I, s:I, s:b}", "boot", (json_int_t)boot, "max", (json_int_t)max,
+                     "requested", (json_int_t)requested, "actual", (json_int_t)actual, "driver",
+                     has_driver);
 }
 
 json_t *machine_size_status(struct machine *m)
 {
     const struct boot_size boot = machine_config_boot_size(&m->config);
-    json_t *cpus = machine_size_to_json(boot.cpus, boot.max_cpus,
-                                        machine_resize_cpu_counts(m).requested, m->vcpus.count);
-    json_object_set_new(cpus, "driver", json_boolean(machine_resize_guest_accepts_vcpus(m)));
-    const struct plugged_memory_status status = machine_plugged_memory_status(m);
-    json_t *memory =
-        machine_size_to_json(boot.memory, boot.max_memory, status.requested, status.actual);
-    json_object_set_new(memory, "driver", json_boolean(status.has_driver));
+    struct device *device = m->memory_device;
+    const uint64_t requested = boot.memory + (device ? virtio_mem_requested(device) : 0);
+    const uint64_t actual = boot.memory + guest_memory_plugged_size(&m->ram.memory);
+    json_t *cpus =
+        machine_size_to_json(boot.cpus, boot.max_cpus, machine_resize_cpu_counts(m).requested,
+                             m->vcpus.count, machine_resize_guest_accepts_vcpus(m));
+    json_t *memory = machine_size_to_json(boot.memory, boot.max_memory, requested, actual,
+                                          device && virtio_mem_has_driver(device));
     return json_pack("{s:o, s:o}", "cpus", cpus, "memory", memory);
 }
