@@ -561,8 +561,8 @@ static enum agent_action step_without_process(struct step *s)
         s->local->epoch == s->owner->epoch && (!s->owner->ran || has_another_holder(s)))
         return commit_ran(s);
     if (s->local->end == END_CLEAN && s->local->epoch == s->owner->epoch &&
-        s->owner->disks.is_forced)
-        return commit_ran(s); // record that the forced start took place
+        (s->owner->disks.is_forced || replica_is_starting(s->owner)))
+        return commit_ran(s); // record that the forced start or failover took place
     if (!agent_should_run(s->entry) || agent_host_is_stopping(s) || s->owner->offline)
         return commit_release(s, false);
     if (is_restart)

@@ -130,7 +130,7 @@ enum agent_action agent_step_stopped_replica(struct step *s)
 {
     const enum agent_action action =
         agent_replica_report(s, s->local->replica.confirmed_ns ? REPLICA_EXACT : REPLICA_BEHIND);
-    if (action == AGENT_COMMIT) // a newer configuration may name files that the update lacked
+    if (action == AGENT_COMMIT) // a newer configuration may need files that weren't sent
         change_compare(s->change, RECORD_MACHINE, s->entry->uuid, s->entry->machine.mod);
     return action;
 }
@@ -160,8 +160,8 @@ void agent_take_over_replica(const struct step *s, struct owner_record *owner)
     replica_follow_holder(owner, s->self->host);
     own_disks_set_holder(owner, record_view_host(s->view, s->self->host));
     const bool is_exact = replica_is_exact(&s->owner->replica);
-    owner->disks.is_forced |=
-        !is_exact; // starts a new branch, since the old disks have later writes
+    // The old disks may have later writes, so the replica starts a new branch.
+    owner->disks.is_forced |= !is_exact;
     owner->replica.failover = (struct replica_failover){
         .epoch = owner->epoch,
         .time_ms = s->local->replica.promoted_ms,

@@ -375,8 +375,8 @@ const struct api_method_entry api_methods[] = {
      .verb = "POST", .path = "/v1/machines/{name}/stop", .operation = true,
      .summary = "Sets a machine's desired state to `stopped`. A second call can cut the timeout.",
      PARAMS(MACHINE, REVISION, STOP_TIMEOUT), RESULT(OPERATION)},
-    {"vm.delete", CHANGE(api_vm_delete, api_read_machine), API_OPERATOR, .for_tenants = "operation",
-     .verb = "DELETE", .path = "/v1/machines/{name}", .operation = true,
+    {"vm.delete", CHANGE(api_vm_delete, api_read_machine_and_hosts), API_OPERATOR,
+     .for_tenants = "operation", .verb = "DELETE", .path = "/v1/machines/{name}", .operation = true,
      .summary = "Stops and deletes a machine, its snapshots, and the disks that the cluster "
                 "created for it. Other disks are kept.",
      PARAMS(MACHINE, REVISION, {"keep_disks", API_BOOLEAN, "keep all disks", OPTIONAL},

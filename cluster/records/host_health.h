@@ -35,7 +35,7 @@ struct host_health {
 enum { HOST_PROBLEM_SIZE = 1024 };
 
 struct host_health host_health_of(const struct host_entry *host);
-// Whether the host stops its machines because it's shutting down. `host` may be NULL.
+// Whether the host is shutting down and stopping its machines. `host` may be NULL.
 bool host_is_stopping(const struct host_entry *host);
 // Returns "healthy", "degraded", "unmanaged", "silent", "dead" or "unknown".
 const char *host_condition_name(enum host_condition condition);

@@ -71,6 +71,12 @@ bool replica_takes_over(const struct record_view *view, const struct machine_ent
     return replica_holder_is_lost(view, owner) && replica->max_loss_ns <= machine->max_loss_ns;
 }
 
+bool replica_is_starting(const struct owner_record *owner)
+{
+    return owner->stage == OWNER_STARTED && owner->replica.failover.epoch == owner->epoch &&
+           owner->disks.epoch != owner->epoch;
+}
+
 int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
                             struct error *err)
 {

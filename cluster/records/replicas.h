@@ -27,6 +27,8 @@ bool replica_holder_is_lost(const struct record_view *view, const struct owner_r
 // Whether the machine's next start uses its replica. This doesn't prove that the old process has
 // stopped, which the manager checks as for any other takeover.
 bool replica_takes_over(const struct record_view *view, const struct machine_entry *entry);
+// Whether the machine was started from its replica, and hasn't yet been seen running.
+bool replica_is_starting(const struct owner_record *owner);
 // Returns 0, or -EBUSY with a message if the machine has no replica on a host that is up.
 int replica_check_reachable(const struct record_view *view, const struct machine_entry *entry,
                             struct error *err);
@@ -34,7 +36,7 @@ int replica_check_reachable(const struct record_view *view, const struct machine
 int replica_check_stopped(const struct record_view *view, const struct machine_entry *entry,
                           struct error *err);
 // Accepts the replica for a start that a user requested, whose desired state is in `machine`. Fails
-// like those two checks.
+// if either check above fails.
 int replica_choose(const struct record_view *view, const struct machine_entry *entry,
                    const struct machine_record *machine, struct change *change, struct error *err);
 

@@ -50,9 +50,12 @@ struct making {
 static int making_find_line(struct making *m, const json_t *newest, struct error *err)
 {
     const struct machine_config *config = m->config;
-    const struct backup_head head = {newest, m->request->has_failed_over
-                                                 ? NULL
-                                                 : json_object_get(m->last.record, "description")};
+    // After a failover, the disks may be missing writes that the last backup has.
+    const uint64_t failover = m->request->failover_epoch;
+    const bool has_failed_over =
+        failover && failover != json_field_number(m->last.record, "failover_epoch");
+    const struct backup_head head = {
+        newest, has_failed_over ? NULL : json_object_get(m->last.record, "description")};
     struct error why = {0};
     if (backup_line_continue(&head, config, &m->line, &why) == 0)
         return 0;
@@ -326,6 +329,9 @@ static int making_store_record(struct making *m, struct error *err)
         json_pack("{s:i, s:I, s:o, s:O, s:{}, s:O*}", "version", BACKUP_RECORD_VERSION, "number",
                   (json_int_t)m->number, "description", making_describe(config), "omitted",
                   m->omitted, "points", "extra", m->request->extra);
+    if (m->request->failover_epoch)
+        json_object_set_new(record, "failover_epoch",
+                            json_integer((json_int_t)m->request->failover_epoch));
     if (!home->config) {
         json_t *machines = backup_host_list_machines(home->runtime_dir);
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved

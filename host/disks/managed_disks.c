@@ -57,9 +57,10 @@ int managed_disk_check(const struct disk_config *disk, const struct disk_expecta
                          disk->number);
     case DISK_VERDICT_MAY_BE_LOST:
         return error_set(err, ESTALE,
-                         "disk%u may have failed over since the cluster backup. If no other host "
-                         "has a newer copy, stop the machine and run `ferry vm start --force`",
-                         disk->number);
+                         "disk%u (epoch %" PRIu64
+                         ") may predate a failover. If no other copy has a "
+                         "higher epoch, stop the machine and start it with --force",
+                         disk->number, found.epoch);
     case DISK_VERDICT_OTHER_DISK:
         return error_set(
             err, ESTALE,

@@ -64,7 +64,7 @@ ferryd_kill 1
 before=$(replica_time)
 check "updates continue without the receiver's ferryd" await eval '[ "$(replica_time)" -gt $((before + 2000)) ]'
 ferryd_start 1
-await hosts_alive 2 || on 1 cluster status
+await hosts_alive 3 # including the witness
 
 # ---- a failover keeps the backups going ----
 await replica_is db current h1

@@ -71,7 +71,7 @@ facts 4 --host-pool "ssd=$work/ssd4,local"
 members=4
 network_add 4
 host_boot 4 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-require "a third host joins" await hosts_alive 3
+require "a third host joins" await hosts_alive 4 # including the witness
 check "a drain only swaps the roles" eval 'quiet on 3 cluster drain h1 --wait && runs_on db h2 && await replica_is db current h1'
 power_off 1
 check "the replica moves when its host is removed" await quiet on 3 cluster remove h1

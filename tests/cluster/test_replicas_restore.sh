@@ -26,9 +26,9 @@ host_boot 1
 require "the backup is restored" await on 1 cluster restore "$work/saved"
 ferryd_start 2 --join "$(on 1 cluster token --quiet)@$(member_address 1)"
 ferryd_start 3 --role witness --join "$(on 1 cluster token --quiet)@$(member_address 1)"
-check "the status says why the machine waits" await status_warns "'db'.*may have failed over.*ferry disk check --cluster"
+check "the status says why the machine waits" await status_warns "'db'.*may predate a failover.*ferry disk check --cluster"
 invariant "its outdated disk is unchanged" test "$(cksum <"$work/ssd1/$disk")" = "$outdated"
-says "the check names the host with the newest disks" 1 "*db/disk0 on h2: the machine moved here*" on 1 disk check --cluster
+says "the check names the host with the newest disks" 1 "*db/disk0 on h2: the machine may have moved here*epoch*" on 1 disk check --cluster
 check "and doesn't mistake a replica for them" not eval 'on 1 disk check --cluster 2>&1 | grep "files/disk0 on h2"'
 
 quiet on 1 stop files

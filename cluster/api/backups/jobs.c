@@ -222,9 +222,9 @@ static int backup_job_start_machine(struct api_call *call, const struct machine_
         return -call->err.code;
     record_name_of(entry->machine.tenant, entry->machine.name, name);
     return backup_job_start(call, entry->uuid, repository,
-                            json_pack("{s:O, s:s, s:O, s:O, s:b, s:O*}", "machine", machine, "name",
-                                      name, "options", options, "extra", extra, "failed_over",
-                                      entry->owner.replica.failover.epoch != 0, "time_ms",
+                            json_pack("{s:O, s:s, s:O, s:O, s:I, s:O*}", "machine", machine, "name",
+                                      name, "options", options, "extra", extra, "failover_epoch",
+                                      (json_int_t)entry->owner.replica.failover.epoch, "time_ms",
                                       json_object_get(options, "time_ms")),
                             -1);
 }

@@ -2,6 +2,7 @@
 
 #include "base/text/utc.h"
 #include "cluster/records/host_health.h"
+#include "cluster/records/replicas.h"
 
 // A tombstone changes when the other records are deleted, and with each host that has cleaned up.
 static json_t *describe_tombstone(const struct tombstone_record *tombstone)
@@ -60,8 +61,7 @@ static json_t *describe_owner(const struct owner_record *owner)
                               migration->stage ? migration_stage_name(migration->stage) : "",
                               "target", migration->target);
     const struct replica_failover *failover = &owner->replica.failover;
-    if (owner->stage == OWNER_STARTED && failover->epoch == owner->epoch &&
-        owner->disks.epoch != owner->epoch) // it's starting from its replica
+    if (replica_is_starting(owner))
         json_object_update_new(event, json_pack("{s:I, s:I, s:b}", "replica_ms",
                                                 (json_int_t)failover->time_ms, "max_loss_ns",
                                                 (json_int_t)owner->replica.max_loss_ns, "exact",

@@ -73,7 +73,7 @@ int api_vm_start(struct api_call *call, struct change *change)
         !replica_holder_is_lost(&call->view, &entry->owner))
         return api_refuse(
             call, EPERM,
-            "only a cluster operator can start a replica while the machine's own host is up");
+            "only a cluster operator can start a machine from its replica while its host is up");
     if (entry->machine.desired == DESIRED_RUNNING && !from_replica)
         return 1;
     struct machine_record *machine = api_vm_edit(entry, change);

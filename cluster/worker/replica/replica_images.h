@@ -6,8 +6,8 @@
 
 // Whether an entry of a state's "images" describes a file that has this mark.
 bool replica_image_is_marked(const json_t *image, const struct uuid *machine, enum disk_copy copy);
-// If a migration or a lossless failover left a whole, unchanged copy of each disk in the update,
-// returns a new state that describes those copies. Otherwise returns NULL.
+// Marks the disks from before a lossless failover as old copies. If each disk in the update then
+// has a whole, unchanged old copy, returns a new state that describes them. Otherwise returns NULL.
 json_t *replica_images_find_old_copies(const struct replica_files *replica);
 // Opens and locks the image for an entry of the update's "images", after making sure that the file
 // at its path belongs to the replica. Returns a descriptor, or -errno with a message.

@@ -170,7 +170,8 @@ static int cluster_shutdown_with_store(const struct common_options *common, bool
     struct error late = {0};
     if (daemon_await(common, 0, "replica.list", json_pack("{s:s}", "live", "here"),
                      cluster_shutdown_check_replicas, strdupa(host), &late) == -ETIMEDOUT)
-        message_print("warning: %s, so their machines will wait for this host\n", late.message);
+        message_print("warning: %s, so those machines can't restart until this host is back\n",
+                      late.message);
     cluster_await_handover(common, host);
     return r;
 }
