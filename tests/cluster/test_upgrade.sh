@@ -54,6 +54,7 @@ check "with the other disk in its slot" test "$(slot_of_disk)" = "${slot:-none}"
 says "it is killed" 0 "slots: killed" with_new kill slots
 says "old hosts couldn't grow its disk" 1 "*running ferry*doesn't support*" with_new set slots --disk disk1,size=2M
 says "or read a link state" 1 "*running ferry*doesn't support*" with_new set slots --net user,link=down
+says "or replicate a machine" 1 "*running ferry*doesn't support replication*" with_new set late --replica auto
 quiet with_new vm delete slots --wait
 truncate -s 1M "$work/raw"
 quiet "$new_ferry" image import "$work/raw" --name own --image-dir "$work/images4" --quiet
@@ -144,9 +145,12 @@ says "new machines are resizable now" 0 "*true" is_resizable usual 1
 says "but an old process isn't" 0 "*next start*ferry set still3 --resizable*" on 1 set still3 --cpus 2
 check "that advice is accepted" quiet on 1 set still3 --resizable
 check "a machine still runs with the old version" runs_with late "$old/ferry"
+check "which can't replicate it" eval 'quiet on 1 set late --replica auto && await status_warns "late.*older version of ferry"'
 check "the new ferryd migrates it" quiet on 1 vm migrate late --wait
 says "with its snapshot" 0 "*first*" on 1 snapshot ls late
 check "then it runs with the new version" await runs_with late "$new_ferry"
+check "and its replica catches up" await eval 'test "$(machine_field late replica.state)" = current'
+quiet on 1 set late --replica off
 for i in 1 2 3; do
     check "a machine of the old version on host $i can be asked" test -n "$(on $((i % 3 + 1)) vm stats "still$i" --format json)"
     on 1 vm set "still$i" --memory 80M >/dev/null
