@@ -327,12 +327,7 @@ static void on_vcpu_failed(void *opaque, struct vcpu *v)
     struct machine *m = opaque;
     struct vcpu *none = NULL;
     atomic_compare_exchange_strong(&m->failed_vcpu, &none, v);
-    uv_async_send(m->wake_up);
-}
-
-void machine_wake(void *machine)
-{
-    uv_async_send(((struct machine *)machine)->wake_up);
+    machine_wake(m);
 }
 
 static void on_system_event(void *opaque, enum vcpu_system_event event)

@@ -18,7 +18,7 @@ static void machine_agent_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->agent_changed, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 int machine_agent_create(struct device **device, const struct virtio_environment *env,

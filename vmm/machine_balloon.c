@@ -11,7 +11,7 @@ static void machine_balloon_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->balloon_changed, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 int machine_balloon_create(struct device **device, const struct virtio_environment *env,

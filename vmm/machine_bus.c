@@ -68,7 +68,7 @@ void machine_request(struct machine *m, enum machine_request request, int value)
     uint64_t wanted = ((uint64_t)request + 1) | (uint64_t)(uint32_t)value << 8;
     atomic_compare_exchange_strong(&m->request, &none, wanted);
     vcpus_request_park(&m->vcpus);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 static void machine_bus_op_request(void *machine, enum machine_request request, int value)

@@ -78,7 +78,7 @@ static void on_ejected(void *opaque)
     struct machine *m = opaque;
     atomic_store(&m->eject_waits, true);
     vcpus_request_park(&m->vcpus);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 static int create_platform(struct machine *m, struct error *err)

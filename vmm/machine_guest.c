@@ -64,7 +64,7 @@ void machine_guest_on_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->guest_changed, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 static void machine_guest_on_sockets(uv_poll_t *poll, int status, int events)

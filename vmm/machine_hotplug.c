@@ -501,7 +501,7 @@ void machine_connection_changed(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->connections_changed, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 void machine_report_connections(struct machine *m)

@@ -160,14 +160,18 @@ struct machine {
     int statm_fd; // /proc/self/statm
 };
 
+// Wakes the main thread, which then serves whatever is pending. Any thread.
+static inline void machine_wake(void *machine)
+{
+    uv_async_send(((struct machine *)machine)->wake_up);
+}
+
 // Functions of machine.c. These bring a machine back to its running state:
 //   parked by a vCPU -> running: machine_unpark_vcpus()
 //   frozen -> as before: machine_unfreeze() (machine_migration.h)
 //   halted (paused, or lease lost) -> running: machine_resume_paused()
 //   a user's `ferry resume`: machine_resume() (machine.h)
 void machine_emit(struct machine *machine, enum machine_event event);
-// Wakes the main thread, which then serves whatever is pending. Any thread.
-void machine_wake(void *machine);
 // Makes all vCPUs leave the guest, then stops all I/O. Nothing is in flight afterwards.
 void machine_halt(struct machine *machine);
 // Whether a request to a disk or shared folder has been in flight for over a second. A halt would

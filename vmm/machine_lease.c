@@ -408,6 +408,6 @@ int machine_lease_reinstate(struct machine *m, const struct machine_lease_name *
     if (run)
         machine_resume_paused(m);
     machine_emit(m, MACHINE_EVENT_REINSTATED);
-    uv_async_send(m->wake_up); // the guest may have ejected a vCPU just before it was stopped
+    machine_wake(m); // the guest may have ejected a vCPU just before it was stopped
     return 0;
 }

@@ -441,7 +441,8 @@ static void finding_check_current(const struct finding *f, struct error *problem
     else if (disk_evidence_judge_start(&f->evidence, &f->expected, slot) ==
              DISK_VERDICT_UNCLAIMABLE)
         error_set(problem, ESTALE, "%s",
-                  f->evidence.copy == DISK_COPY_REPLICA ? "the file is a replica"
+                  f->evidence.copy == DISK_COPY_REPLICA
+                      ? "the file is a replica, so the actual disk is on another host"
                   : f->evidence.copy
                       ? "the file is a leftover copy from a migration"
                       : "its '.epoch' file is missing, is corrupt or belongs to another machine");
@@ -459,12 +460,17 @@ static void finding_check(const struct finding *f, struct error *problem)
         error_set(problem, ESTALE,
                   "this may be the machine's actual disk (a shared pool must not be marked "
                   "'local'). If it's a copy, you can remove it after the machine next starts");
+    else if (f->expected.is_restored && f->evidence.copy == DISK_COPY_REPLICA)
+        return; // no guest has written to it
     else if (finding_may_be_the_disk(f) && !f->expected.has_replica)
         error_set(problem, ESTALE,
                   "the machine may have migrated here after the cluster backup was taken. If so, "
                   "stop it, bind it to this host with `ferry set --host`, and start it");
-    else if (finding_may_be_the_disk(f) && f->evidence.copy != DISK_COPY_REPLICA &&
-             f->evidence.epoch > f->expected.record.epoch)
+    else if (finding_may_be_the_disk(f) && f->evidence.copy == DISK_COPY_UNDECIDED)
+        error_set(problem, ESTALE,
+                  "this copy is from an unfinished migration or failover, and no guest has written "
+                  "to it. Only use it if the machine can't start from any other copy");
+    else if (finding_may_be_the_disk(f) && f->evidence.epoch > f->expected.record.epoch)
         error_set(problem, ESTALE,
                   "the machine may have moved here after the cluster backup (this copy has epoch "
                   "%" PRIu64 "). If no other copy has a higher epoch, stop the machine, run `ferry "

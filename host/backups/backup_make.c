@@ -51,9 +51,8 @@ static int making_find_line(struct making *m, const json_t *newest, struct error
 {
     const struct machine_config *config = m->config;
     // After a failover, the disks may be missing writes that the last backup has.
-    const uint64_t failover = m->request->failover_epoch;
     const bool has_failed_over =
-        failover && failover != json_field_number(m->last.record, "failover_epoch");
+        m->request->failover_epoch > json_field_number(m->last.record, "failover_epoch");
     const struct backup_head head = {
         newest, has_failed_over ? NULL : json_object_get(m->last.record, "description")};
     struct error why = {0};

@@ -64,7 +64,7 @@ ferryd_kill 1
 before=$(replica_time)
 check "updates continue without the receiver's ferryd" await eval '[ "$(replica_time)" -gt $((before + 2000)) ]'
 ferryd_start 1
-await hosts_alive 3 # including the witness
+require "the receiver's ferryd returns" await hosts_alive 3 # including the witness
 
 # ---- a failover keeps the backups going ----
 await replica_is db current h1
@@ -79,6 +79,10 @@ host_boot 1
 await replica_is db current h1
 check "which doesn't stop the backups either" backs_up
 quiet on 3 migrate db h1 && await replica_is db current h2
+revert_disks() { for lost in "$work"/ssd1/*.lost-*[0-9]; do cp "$lost" "${lost%.*}" && cp "$lost.epoch" "${lost%.*}.epoch" || return; done; }
+require "it's forced to start from the disks that a failover replaced" eval 'is_exact db h2 && revert_disks && quiet on 3 start db --force'
+says "which can't displace the newer backups" 1 "*is stale*" backs_up
+await replica_is db current h2
 rm "$work"/ssd[12]/*.lost-*
 check "a disk grows" eval 'quiet on 3 set db --disk disk2,size=2M && is_exact db h2'
 

@@ -24,9 +24,11 @@ fi
 
 require "a replicated machine runs" create_writer db "" --replica h2
 require "its replica becomes current" await replica_is db current h2
+has_replicated_records() { grep -q '[^[:cntrl:]]' "$work/ssd2/$(machine_field db 'description.disks[0].path[4:]' 3)"; }
+require "and receives the guest's writes" await has_replicated_records
 power_off 1
 require "it fails over" await runs_on db h2
-invariant "with consistent disks" await found_records db 0
+invariant "with consistent disks" await found_records db 1
 host_boot 1
 check "the old host takes over the replica" await replica_is db current h1
 check "a migration swaps the roles" eval 'quiet on 3 migrate db h1 && await replica_is db current h2'

@@ -23,7 +23,7 @@ void machine_space_is_missing(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->space_missing, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 static void free_space(uv_handle_t *handle)

@@ -18,7 +18,7 @@ static void machine_screen_report(void *opaque)
 {
     struct machine *m = opaque;
     atomic_store(&m->screen.changed, true);
-    uv_async_send(m->wake_up);
+    machine_wake(m);
 }
 
 static void machine_screen_on_changed(void *opaque)
