@@ -79,20 +79,20 @@ says "it can't clone others' machines" 1 "*machine '*' not found*" as ada vm clo
 nesting() { quiet on 1 cluster tenant set acme --nested "$1"; }
 echo secret >"$work/password"
 tests/lib/restic_repository.py "$work/backups" secret
-require "a tenant's machine has nesting" eval 'nesting allow && quiet as ada set box --nested'
+nested_is() { [ "$(machine_field "$1" 'description.cpu | split(",") | any(. == "+nested")')" = "$2" ]; } # NAME true|false
+require "a tenant's machine has nesting" eval 'nesting allow && quiet as ada set box --nested && nested_is acme/box true'
 require "and a backup" quiet on 1 backup acme/box --to "$work/backups" --password-file "$work/password"
 require "it loses nesting, and the tenant its permission" eval 'quiet as ada set box --remove nested && nesting none'
 check "so the backup can't be restored with its settings" refuses "nested allow" on 1 backup restore acme/box --name restored --accept-settings
 check "which leaves nothing behind" eval 'has_no_templates && ! ls "$work/pool" | grep restored'
 says "a plain restore mentions the option" 0 "*--nested*" on 1 backup restore acme/box --name plain
-lacks_nesting() { [ "$(machine_field "$1" 'description.cpu | contains("nested")')" = false ]; }
-check "but doesn't enable it" lacks_nesting acme/plain
+check "but doesn't enable it" nested_is acme/plain false
 locally() { LD_PRELOAD=$stand_in quiet "$ferry" "$@" --runtime-dir "$work/local"; }
 require "an archive asks for nesting" eval 'locally create "$work/raw" --name outer --nested --firmware bios &&
     locally snapshot outer now && locally snapshot export outer now "$work/outer.ova"'
 require "and is imported" quiet "$ferry" image import "$work/outer.ova" --name outer --quiet
 check "the tenant can have a machine from it" quiet on 1 vm create imported --tenant acme --image outer --pool data --disk-size 2M --stopped
-check "but without nesting" lacks_nesting acme/imported
+check "but without nesting" nested_is acme/imported false
 
 # ---- the guest's identity ----
 attach_guest_programs "$work/run1" "$work/run2"
