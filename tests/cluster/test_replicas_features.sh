@@ -98,6 +98,15 @@ says "a machine that is restored from a backup has no replica" 0 "*replication w
     on 1 vm backup restore db --pool ssd --accept-settings
 quiet on 3 vm kill db && quiet on 3 vm rm db --yes --wait
 
+# ---- a guest that unmaps blocks that it has written ----
+quiet on 1 vm create trim --wait --kernel "$guest" --append "test=blk mode=loop size=1M seconds=0 zeroes=1" --memory 32M \
+    --disk ssd:1M --replica h2
+await replica_is trim current h2
+writes_more() { quiet on 3 resume trim && await not replica_matches trim && quiet on 3 pause trim; }
+matches_when_paused() { writes_more && await replica_matches trim; }
+invariant "unmapped blocks are replicated" eval 'quiet on 3 pause trim && matches_when_paused && matches_when_paused'
+quiet on 3 vm kill trim && quiet on 3 vm rm trim --yes --wait
+
 # ---- a machine from an image ----
 head -c 2M /dev/urandom >"$work/raw"
 printf '\125\252' | dd of="$work/raw" bs=1 seek=510 conv=notrunc status=none # passes for a disk
