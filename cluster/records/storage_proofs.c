@@ -170,6 +170,8 @@ json_t *storage_survey(const struct record_view *view)
         const struct host_entry *host = &view->hosts[i];
         json_auto_t *storage = storage_load(host);
         answering += host_health_of(host).takes_machines;
+        if (!storage)
+            continue;
         json_object_foreach (json_object_get(storage, "directories"), key, value)
             storage_survey_add(storage_obtain(survey, key), storage_obtain(tallies, key), host,
                                value, json_field_number(storage, "attempt"));

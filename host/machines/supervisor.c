@@ -466,7 +466,7 @@ static void supervisor_run(int socket, const void *opaque)
     if (may_have_run)
         report = supervisor_receive(socket);
     struct error err = {0};
-    if (report == SUPERVISOR_STARTED && task.takes_command &&
+    if (report == SUPERVISOR_STARTED && task.incoming_files && task.takes_command &&
         saved_command_spawn(task.runtime_dir, task.config->name, task.takes_command,
                             task.incoming_files->extras_limit, &err) != 0)
         syslog(LOG_DAEMON | LOG_ERR, "cannot take over the machine's command: %s", err.message);

@@ -302,7 +302,7 @@ void cpu_control_sample(struct cpu_control *c)
 static void find_writers(struct cpu_control *c)
 {
     enum { FAULTS_THAT_TELL = 256 };
-    uint64_t now[CPU_SETTINGS_VCPUS], total = 0;
+    uint64_t now[CPU_SETTINGS_VCPUS] = {0}, total = 0;
     sample_faults(c, now);
     for (unsigned i = 0; i < c->vcpus->count; i++)
         total += now[i] - c->samples[i];

@@ -133,10 +133,12 @@ static int store_data_put(const struct subcommand *command, struct store_options
     char **arguments = o->common.arguments;
     struct store_op op = {.kind = STORE_PUT, .key = store_string(arguments[0]), .lease = o->lease};
     auto_free uint8_t *from_input = NULL;
-    if (arguments[1] && strcmp(arguments[1], "-") != 0)
+    if (arguments[1] && strcmp(arguments[1], "-") != 0) {
         op.value = store_string(arguments[1]);
-    else
-        op.value.data = from_input = store_data_read_all(stdin, &op.value.length);
+    } else {
+        from_input = store_data_read_all(stdin, &op.value.length);
+        op.value.data = from_input;
+    }
     return run_one(client, o, &op, err);
 }
 
