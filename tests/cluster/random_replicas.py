@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 # test: check kvm namespaces leases -- --rounds 4
+# test[new-base]: check kvm namespaces leases -- --seed 114 --rounds 1
 # test[long]: soak kvm namespaces leases limit=4500 -- --seed 100 --seconds 3600
 # test[no-log]: soak kvm namespaces leases limit=1200 -- --mutant REPLICA_WITHOUT_LOG --phase catching-up --rounds 25
 # test[no-sync]: soak kvm namespaces leases limit=1200 -- --mutant REPLICA_WITHOUT_SYNC --phase steady --fault power --rounds 25
