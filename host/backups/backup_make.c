@@ -329,8 +329,7 @@ static int making_store_record(struct making *m, struct error *err)
                   (json_int_t)m->number, "description", making_describe(config), "omitted",
                   m->omitted, "points", "extra", m->request->extra);
     if (m->request->failover_epoch)
-        json_object_set_new(record, "failover_epoch",
-                            json_integer((json_int_t)m->request->failover_epoch));
+        json_field_set_number(record, "failover_epoch", m->request->failover_epoch);
     if (!home->config) {
         json_t *machines = backup_host_list_machines(home->runtime_dir);
         backup_host_note_machine(machines, m->request->name, config); // it may not be saved
