@@ -166,6 +166,10 @@ int block_base_describe(int base_fd, const char *base, struct block_map_header *
     int r = base_read_status(base_fd, &st, header);
     if (r)
         return error_set_errno(err, -r, "cannot determine the backing file size");
+    // A base that was only just written must survive a power failure, as the guest's writes do.
+    // Read-only file systems may not support fsync().
+    if (base && fsync(base_fd) != 0 && errno != EINVAL && errno != EROFS)
+        return error_set_errno(err, errno, "cannot flush backing file '%s'", base);
     return base && S_ISREG(st.st_mode)
                ? base_find_digest(base_fd, base, &st, false, &header->base_digest, err)
                : 0;

@@ -35,10 +35,6 @@ int block_overlay_create_map(const char *path, int base_fd, uint64_t size, const
         r = uuid_generate_random(&header.id);
     if (r < 0)
         return error_set_errno(err, -r, "cannot access disk image '%s'", path);
-    // A base that was only just written must survive a power failure, as the guest's writes do.
-    // Read-only file systems may not support fsync().
-    if (base && fsync(base_fd) != 0 && errno != EINVAL && errno != EROFS)
-        return error_set_errno(err, errno, "cannot flush backing file '%s'", base);
     r = block_base_describe(base_fd, base, &header, err);
     if (r < 0)
         return r;

@@ -84,4 +84,6 @@ await rebase_later
 says "a rebase that keeps the name only causes a warning" 0 "*warning: *v2.qcow2' differs*" starts
 truncate -s 100 moved.qcow2.ferry-backing
 says "a damaged record isn't ignored" 1 "*unreadable, corrupt*accept-backing*" ferry start web
+check "a backing file is flushed when its digest is recorded" eval \
+    'ASAN_OPTIONS=$ASAN_OPTIONS:detect_leaks=0 strace -fy -e fsync -o calls ferry disk accept-backing web/disk0 && grep "v2.qcow2>) *= 0" calls'
 finish
