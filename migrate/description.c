@@ -5,6 +5,7 @@
 #include <string.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/units.h"
 #include "migrate/protocol.h"
 #include "vmm/boot/firmware_files.h"
@@ -203,6 +204,10 @@ int migrate_description_encode(const struct migrate_description *d, struct byte_
     if (d->has_holes && json_object_set_new(object, "ballooned", json_true()) != 0)
         complete = false;
     complete &= description_add_blocks(object, &d->blocks);
+    if (d->saved_cpus) {
+        json_field_set_number(object, "saved_cpus", d->saved_cpus);
+        json_field_set_number(object, "saved_memory", d->saved_memory);
+    }
     auto_free char *text = complete ? json_dumps(object, JSON_COMPACT) : NULL;
     if (text)
         byte_writer_bytes(w, text, strlen(text));
@@ -289,6 +294,8 @@ static int description_decode(struct migrate_description *d, const json_t *objec
     const char *options = json_string_value(json_object_get(object, "moves_command"));
     if (rc == 0)
         rc = machine_config_set_text(&d->moves_command, options, err);
+    d->saved_cpus = json_field_number(object, "saved_cpus");
+    d->saved_memory = json_field_number(object, "saved_memory");
     d->has_holes = json_is_true(json_object_get(object, "ballooned"));
     const char *version = json_string_value(json_object_get(object, "version"));
     snprintf(d->version, sizeof(d->version), "%s", version ? version : "unknown");

@@ -32,6 +32,7 @@ struct migrate_description {
     // (host/machines/saved_command.h), or NULL.
     char *command;
     char *moves_command; // the options of a running command for the target to take over, or NULL
+    uint64_t saved_cpus, saved_memory; // the size that the source's host has saved; 0: unknown
     unsigned streams;
     char version[32]; // of the source's ferry
 };

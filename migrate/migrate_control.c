@@ -293,6 +293,8 @@ static void migrate_control_start(void *opaque, struct control_request *request,
     if (rc == 0)
         rc = machine_config_set_text(
             &params.command, json_string_value(json_object_get(object, "saved_command")), &err);
+    params.saved_cpus = json_field_number(object, "saved_cpus");
+    params.saved_memory = json_field_number(object, "saved_memory");
     const char *options = json_string_value(json_object_get(object, "moves_command"));
     if (!options && mc->target) // a command that just arrived has no record for the caller to see
         options = migration_target_description(mc->target)->moves_command;

@@ -52,7 +52,8 @@ struct migration_params {
     int snapshots;  // the helper that sends the snapshots (snapshot_carrier.h); 0: none
     int commands;   // the helper that forwards the clients of ferry-guest; 0: none
     int boot_files; // the helper that opens the current kernel and initrd; 0: none
-    char *command, *moves_command; // for the configuration; may be NULL
+    char *command, *moves_command;     // for the configuration; may be NULL
+    uint64_t saved_cpus, saved_memory; // as in struct migrate_description
     char tls_peer[80];  // the certificate that the target must have (tls_subject_is()); "" = any
     char tls_name[256]; // the host whose certificate the target must have; "" = any of the CA
     bool has_id;        // the caller has chosen the migration's id; otherwise one is generated

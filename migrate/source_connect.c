@@ -240,6 +240,8 @@ static int send_description(struct migration_source *s, struct error *err)
     auto_close int initrd = open_boot_file(s, 1, &d->image_size[1]);
     d->command = s->params.command;
     d->moves_command = s->params.moves_command;
+    d->saved_cpus = s->params.saved_cpus;
+    d->saved_memory = s->params.saved_memory;
     if (rc == 0)
         rc = migrate_description_encode(d, &w, err);
     if (rc == 0)

@@ -7,6 +7,7 @@
 #include <unistd.h>
 
 #include "base/cleanup.h"
+#include "base/json_fields.h"
 #include "base/log.h"
 #include "base/tls/certificates.h"
 #include "host/guest/command_forwarder.h"
@@ -86,6 +87,16 @@ void migration_keys_close(struct migration_keys *keys)
     *keys = (struct migration_keys){0};
 }
 
+// A guest may not have finished shrinking, in which case its saved size is smaller.
+static void migration_start_add_saved_size(const struct migration_start *start, json_t *params)
+{
+    auto_config struct machine_config saved = {0};
+    if (saved_machine_read(start->runtime_dir, start->name, &saved, &(struct error){0}) != 0)
+        return;
+    json_field_set_number(params, "saved_cpus", saved.cpus);
+    json_field_set_number(params, "saved_memory", saved.memory);
+}
+
 int migration_start_call(struct control_client *client, const struct migration_start *start,
                          json_t *params, struct error *err)
 {
@@ -123,6 +134,7 @@ int migration_start_call(struct control_client *client, const struct migration_s
     }
     json_object_set_new(params, "saved_command",
                         saved_command_export(start->runtime_dir, start->name));
+    migration_start_add_saved_size(start, params);
     // A full disk must not keep machines on this host.
     if (r == 0 && machine_macs_retire(start->name) != 0)
         log_warning("%s: cannot write to the data directory, so a new machine with this name may "

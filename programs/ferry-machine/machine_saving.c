@@ -19,6 +19,7 @@
 #include "host/machines/saved_memory.h"
 #include "host/rename/machine_rename.h"
 #include "host/snapshots/snapshots.h"
+#include "vmm/config/machine_size.h"
 #include "vmm/machine_migration.h"
 
 static int machine_saving_move_port(struct machine_config *saved, void *renewed, struct error *err)
@@ -124,8 +125,13 @@ static int take_images(const struct machine_saving *saving, const struct machine
 static int machine_saving_write_incoming(const struct machine_saving *saving, struct error *err)
 {
     const struct start_request *request = saving->request;
+    const struct migrate_description *source = migration_target_description(request->incoming);
+    struct machine_config arrived = *saving->config; // shares its strings
     auto_config struct machine_config next = {0};
-    int r = next_start_merge(&next, saving->config, request->requested, request->next_start, err);
+    // Without SSH, the source may only lower the size, because this host admitted the current one.
+    if (!request->next_start)
+        machine_size_lower(&arrived, source->saved_cpus, source->saved_memory);
+    int r = next_start_merge(&next, &arrived, request->requested, request->next_start, err);
     if (r)
         return r;
     return saving->is_next ? saved_machine_write_next(request->runtime_dir, &next, err)

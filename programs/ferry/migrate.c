@@ -15,6 +15,7 @@
 #include "host/guest/command_record.h"
 #include "host/machines/machine_kill.h"
 #include "host/machines/machine_spawn.h"
+#include "host/machines/next_start.h"
 #include "host/machines/saved_command.h"
 #include "host/machines/saved_machine.h"
 #include "host/outgoing/migration_request.h"
@@ -32,6 +33,7 @@
 #include "programs/ferry/text/migration_plan.h"
 #include "programs/ferry/text/migration_progress.h"
 #include "programs/ferry/text/output.h"
+#include "vmm/config/machine_size.h"
 
 enum { PROGRESS_MS = 250, END_MS = 60000, THROTTLE_MOST = 99 };
 
@@ -337,6 +339,11 @@ static void warn_of_settings(const struct migrate_options *o, const char *name,
                 "migrate NAME HOST), which transfers the login key. Use `ferry exec` or your own "
                 "key instead\n",
                 name);
+    // A smaller size is the one pending change that doesn't need SSH.
+    machine_size_lower(&request.config, request.saved.cpus, request.saved.memory);
+    if (*request.pending)
+        next_start_list_changes(&request.config, &request.saved, request.pending,
+                                sizeof(request.pending));
     if (*request.pending)
         fprintf(
             stderr,

@@ -24,6 +24,14 @@ void machine_size_trim_cpu_time(struct machine_config *config, unsigned count)
         config->cpu_time.vcpu[i] = (struct cpu_setting){0};
 }
 
+void machine_size_lower(struct machine_config *config, uint64_t cpus, uint64_t memory)
+{
+    if (!config->boot_size.cpus)
+        return;
+    config->cpus = (unsigned)MIN(config->cpus, cpus ?: UINT64_MAX);
+    config->memory = MIN(config->memory, memory ?: UINT64_MAX);
+}
+
 int machine_size_check_maximums(const struct machine_config *config, config_members chosen,
                                 struct error *err)
 {

@@ -56,6 +56,17 @@ else
     check "and isn't requested" info web ".size.memory.requested == $small"
 fi
 
+# Without SSH, the only pending change that migrates is a smaller size. The `idle` guest ignores requests.
+next_size() { at b ferry inspect --next deaf | jq -e ".$resource == $1"; }
+require "a guest doesn't shrink" eval 'run deaf idle --resizable --$resource $small && { ferry set deaf --$resource $boot --timeout 10ms; true; }'
+receive b --detach
+check "so it migrates over TCP, without a warning" eval 'ferry migrate deaf "$place" 2>"$work/notes" && ! grep pending "$work/notes"'
+check "and the destination saves the requested size" next_size "$boot"
+at b ferry pause deaf >/dev/null && at b ferry set deaf "--$resource" "$large" >/dev/null
+receive a --detach
+says "growth still needs SSH" 0 "*only transferred when migrating over SSH: $resource*" at b ferry migrate deaf "$place"
+check "so a source can't raise the size" eval 'ferry inspect --next deaf | jq -e ".$resource == $small"'
+
 # This is what `ferry receive --stdio` from 0.4.0 prints.
 cat >"$work/old-ferry" <<'END'
 #!/bin/sh
