@@ -84,10 +84,9 @@ static json_t *preparation_describe_replica(const struct local_machines *machine
     const struct owner_record *owner = &entry->owner;
     json_t *job =
         replica_describe_job(entry, task->config_text, task->new_disks, machines->facts, err);
-    const uint64_t least_epoch = owner->replica.state == REPLICA_CHOSEN ? 0 : owner->disks.epoch;
     json_object_update_new(job, json_pack("{s:I, s:I, s:s}", "epoch", (json_int_t)owner->epoch,
-                                          "least_epoch", (json_int_t)least_epoch, "runtime_dir",
-                                          machines->dir.path));
+                                          "least_epoch", (json_int_t)replica_least_epoch(owner),
+                                          "runtime_dir", machines->dir.path));
     return job;
 }
 

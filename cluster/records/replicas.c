@@ -30,6 +30,12 @@ bool replica_is_exact(const struct replica_record *replica)
            (replica->state == REPLICA_CHOSEN && replica->was_exact);
 }
 
+uint64_t replica_least_epoch(const struct owner_record *owner)
+{
+    const bool accepts_loss = owner->replica.state == REPLICA_CHOSEN && !owner->replica.was_exact;
+    return accepts_loss ? 0 : owner->disks.epoch;
+}
+
 bool replica_holder_is_lost(const struct record_view *view, const struct owner_record *owner)
 {
     const struct host_entry *holder = record_view_host(view, owner->holder.host);

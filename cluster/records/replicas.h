@@ -22,6 +22,9 @@ void replica_follow_holder(struct owner_record *owner, const char *holder);
 
 // Whether the replica has all of the machine's writes.
 bool replica_is_exact(const struct replica_record *replica);
+// Returns the lowest epoch of a replica's state that a failover may use. This is 0 only if a user
+// has accepted an unknown loss.
+uint64_t replica_least_epoch(const struct owner_record *owner);
 // Whether the host that holds the machine's disks is fenced, or was removed or reinstalled.
 bool replica_holder_is_lost(const struct record_view *view, const struct owner_record *owner);
 // Whether the machine's next start uses its replica. This doesn't prove that the old process has

@@ -580,6 +580,30 @@ START_TEST(test_a_guest_that_ends_at_once_has_used_its_disks)
 }
 END_TEST
 
+// Otherwise the cluster would keep expecting the disks from before the failover.
+START_TEST(test_a_failover_is_recorded_even_if_its_guest_stops_immediately)
+{
+    struct fixture f;
+    setup(&f);
+    struct record host = {.key = record_key_of(RECORD_HOST_STATUS, "h1")};
+    add(&f, &host);
+    struct owner_record *owner = &f.view.machines[0].owner;
+    owner->stage = OWNER_STARTED;
+    owner->ran = true;
+    owner->disks.epoch = 3;
+    owner->replica.failover.epoch = owner->epoch;
+    strcpy(owner->holder.host, "h1");
+    f.view.machines[0].machine.restart = CLUSTER_RESTART_NEVER;
+    f.local = (struct local_view){.epoch = 5, .end = END_CLEAN, .has_own_disks = true};
+    while (f.view.machines[0].owner.stage != OWNER_NONE) {
+        ck_assert_int_eq(step(&f, DEADLINE), AGENT_COMMIT);
+        end_commit(&f, CHANGE_COMMITTED);
+    }
+    ck_assert_uint_eq(f.view.machines[0].owner.disks.epoch, 5);
+    record_view_free(&f.view);
+}
+END_TEST
+
 // Its next host makes new ones. Those here stay until the machine is deleted.
 START_TEST(test_a_machine_that_never_ran_leaves_disks)
 {
@@ -691,6 +715,7 @@ int main(void)
     tcase_add_test(tcase, test_a_start_that_was_not_carried_out_is_no_end);
     tcase_add_test(tcase, test_a_migration_that_cant_be_received_is_aborted);
     tcase_add_test(tcase, test_a_guest_that_ends_at_once_has_used_its_disks);
+    tcase_add_test(tcase, test_a_failover_is_recorded_even_if_its_guest_stops_immediately);
     tcase_add_loop_test(tcase, test_a_machine_that_never_ran_leaves_disks, 0, 3);
     tcase_add_loop_test(tcase, test_a_start_does_not_make_its_host_the_holder, 0, 2);
     tcase_add_test(tcase, test_a_shutdown_cancels_a_copy_of_disks);

@@ -321,11 +321,10 @@ void replica_jobs_prepare(struct host *host, int machine, const struct machine_e
     const struct owner_record *owner = &entry->owner;
     if (site->promotion.is_running)
         return;
-    site->promotion = (struct sim_promotion){
-        .agent_generation = host->agent.part.generation,
-        .epoch = owner->epoch,
-        .least_epoch = owner->replica.state == REPLICA_CHOSEN ? 0 : owner->disks.epoch,
-        .is_running = true};
+    site->promotion = (struct sim_promotion){.agent_generation = host->agent.part.generation,
+                                             .epoch = owner->epoch,
+                                             .least_epoch = replica_least_epoch(owner),
+                                             .is_running = true};
     sim_events_add(&host->world->events, replica_jobs_delay(site), replica_jobs_promote, site,
                    host->boots);
 }
